@@ -1,6 +1,7 @@
 //! Starts what chooses the writer besides row replication, and what runs only on the writer.
 
 use std::sync::Arc;
+use std::{fs, io};
 
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
@@ -8,6 +9,7 @@ use basic_agent_autopilot::placement::Placement;
 use basic_agent_autopilot::process::User;
 use basic_agent_autopilot::supervisor::Supervisor;
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
+use basic_agent_rollout::files::parse_env;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::WriteGate;
@@ -45,6 +47,11 @@ impl Roles {
         let (cluster, rpc) = (&core.cluster, &core.rpc);
         let user = application.user.as_deref().map(User::find).transpose();
         supervisor.run_as(user.map_err(RunError::feature("the app's user"))?.flatten());
+        let variables = read_variables(application);
+        supervisor.run_in(
+            application,
+            variables.map_err(RunError::feature("[app] environment_file"))?,
+        );
         let opened = voter.and_then(|voter| {
             let parts = (cluster, core.advertised, rpc);
             primary::open(
@@ -126,4 +133,12 @@ impl Roles {
             gate
         })
     }
+}
+
+fn read_variables(application: &ApplicationConfig) -> io::Result<Vec<(String, String)>> {
+    let Some(path) = &application.environment_file else {
+        return Ok(Vec::new());
+    };
+    let read = fs::read(path).and_then(|content| parse_env(&content).map_err(io::Error::other));
+    read.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }

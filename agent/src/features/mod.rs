@@ -3,6 +3,7 @@
 mod autopilot;
 mod directories;
 mod files;
+mod inspection;
 mod links;
 pub(crate) mod observe;
 mod reload;
@@ -71,6 +72,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     observe::start(context, tasks, &mut features)?;
     autopilot::start(context, tasks, &mut features);
     directories::start(context, &mut features);
+    inspection::start(context, tasks, &mut features);
     files::start(context, tasks, &mut features).await?;
     Ok(features)
 }

@@ -9,8 +9,10 @@ use axum::http::StatusCode;
 use basic_agent_api_types::autopilot::{
     AppProcess, AppProcesses, AppRestart, BackupReport, ScalingAdvice,
 };
+use basic_agent_api_types::inspection::Inspection;
 use basic_agent_autopilot::apps::{Apps, RestartError};
 use basic_agent_autopilot::backups::Backups;
+use basic_agent_autopilot::inspection::Inspections;
 use basic_agent_autopilot::scaling::Advisor;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -35,6 +37,19 @@ pub fn routes(
         .with_state(backups)
         .routes(routes!(scaling))
         .with_state(advisor)
+}
+
+/// The route of the app's inspection.
+pub fn inspection_routes(inspections: Arc<Inspections>) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(inspection))
+        .with_state(inspections)
+}
+
+/// Returns the state of this node's app that is not replicated, or why the app cannot be inspected.
+#[utoipa::path(get, path = "/v1/inspection", responses((status = 200, body = Inspection)))]
+async fn inspection(State(inspections): State<Arc<Inspections>>) -> Json<Inspection> {
+    Json(inspections.report())
 }
 
 /// Lists the app process of every node.

@@ -2,12 +2,13 @@
 //!
 //! [`process`] knows nothing of the cluster. [`supervisor`] uses it to run this node's app, and [`apps`] drains and
 //! restarts the app of any node. [`database_server`] and [`jobs`] use it too, and [`placement`] keeps the jobs
-//! and the app on the writer.
+//! and the app on the writer. [`inspection`] reports the app's state that is not replicated.
 
 pub mod apps;
 pub mod backups;
 pub mod cluster_backups;
 pub mod database_server;
+pub mod inspection;
 pub mod jobs;
 pub mod placement;
 pub mod process;

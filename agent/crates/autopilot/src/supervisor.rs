@@ -1,16 +1,17 @@
-//! Runs `[app] command` on this node, restarts it with backoff, and gives up on a crash loop.
+//! Runs `[app] command` or `unit` on this node, restarts it with backoff, and gives up on a crash loop.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::pending;
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
 use basic_agent_api_types::finding::{Code, Finding};
-use basic_agent_config::{AppUrl, Config, LaunchConfig};
+use basic_agent_config::{AppUrl, ApplicationConfig, Config, LaunchConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
 use basic_agent_observe::logs;
@@ -23,6 +24,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
+use crate::process::unit::{self, Unit};
 use crate::process::{Lease, Options, Process, User};
 
 const BACKOFF: RetryPolicy =
@@ -33,6 +35,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 const STARTUP_WAIT: Duration = Duration::from_secs(30);
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a standby checks that nobody has started the app's unit.
+const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const LAST_LINES: usize = 10;
 const LINE_CHARS_MAX: usize = 300;
 
@@ -53,10 +57,19 @@ pub struct Supervisor {
     /// has exited.
     requests: mpsc::Sender<(ProcessState, oneshot::Sender<()>)>,
     user: OnceLock<User>,
+    surroundings: OnceLock<Surroundings>,
     /// Set if the app runs only on the writer.
     lease: OnceLock<Lease>,
     /// Otherwise a request to start it is ignored.
     may_run: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Surroundings {
+    unit: Option<String>,
+    directory: Option<PathBuf>,
+    /// Those of `[app] environment_file`.
+    variables: Variables,
 }
 
 impl Supervisor {
@@ -86,6 +99,7 @@ impl Supervisor {
             variables: watch::Sender::new(config.launch.environment.is_none().then(Vec::new)),
             requests,
             user: OnceLock::new(),
+            surroundings: OnceLock::new(),
             lease: OnceLock::new(),
             may_run: AtomicBool::new(true),
         });
@@ -100,10 +114,25 @@ impl Supervisor {
         user.map(|user| self.user.set(user));
     }
 
+    /// Sets the unit, and the directory and this host's variables of the app and the jobs. Call it before the start.
+    pub fn run_in(&self, application: &ApplicationConfig, variables: Variables) {
+        let _ = self.surroundings.set(Surroundings {
+            unit: application.unit.clone(),
+            directory: application.working_dir.clone(),
+            variables,
+        });
+    }
+
+    fn unit(&self) -> Option<&str> {
+        self.surroundings.get()?.unit.as_deref()
+    }
+
     /// From now on the app runs only between [`Supervisor::promote`] and [`Supervisor::stand_by`].
     pub(crate) fn follow_writer(&self, lease: Lease) {
         self.may_run.store(false, SeqCst);
         let _ = self.lease.set(lease);
+        // Enters the state of a standby.
+        let _ = (self.requests).try_send((ProcessState::Starting, oneshot::channel().0));
     }
 
     pub(crate) fn follows_writer(&self) -> bool {
@@ -129,6 +158,7 @@ impl Supervisor {
         Options {
             user: self.user.get().cloned(),
             lease: self.lease.get().cloned(),
+            directory: (self.surroundings.get()).and_then(|it| it.directory.clone()),
             ..Options::new(self.config.stop_timeout)
         }
     }
@@ -137,10 +167,9 @@ impl Supervisor {
     pub(crate) async fn variables(&self) -> Variables {
         let mut variables = self.variables.subscribe();
         let known = variables.wait_for(Option::is_some).await;
-        known
-            .ok()
-            .and_then(|variables| variables.clone())
-            .unwrap_or_default()
+        let shared = known.ok().and_then(|variables| variables.clone());
+        let local = self.surroundings.get().map(|it| it.variables.clone());
+        local.into_iter().chain(shared).flatten().collect()
     }
 
     /// Launches the app, and waits a bounded time until it is healthy or has failed.
@@ -185,7 +214,11 @@ impl Supervisor {
     /// Signals the app's main process. An app that is not running has nothing to reload.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let pid = self.status.borrow().pid.and_then(Pid::from_raw);
-        Ok(pid.map_or(Ok(()), |pid| kill_process(pid, signal))?)
+        match (pid, self.unit()) {
+            (None, _) => Ok(()),
+            (Some(_), Some(name)) => unit::signal(name, signal.as_raw()),
+            (Some(pid), None) => Ok(kill_process(pid, signal)?),
+        }
     }
 
     async fn request(&self, state: ProcessState) {
@@ -219,7 +252,26 @@ impl Supervisor {
             request = tokio::select! {
                 request = queue.recv() => request,
                 () = self.keep_running(&mut process), if may_run => queue.recv().await,
+                () = self.keep_unit_stopped(), if !may_run => queue.recv().await,
             };
+        }
+    }
+
+    /// A boot, a package upgrade or an operator may start the unit on a standby. Returns if there is none.
+    async fn keep_unit_stopped(&self) {
+        let Some(name) = self.unit() else {
+            return;
+        };
+        let unit = Unit::find(name).await;
+        loop {
+            if unit.is_active().await.unwrap_or(false) {
+                warn!(
+                    unit = name,
+                    "stopping the app's unit, which may run only on the writer"
+                );
+                unit.stop(self.config.stop_timeout).await;
+            }
+            sleep(UNIT_CHECK_INTERVAL).await;
         }
     }
 
@@ -255,8 +307,9 @@ impl Supervisor {
     /// Returns how the app ended, and whether it had been stable.
     async fn run_once(&self, slot: &mut Option<Process>) -> io::Result<(String, bool)> {
         let variables = self.environment().await;
-        // Otherwise the health checks would vouch for another server.
-        if timeout(CONNECT_TIMEOUT, is_listening(&self.url)).await == Ok(true) {
+        let unit = self.unit().map(str::to_owned);
+        // Otherwise the health checks would vouch for another server. A unit may have a web server in front.
+        if unit.is_none() && timeout(CONNECT_TIMEOUT, is_listening(&self.url)).await == Ok(true) {
             let reason = format!(
                 "{} is in use by another process; stop it, or change [app] url",
                 self.url
@@ -275,12 +328,12 @@ impl Supervisor {
             let _ = io::stdout().write_all(&[line, b"\n"].concat());
         };
         let words = self.config.command.words();
-        let process = slot.insert(Process::spawn_with(
-            words,
-            variables,
-            self.options(),
-            on_line,
-        )?);
+        let name = unit.clone().unwrap_or_else(|| words[0].clone());
+        let options = Options {
+            unit,
+            ..self.options()
+        };
+        let process = slot.insert(Process::spawn_with(words, variables, options, on_line)?);
         let pid = process.pid().await.map(Pid::as_raw_pid);
         info!(pid, "launched the app");
         self.status
@@ -297,7 +350,7 @@ impl Supervisor {
         self.status.send_modify(|status| {
             status.last_lines = last_lines.borrow().iter().map(shorten).collect();
         });
-        Ok((format!("{} exited with code {code}", words[0]), stable))
+        Ok((format!("{name} exited with code {code}"), stable))
     }
 
     async fn environment(&self) -> Variables {

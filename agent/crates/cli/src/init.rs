@@ -1,6 +1,6 @@
 //! `init`: sets up the first node of a cluster, and prints a join token.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use basic_membership::Identity;
@@ -8,14 +8,16 @@ use clap::Args;
 use serde_json::json;
 
 use super::CliError;
+use super::detect::{self, Chores, Request, Undo};
 use super::output::Output;
 use super::preflight;
 use super::service::{self, Service};
-use super::settings::SettingsArgs;
+use super::settings::{SettingsArgs, command_flag};
 use super::setup::{self, NewNode, SetupError};
 use super::token::token_of;
 use basic_agent_config::{FlagValue, PeerSecret, SecretError, write_secret};
 use basic_agent_control::keys::KeyFile;
+use basic_agent_wiring::choices::Choices;
 use basic_agent_wiring::{database, primary};
 use basic_sql::Topology;
 
@@ -27,6 +29,17 @@ pub(super) struct SetupArgs {
     /// The URL of the local app; same as --app-url.
     #[arg(long, value_name = "URL")]
     app: Option<String>,
+    /// Find the app's database, directories, health check, user and unit or command by inspecting it while it runs.
+    /// `join` takes the cluster's choices, and checks them on this host.
+    ///
+    /// It shows what it found, and asks before it changes anything. Other flags override what is found. With
+    /// --service, it also takes over the units of the app and its database server. `--database none` says that the app
+    /// has no database to replicate.
+    #[arg(long)]
+    pub(super) detect: bool,
+    /// With --detect, do not ask.
+    #[arg(long, requires = "detect")]
+    yes: bool,
     /// Replace an existing configuration file; with `join`, also allow the id of a live node. Data, identity and
     /// secret are never replaced.
     #[arg(long)]
@@ -40,6 +53,17 @@ pub(super) struct SetupArgs {
     /// Print JSON.
     #[arg(long)]
     pub(super) json: bool,
+    /// The command with which the agent launches the app.
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+/// A node whose settings have been checked, before its own files are written.
+pub(super) struct Prepared {
+    pub(super) node: NewNode,
+    pub(super) service: Option<Service>,
+    /// With `--detect`. Dropping it undoes the set-up.
+    pub(super) chores: Option<Chores>,
 }
 
 /// Flags of `init`.
@@ -56,7 +80,14 @@ impl SetupArgs {
             flag: "--app-url".to_owned(),
             value: url.clone(),
         });
-        self.settings.flags().iter().cloned().chain(app).collect()
+        let command = (!self.command.is_empty()).then(|| command_flag(&self.command));
+        self.settings
+            .flags()
+            .iter()
+            .cloned()
+            .chain(app)
+            .chain(command)
+            .collect()
     }
 
     /// The configuration file to write.
@@ -68,25 +99,50 @@ impl SetupArgs {
         Ok(setup::file(self.settings.file())?)
     }
 
-    /// Plans a node with these flags.
-    pub(super) fn plan(
+    /// With `--detect`, begins a set-up that is undone if it fails.
+    pub(super) fn begin(&self, file: &Path) -> Result<Option<Undo>, CliError> {
+        self.detect
+            .then(|| Undo::open(file, self.service))
+            .transpose()
+    }
+
+    /// Plans and checks a node with these flags. `cluster` has the choices for `join --detect`.
+    pub(super) fn prepare(
         &self,
         file: PathBuf,
         mut flags: Vec<FlagValue>,
-    ) -> Result<NewNode, CliError> {
+        (undo, cluster): (Option<Undo>, Option<Choices>),
+        output: &mut Output,
+    ) -> Result<Prepared, CliError> {
         flags.extend(
             self.service
                 .then(|| setup::flag("--data-dir", service::DATA_DIR)),
         );
-        NewNode::plan(file, flags)
+        let Some(undo) = undo else {
+            return self.check(NewNode::plan(file, flags)?, output);
+        };
+        let request = Request {
+            file,
+            flags,
+            is_service: self.service,
+            is_confirmed: self.yes,
+            checks: !self.no_check,
+            cluster,
+        };
+        let (node, chores) = detect::prepare(request, undo, output)?;
+        let service = self
+            .service
+            .then(|| Service::plan(&node.loaded))
+            .transpose()?;
+        Ok(Prepared {
+            node,
+            service,
+            chores: Some(chores),
+        })
     }
 
     /// Checks what the flags name, and plans the service if one is wanted. Changes nothing.
-    pub(super) fn check(
-        &self,
-        node: &NewNode,
-        output: &mut Output,
-    ) -> Result<Option<Service>, CliError> {
+    pub(super) fn check(&self, node: NewNode, output: &mut Output) -> Result<Prepared, CliError> {
         let has = |names: &[&str]| {
             self.flags()
                 .iter()
@@ -97,9 +153,15 @@ impl SetupArgs {
         if !self.no_check && (is_strict || has(&["--app-url", "--proxy-listen"])) {
             preflight::check(&node.loaded, is_strict, output)?;
         }
-        self.service
+        let service = self
+            .service
             .then(|| Service::plan(&node.loaded))
-            .transpose()
+            .transpose()?;
+        Ok(Prepared {
+            node,
+            service,
+            chores: None,
+        })
     }
 
     /// The command that starts the node.
@@ -114,11 +176,17 @@ impl SetupArgs {
 impl Init {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
         let file = self.setup.file()?;
+        let undo = self.setup.begin(&file)?;
         if file.exists() && !self.setup.force {
             return Err(SetupError::FileExists { path: file }.into());
         }
-        let node = self.setup.plan(file, self.setup.flags())?;
-        let service = self.setup.check(&node, output)?;
+        let Prepared {
+            node,
+            service,
+            chores,
+        } = self
+            .setup
+            .prepare(file, self.setup.flags(), (undo, None), output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured = configured.transpose().map_err(SetupError::Name)?;
@@ -127,6 +195,10 @@ impl Init {
                 .map_err(SetupError::Identity)?;
         let secret = read_or_make_secret(&node)?;
         node.write()?;
+        if let Some(chores) = chores {
+            chores.finish(&node, service, output)?;
+            return self.report(&node, &identity, secret, output);
+        }
         self.report(&node, &identity, secret, output)?;
         if let Some(service) = service {
             service.install(output)?;
@@ -146,7 +218,12 @@ impl Init {
         let token = token_of(config, secret)?.expose();
         let run = self.setup.run_command(node);
         let service = if self.setup.service { " --service" } else { "" };
-        let join = format!("basic-agent join {token}{service} --advertise ITS_ADDRESS:9400");
+        let (detect, same_flags) = match self.setup.detect {
+            true => (" --detect", ""),
+            false => ("", ", with the same flags for the app and its data"),
+        };
+        let join =
+            format!("basic-agent join {token}{detect}{service} --advertise ITS_ADDRESS:9400");
         let database = database::settings(config, identity.id.as_str())
             .map(|settings| match primary::settings(config, "") {
                 Some(_) => Topology::Primary,
@@ -176,7 +253,7 @@ impl Init {
             output.remark(format_args!("start it here:\n  {run}"));
         }
         output.remark(format_args!(
-            "to add a node, run this on it, with the same flags for the app and its data (the token is a secret):\n  {join}"
+            "to add a node, run this on it{same_flags} (the token is a secret):\n  {join}"
         ));
         output.text(&format!("{token}\n"))
     }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::CliError;
 use super::block_on;
-use super::init::SetupArgs;
+use super::init::{Prepared, SetupArgs};
 use super::output::Output;
 use super::service::Service;
 use super::setup::{self, NewNode, SetupError};
@@ -25,6 +25,7 @@ use basic_agent_config::{
 };
 use basic_agent_control::keys::JoinToken;
 use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol};
+use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::namesake;
 
 /// Maximum number of bytes read from standard input.
@@ -72,13 +73,25 @@ impl Join {
         let token = self.token(environment, output)?;
         let file = self.setup.file()?;
         let flags = self.setup.flags();
+        let undo = self.setup.begin(&file)?;
         let is_kept = file.exists() && !self.setup.force;
-        let node = if is_kept {
-            kept(file, &flags, &token)?
+        let Prepared {
+            node,
+            service,
+            chores,
+        } = if is_kept && self.setup.detect {
+            return Err(SetupError::FileExists { path: file }.into());
+        } else if is_kept {
+            self.setup.check(kept(file, &flags, &token)?, output)?
         } else {
-            self.setup.plan(file, with_seeds(flags, &token))?
+            let choices = self
+                .setup
+                .detect
+                .then(|| choices_of(&flags, &token))
+                .transpose()?;
+            self.setup
+                .prepare(file, with_seeds(flags, &token), (undo, choices), output)?
         };
-        let service = self.setup.check(&node, output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured: Option<NodeId> = configured.transpose().map_err(SetupError::Name)?;
@@ -116,7 +129,9 @@ impl Join {
             Ok(())
         })?;
         self.report(&node, identity.id.as_str(), &attempts, output)?;
-        if let Some(service) = service {
+        if let Some(chores) = chores {
+            chores.finish(&node, service, output)?;
+        } else if let Some(service) = service {
             service.install(output)?;
             Service::start(attempts.iter().any(Attempt::has_reached), output)?;
         }
@@ -301,6 +316,48 @@ fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(), C
             Ok((Some(at), _)) => Err(SetupError::IdTaken { id: id.clone(), at }.into()),
             Ok((None, _)) | Err(_) => Ok(()),
         }
+    })
+}
+
+/// The settings of the first node of the token that gives them.
+fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, CliError> {
+    // The other flags may be valid only together with the cluster's settings.
+    let is_for_peers = |it: &&FlagValue| it.flag == "--id" || it.value.starts_with("peer.tls_");
+    let flags = with_seeds(flags.iter().filter(is_for_peers).cloned().collect(), token);
+    let config = NewNode::plan(PathBuf::new(), flags)?.loaded.config;
+    let id = config
+        .node
+        .id
+        .as_ref()
+        .map_or("joining", |id| id.as_str())
+        .parse();
+    let connector = connector(&id.map_err(SetupError::Name)?, &config, token)?;
+    let (mut found, mut errors) = (None, Vec::new());
+    block_on(async {
+        for address in token.addresses() {
+            let asked = async {
+                choices::ask(
+                    &connector,
+                    resolve(address).await.ok_or(io::ErrorKind::NotFound)?,
+                )
+                .await
+            };
+            match asked.await {
+                Ok(choices) => found = Some(choices),
+                Err(error) => errors.push(format!("{address}: {error}")),
+            }
+            if found.is_some() {
+                break;
+            }
+        }
+        Ok(())
+    })?;
+    found.ok_or_else(|| {
+        let message = format!(
+            "the cluster's settings are unknown: {}. Nothing was changed\n  next: start the first node's agent and open its peer port, or join without --detect",
+            errors.join("; ")
+        );
+        CliError::Agent(message.into())
     })
 }
 

@@ -1,6 +1,7 @@
 //! What the commands that start processes share, and the internal `reap` command.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use basic_agent_autopilot::process::{is_executable, reaper};
@@ -41,6 +42,8 @@ pub(super) struct Reap {
     interrupt: bool,
     #[arg(long)]
     leased: bool,
+    #[arg(long)]
+    unit: Option<String>,
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
@@ -49,6 +52,9 @@ impl Reap {
     pub(super) fn execute(self) -> Result<(), CliError> {
         let (program, arguments) = (&self.command[0], &self.command[1..]);
         let limit = Duration::from_millis(self.stop_timeout_ms);
+        if let Some(unit) = &self.unit {
+            return exit_with(unit, reaper::run_unit(unit, limit, self.leased));
+        }
         exit_with(
             program,
             reaper::run_with(program, arguments, limit, self.interrupt, self.leased),
@@ -63,8 +69,17 @@ pub(super) fn init() -> Result<(), CliError> {
 
 /// Refuses a command whose program does not exist.
 pub(super) fn check(command: &[String]) -> Result<(), LaunchError> {
+    check_in(command, None)
+}
+
+/// The same for a command that runs in another directory.
+pub(super) fn check_in(command: &[String], directory: Option<&Path>) -> Result<(), LaunchError> {
+    let exists = |program: &str| match directory.filter(|_| program.contains('/')) {
+        Some(directory) => is_executable(&directory.join(program).to_string_lossy()),
+        None => is_executable(program),
+    };
     match command.first() {
-        Some(program) if !is_executable(program) => Err(LaunchError::NotFound(program.clone())),
+        Some(program) if !exists(program) => Err(LaunchError::NotFound(program.clone())),
         _ => Ok(()),
     }
 }

@@ -15,6 +15,7 @@ mod config;
 mod credentials;
 mod data;
 mod database;
+mod detect;
 mod dev;
 mod diagnose;
 mod directories;
@@ -26,6 +27,7 @@ mod exported;
 mod files;
 mod flags;
 mod follow;
+mod help;
 mod init;
 mod istio;
 mod jobs;
@@ -54,6 +56,7 @@ mod status;
 mod sync;
 mod sync_task;
 mod table;
+mod takeover;
 mod tenant;
 mod time;
 mod token;
@@ -85,7 +88,7 @@ use output::Output;
 
 /// Turns an ordinary one-node HTTP server into a cluster: one agent beside each server.
 #[derive(Debug, Parser)]
-#[command(name = "basic-agent", version, disable_help_subcommand = true)]
+#[command(name = "basic-agent", version, disable_help_subcommand = true, help_template = help::template())]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -103,7 +106,7 @@ enum Command {
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
-    /// Set up the first node of a cluster (configuration, identity, secret) and print a join token.
+    /// Set up the first node of a cluster and print a join token; --detect finds the settings.
     Init(init::Init),
     /// Set up another node with a join token, or rejoin after removal.
     Join(join::Join),

@@ -128,6 +128,13 @@ impl Output {
         let _ = writeln!(self.remarks, "{remark}");
     }
 
+    /// Asks on standard input.
+    pub(super) fn confirms(&mut self) -> bool {
+        self.remark("Type yes to continue:");
+        let mut reply = String::new();
+        io::stdin().read_line(&mut reply).is_ok() && reply.trim() == "yes"
+    }
+
     /// Shows the progress in bytes on a terminal.
     pub(super) fn progress(&mut self, verb: &str, bytes: u64, of: Option<u64>) {
         self.show(|| match of {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Loaded;
+use basic_agent_config::{Config, Loaded};
 
 use crate::doctor::{self, Verdict};
 use crate::output::Output;
@@ -21,31 +21,45 @@ enum PreflightError {
     Failed,
 }
 
+impl From<PreflightError> for CliError {
+    fn from(error: PreflightError) -> Self {
+        Self::Agent(Box::new(error))
+    }
+}
+
 /// Prints what needs attention. With `is_strict`, a failure is an error.
 pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Result<(), CliError> {
-    let refuse = |error: PreflightError| CliError::Agent(Box::new(error));
     if is_strict {
-        check_paths(loaded, output).map_err(refuse)?;
+        check_paths(loaded, output)?;
     }
+    check_config(loaded.config.clone(), is_strict, output)
+}
+
+/// Checks the ports, the database and the app.
+pub(super) fn check_config(
+    config: Config,
+    is_strict: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
     block_on(async {
-        let mut report = doctor::examine_setup(loaded.config.clone()).await;
+        let mut report = doctor::examine_setup(config).await;
         report.checks.retain(|check| check.verdict != Verdict::Ok);
         for line in diagnose::describe(&report.checks, output).lines() {
             output.remark(line);
         }
         match report.verdict {
-            Verdict::Failure if is_strict => Err(refuse(PreflightError::Failed)),
+            Verdict::Failure if is_strict => Err(PreflightError::Failed.into()),
             _ => Ok(()),
         }
     })
 }
 
 /// The agent creates what is missing, so a misspelled path would go unnoticed.
-fn check_paths(loaded: &Loaded, output: &mut Output) -> Result<(), PreflightError> {
+pub(super) fn check_paths(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
     let (file, directories) = (sqlite_file(loaded), &loaded.application().directories);
     for path in file.iter().chain(directories.values()) {
         if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
-            return Err(PreflightError::Missing(path.clone()));
+            return Err(PreflightError::Missing(path.clone()).into());
         }
     }
     for path in directories.values() {
@@ -55,7 +69,7 @@ fn check_paths(loaded: &Loaded, output: &mut Output) -> Result<(), PreflightErro
                 path.display()
             ));
         } else if !path.is_dir() {
-            return Err(PreflightError::NotDirectory(path.clone()));
+            return Err(PreflightError::NotDirectory(path.clone()).into());
         }
     }
     Ok(())

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use basic_agent_config::{Config, Environment, FlagValue, Loaded, PeerSecret, SET};
+use basic_agent_config::{Config, Environment, Loaded, PeerSecret};
 use basic_agent_control::os::resources::OpenFiles;
 use basic_agent_observe::telemetry;
 
-use super::settings::SettingsArgs;
+use super::settings::{SettingsArgs, command_flag};
+use super::takeover::Takeover;
 use super::{CliError, launch};
 
 /// How long threads blocked in system calls may delay the exit.
@@ -39,19 +40,20 @@ impl Run {
         }
         let mut sources = self.settings.sources(environment);
         if !self.command.is_empty() {
-            sources.flags.push(FlagValue {
-                flag: SET.to_owned(),
-                value: format!("app.command={}", toml_edit::Array::from_iter(self.command)),
-            });
+            sources.flags.push(command_flag(&self.command));
         }
         let loaded = Config::load(&sources)?;
-        launch::check(loaded.config.launch.command.words())?;
+        launch::check_in(
+            loaded.config.launch.command.words(),
+            loaded.application().working_dir.as_deref(),
+        )?;
         let secret = loaded.peer_secret.read_or_create()?;
         telemetry::init(&loaded.config.log)?;
         if let Some(file) = loaded.peer_secret.overridden() {
             let file = file.display();
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
+        Takeover::finish(&loaded)?;
         if let Err(error) = OpenFiles::raise() {
             tracing::warn!(%error, "cannot raise the open file limit");
         }

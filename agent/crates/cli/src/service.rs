@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use basic_agent_config::Loaded;
+use basic_agent_inspect::names;
 
 use crate::CliError;
 use crate::output::Output;
@@ -22,13 +23,13 @@ pub(super) const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
 pub(super) const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
 const CONFIG_DIR: &str = "/etc/basic-agent";
 const STATE_DIR: &str = "/var/lib/basic-agent";
-const UNIT: &str = "basic-agent.service";
+pub(super) const UNIT: &str = "basic-agent.service";
 const USER_DEFAULT: &str = "basic-agent";
 /// It sorts before the operator's own drop-ins, so those win.
-const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
-/// What root needs to keep the owners of files, and to run and stop the app as another user.
+pub(super) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
+/// What root needs to keep the owners of files, and to run, inspect and stop the app as another user.
 const ROOT_CAPABILITIES: &str =
-    "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID";
+    "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID CAP_SYS_PTRACE";
 
 /// How the unit must run.
 pub(super) struct Service {
@@ -38,7 +39,7 @@ pub(super) struct Service {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum ServiceError {
+pub(super) enum ServiceError {
     #[error("--service needs root; use sudo")]
     NotRoot,
     #[error("--service needs systemd and the unit {UNIT}; install the package first")]
@@ -98,7 +99,17 @@ impl Service {
         {
             writable.insert(nearest(path.parent().unwrap_or(path))?);
         }
-        let needs_root = server.is_some() || application.user.is_some() || owners.len() > 1;
+        for path in application
+            .working_dir
+            .iter()
+            .filter(|path| !names::is_shared(path))
+        {
+            writable.insert(nearest(path)?);
+        }
+        let needs_root = server.is_some()
+            || application.user.is_some()
+            || application.unit.is_some()
+            || owners.len() > 1;
         let user = match owners.first() {
             _ if needs_root => "0".to_owned(),
             Some(owner) => owner.to_string(),
@@ -110,7 +121,7 @@ impl Service {
             "# Written by `basic-agent init` or `join`. Make changes with `systemctl edit basic-agent`.\n[Service]\nUser={user}\n"
         );
         if user == "root" {
-            drop_in += &format!("CapabilityBoundingSet={ROOT_CAPABILITIES}\n");
+            drop_in += &format!("CapabilityBoundingSet={ROOT_CAPABILITIES}\nProtectProc=default\n");
         }
         // Each path becomes a mount point, and files cannot be renamed from one to another.
         let is_outermost = |path: &&PathBuf| {
@@ -121,6 +132,13 @@ impl Service {
         };
         for path in writable.iter().filter(is_outermost) {
             drop_in += &format!("ReadWritePaths={}\n", quoted(path)?);
+        }
+        if let Some(unit) = &application.unit {
+            // If the agent is killed, so is the process that holds the app's lease.
+            let unit = quoted(unit.as_ref())?;
+            drop_in += &format!(
+                "ExecStopPost=-systemctl stop --no-block {unit}\nExecStopPost=-systemctl kill --signal=KILL {unit}\n"
+            );
         }
         if server.is_some() {
             drop_in += &format!("\n{}", shipped("primary.conf")?);
@@ -204,12 +222,16 @@ fn about(path: &Path) -> impl FnOnce(io::Error) -> ServiceError {
 }
 
 /// Returns the command's output.
-fn run(words: &[&str]) -> Result<String, ServiceError> {
+pub(super) fn run(words: &[&str]) -> Result<String, ServiceError> {
+    run_with(words, Stdio::null())
+}
+
+pub(super) fn run_with(words: &[&str], input: Stdio) -> Result<String, ServiceError> {
     let failed = |cause| ServiceError::Command(words.join(" "), cause);
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     let output = Command::new(words[0])
         .args(&words[1..])
-        .stdin(Stdio::null())
+        .stdin(input)
         .output();
     let output = output.map_err(|error| failed(error.to_string()))?;
     match output.status.success() {

@@ -132,6 +132,14 @@ fn id(flag: &'static str) -> &'static str {
     flag.trim_start_matches('-')
 }
 
+/// The flag for the words after `--`.
+pub(super) fn command_flag(words: &[String]) -> FlagValue {
+    FlagValue {
+        flag: SET.to_owned(),
+        value: format!("app.command={}", toml_edit::Array::from_iter(words)),
+    }
+}
+
 /// The app's SQLite database, if it has one.
 pub(super) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
     let url = loaded.config.database.url.as_ref()?.parsed();

@@ -22,7 +22,7 @@ use basic_agent_control::keys::{KeyFileError, TokenError};
 use basic_membership::replace::replace;
 
 /// Name of the data directory where none is given.
-const DATA_DIR_DEFAULT: &str = "basic-agent-data";
+pub(super) const DATA_DIR_DEFAULT: &str = "basic-agent-data";
 
 /// The configuration of a node that is being set up.
 pub(super) struct NewNode {
@@ -164,6 +164,22 @@ pub(super) fn existing(file: &Path) -> Result<Loaded, ConfigErrors> {
 impl NewNode {
     /// Plans a node from the given settings and those derived from them.
     pub(super) fn plan(file: PathBuf, given: Vec<FlagValue>) -> Result<Self, CliError> {
+        Self::plan_from(file, None, given)
+    }
+
+    /// The same, on top of `base`, the text of a configuration file.
+    pub(super) fn plan_from(
+        file: PathBuf,
+        base: Option<&str>,
+        given: Vec<FlagValue>,
+    ) -> Result<Self, CliError> {
+        let base = base
+            .map(temporary)
+            .transpose()
+            .map_err(|source| SetupError::Unwritable {
+                path: std::env::temp_dir(),
+                source,
+            })?;
         let draft = Draft { given };
         let data_dir = draft.value("--data-dir").unwrap_or(DATA_DIR_DEFAULT);
         let data_dir = full(data_dir.into())?;
@@ -186,7 +202,7 @@ impl NewNode {
             .chain(draft.given)
             .chain([full_data_dir]);
         let mut sources = Sources {
-            file: None,
+            file: base.as_ref().map(|base| base.path().to_owned()),
             environment: Environment::default(),
             flags: flags.collect(),
         };
@@ -229,11 +245,19 @@ pub(super) fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let plain =
         |c: char| c.is_alphanumeric() || matches!(c, '/' | '.' | '_' | '-' | '+' | ':' | '@');
-    if text.chars().all(plain) {
+    if !text.is_empty() && text.chars().all(plain) {
         text
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
     }
+}
+
+/// A file that only this user can read.
+fn temporary(text: &str) -> io::Result<tempfile::NamedTempFile> {
+    let file = tempfile::Builder::new()
+        .prefix("detected-settings")
+        .tempfile()?;
+    fs::write(file.path(), text).map(|()| file)
 }
 
 struct Draft {
@@ -266,14 +290,19 @@ fn absolute_paths(loaded: &Loaded) -> Result<Vec<FlagValue>, SetupError> {
     for (name, path) in &loaded.application().directories {
         directories.push(format!("{name}={}", full(path.clone())?.display()));
     }
-    if !directories.is_empty() {
+    if loaded
+        .application()
+        .directories
+        .values()
+        .any(|path| path.is_relative())
+    {
         flags.push(flag("--directory", directories.join(",")));
     }
     Ok(flags)
 }
 
 /// Where to listen so that others reach `advertise`.
-fn listen_for(advertise: SocketAddr) -> SocketAddr {
+pub(super) fn listen_for(advertise: SocketAddr) -> SocketAddr {
     let every: IpAddr = match advertise {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

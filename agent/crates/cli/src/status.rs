@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::status::Status as Report;
 use clap::Args;
@@ -47,7 +48,15 @@ impl Status {
         }
         let status: Report = response.json()?;
         if !self.format.json {
-            output.text(&describe(&status, SystemTime::now(), output))?;
+            // An older agent has no such route.
+            let inspection = client.get(Target::new("/v1/inspection")).await.ok();
+            let inspection = inspection.and_then(|response| response.json().ok());
+            output.text(&describe(
+                &status,
+                &inspection.unwrap_or_default(),
+                SystemTime::now(),
+                output,
+            ))?;
         }
 
         if status.findings.iter().any(Finding::is_error) {
@@ -59,7 +68,7 @@ impl Status {
 
 /// The full report. Text from the agent is sanitized for the terminal. Writing to a string cannot
 /// fail.
-fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
+fn describe(status: &Report, inspection: &Inspection, now: SystemTime, output: &Output) -> String {
     let mut text = verdict(status, output);
     for finding in &status.findings {
         let _ = write!(text, "\n{}", describe_finding(finding, now, output));
@@ -68,6 +77,7 @@ fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
     for (name, sentence) in [
         ("members", Some(members(status))),
         ("app", app(status, now)),
+        ("app's state", app_state(inspection)),
         (
             "database",
             status
@@ -173,6 +183,20 @@ fn app(status: &Report, now: SystemTime) -> Option<String> {
         since.unwrap_or_default(),
         reason.unwrap_or_default()
     ))
+}
+
+fn app_state(inspection: &Inspection) -> Option<String> {
+    inspection.at.as_ref()?;
+    let mut text = match (&inspection.skipped, inspection.findings.len()) {
+        (Some(reason), _) => format!("not inspected: {reason}"),
+        (None, 0) => "nothing was seen that the settings do not cover".to_owned(),
+        (None, _) => "partly not replicated; see above".to_owned(),
+    };
+    text.extend(inspection.next.iter().map(|next| format!("; {next}")));
+    if !inspection.dismissed.is_empty() {
+        let _ = write!(text, "; {} dismissed", inspection.dismissed.len());
+    }
+    Some(shown(&text))
 }
 
 fn proxy(status: &Report) -> Option<String> {

@@ -13,7 +13,7 @@ use crate::hook::{CommandLine, strings, texts};
 use crate::schema::FlagShape;
 use crate::value::{Choice, Setting, ValueError};
 
-/// Further keys of `[app]`, and `[jobs]`. They are read only at startup.
+/// Further keys of `[app]`, and `[jobs]`. Most are read only at startup.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct ApplicationConfig {
@@ -25,6 +25,14 @@ pub struct ApplicationConfig {
     pub run_on: RunOn,
     /// The user of the app and the jobs.
     pub user: Option<String>,
+    /// The systemd unit that runs the app, with its suffix.
+    pub unit: Option<String>,
+    /// The working directory of the command and the jobs.
+    pub working_dir: Option<PathBuf>,
+    /// A file of this host with variables for them.
+    pub environment_file: Option<PathBuf>,
+    /// The subjects of findings about unreplicated state that are not reported. It can be reloaded.
+    pub dismiss: Vec<String>,
     /// Whether `[database] migrations` is `pause`.
     pub pauses_on_migrations: bool,
     /// The jobs, by name.
@@ -53,6 +61,27 @@ impl Choice for RunOn {
     const EXPECTED: &'static str = "\"all\" or \"writer\"";
     const CHOICES: &'static [(&'static str, Self)] =
         &[("all", Self::All), ("writer", Self::Writer)];
+}
+
+/// The name of a systemd service.
+#[derive(Clone, PartialEq, PartialOrd)]
+pub(crate) struct Unit(pub(crate) String);
+
+impl Setting for Unit {
+    const EXPECTED: &'static str = "the name of a systemd service, such as \"shop.service\"";
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        let name = text.strip_suffix(".service").unwrap_or(text);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.@\\".contains(c);
+        if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_allowed) {
+            return Err(ValueError::malformed::<Self>(text));
+        }
+        Ok(Self(format!("{name}.service")))
+    }
+
+    fn to_text(&self) -> String {
+        self.0.clone()
+    }
 }
 
 /// One `[jobs.NAME]`.

@@ -25,7 +25,7 @@ use super::settings::{
     ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig, GossipConfig, LogConfig,
     NodeConfig, PeerConfig, ProxyConfig, ReplicationConfig, RouteSettings, SyncConfig,
 };
-use super::value::{Raw, Setting};
+use super::value::{Raw, Setting, ValueError};
 
 /// Where settings come from; the later wins: file, environment, flags.
 #[derive(Debug, Clone, Default)]
@@ -380,6 +380,19 @@ impl Reader {
             history: self.required(&schema::COLLECTION_HISTORY),
             history_age: self.optional(&schema::COLLECTION_HISTORY_AGE),
         }
+    }
+
+    /// Reports a value that does not fit the others, unless its table already has an invalid one.
+    fn refuse(&mut self, key: KeyId, value: String, expected: &'static str) {
+        if self.faulty.iter().any(|faulty| faulty.table == key.table) {
+            return;
+        }
+        let given = self.effective.iter().find(|given| given.key.id() == key);
+        self.problems.push(Problem {
+            origin: given.map_or(Origin::Default, |given| given.origin.clone()),
+            subject: Some(key.to_string()),
+            fault: ValueError::Malformed { value, expected }.into(),
+        });
     }
 
     /// A key as messages call it.

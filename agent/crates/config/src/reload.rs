@@ -28,9 +28,8 @@ fn scope(table: &str, key: &str) -> Scope {
         | ("proxy", "strategy" | "prefer" | "hash" | "shutdown_timeout" | "queue_timeout")
         | ("proxy", "connect_timeout" | "response_timeout" | "body_timeout")
         | ("app", "health" | "probe" | "probe_host" | "probe_headers" | "probe_statuses")
-        | ("app", "probe_interval" | "probe_timeout" | "probes_up" | "probes_down") => {
-            Scope::Shared
-        }
+        | ("app", "probe_interval" | "probe_timeout" | "probes_up" | "probes_down")
+        | ("app", "dismiss") => Scope::Shared,
         ("sinks", "token_file" | "secret_file") => Scope::Local,
         ("sinks", _) => Scope::Shared,
         ("node", "labels") | ("app", "weight") | ("alert_receivers", _) => Scope::Local,
@@ -61,6 +60,11 @@ impl LiveConfig {
     /// The settings in force.
     pub fn config(&self) -> &Config {
         &self.running.config
+    }
+
+    /// All settings in force.
+    pub fn loaded(&self) -> &Loaded {
+        &self.running
     }
 
     /// Reads the node's own file again.

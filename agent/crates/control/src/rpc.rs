@@ -183,6 +183,22 @@ impl fmt::Debug for Rpc {
     }
 }
 
+/// Calls a method of the agent at `address`, for a caller that is no member. There is no timeout.
+pub async fn call_at<R: DeserializeOwned>(
+    connector: &Connector,
+    address: SocketAddr,
+    method: &str,
+    request: &impl Serialize,
+) -> io::Result<R> {
+    let connected = connector.connect(address, Protocol::Control).await;
+    let (mut stream, _) = connected.map_err(io::Error::other)?;
+    write(&mut stream, &method).await?;
+    write(&mut stream, request).await?;
+    read::<Result<R, String>>(&mut stream)
+        .await?
+        .map_err(io::Error::other)
+}
+
 async fn write(stream: &mut PeerStream, value: &impl Serialize) -> io::Result<()> {
     write_frame(stream, &serde_json::to_vec(value)?).await
 }

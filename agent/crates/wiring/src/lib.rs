@@ -16,12 +16,14 @@
 //! - [`witnesses`]: remembers which absent members have no database.
 //! - [`health`]: announces probe results as gossip metadata.
 //! - [`namesake`]: checks whether a joining node's id is in use.
+//! - [`choices`]: gives a joining node this one's settings.
 //! - [`readiness`]: decides when a starting node has caught up.
 //! - [`reload`], [`probes`]: apply changed settings to the running parts.
 //! - [`scrub`]: compares all nodes' data periodically.
 //! - [`settings`]: converts the settings to each crate's configuration.
 
 pub mod adoption;
+pub mod choices;
 pub mod database;
 pub mod directories;
 pub mod error;

@@ -63,6 +63,7 @@ pub struct Reloader {
     startup: LiveConfig,
     live: Mutex<LiveConfig>,
     history: watch::Sender<History>,
+    loaded: watch::Sender<Loaded>,
 }
 
 #[derive(Debug, Default)]
@@ -86,10 +87,16 @@ impl Reloader {
         let startup = LiveConfig::new(loaded);
         Arc::new(Self {
             parts,
+            loaded: watch::Sender::new(startup.loaded().clone()),
             live: Mutex::new(startup.clone()),
             startup,
             history: watch::Sender::default(),
         })
+    }
+
+    /// All settings in force, also those that [`Config`] lacks.
+    pub fn loaded(&self) -> watch::Receiver<Loaded> {
+        self.loaded.subscribe()
     }
 
     /// The outcome of the last reloads.
@@ -139,6 +146,7 @@ impl Reloader {
             let next = loading.await.map_err(|_| ReloadError::Timeout)???;
             self.apply(live.config(), next.config()).await?;
             let applied = next.changed_since(&live);
+            self.loaded.send_replace(next.loaded().clone());
             *live = next;
             Ok::<_, ReloadError>(applied)
         }

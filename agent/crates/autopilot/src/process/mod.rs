@@ -6,6 +6,7 @@
 //! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
 pub mod reaper;
+pub(crate) mod unit;
 mod user;
 
 use std::io::{self, PipeReader, Read as _, Write as _};
@@ -41,6 +42,9 @@ pub(crate) struct Options {
     pub(crate) user: Option<User>,
     /// It is killed unless this keeps changing.
     pub(crate) lease: Option<Lease>,
+    pub(crate) directory: Option<PathBuf>,
+    /// This systemd service runs in place of the command.
+    pub(crate) unit: Option<String>,
 }
 
 impl Options {
@@ -50,6 +54,8 @@ impl Options {
             interrupt: false,
             user: None,
             lease: None,
+            directory: None,
+            unit: None,
         }
     }
 }
@@ -61,6 +67,7 @@ pub struct Process {
     socket: UnixStream,
     _renewing: JoinSet<()>,
     pid: Option<Pid>,
+    unit: Option<String>,
     /// Closes at the end of the output.
     output: mpsc::Receiver<()>,
 }
@@ -89,6 +96,8 @@ impl Process {
             interrupt,
             user,
             lease,
+            directory,
+            unit,
         } = options;
         if lease
             .as_ref()
@@ -111,11 +120,16 @@ impl Process {
         let inherited = env::vars_os().filter(|(name, _)| {
             name != "NOTIFY_SOCKET" && !name.as_encoded_bytes().starts_with(b"BASIC_AGENT_")
         });
-        let reaper = Command::new(own_binary()?)
+        let mut reaper = Command::new(own_binary()?);
+        if let Some(directory) = directory {
+            reaper.current_dir(directory);
+        }
+        let reaper = reaper
             .arg0("basic-agent")
             .args(["reap", &stop_timeout.as_millis().to_string()])
             .args(interrupt.then_some("--interrupt"))
             .args(lease.as_ref().map(|_| "--leased"))
+            .args(unit.iter().flat_map(|unit| ["--unit", unit]))
             .arg("--")
             .args(user.iter().flat_map(User::prefix))
             .args(orphaned.filter(|_| dies_with_reaper))
@@ -143,6 +157,7 @@ impl Process {
             socket,
             _renewing: renewing,
             pid: None,
+            unit,
             output,
         })
     }
@@ -163,11 +178,13 @@ impl Process {
             .await
             .ok()
             .and_then(|status| status.code());
-        if code.is_none()
-            && let Some(pid) = self.pid().await
-        {
+        if code.is_none() {
             // The reaper was killed, so it has not cleaned up.
-            let _ = kill_process_group(pid, Signal::KILL);
+            if let Some(name) = &self.unit {
+                unit::Unit::find(name).await.kill().await;
+            } else if let Some(pid) = self.pid().await {
+                let _ = kill_process_group(pid, Signal::KILL);
+            }
         }
         self.pid = None;
         let _ = timeout(OUTPUT_TIMEOUT, self.output.recv()).await;

@@ -12,11 +12,13 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpgid, kill_process, kill_process_group,
     test_kill_process_group, wait, waitid,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+
+use super::unit::Unit;
 
 /// The exit code of a command that SIGKILL ended.
 pub(super) const KILLED: i32 = 128 + 9;
@@ -44,27 +46,12 @@ pub async fn run_with(
 ) -> io::Result<i32> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    socket.local_addr()?;
-    let mut socket = UnixStream::from_std(socket)?;
+    let mut socket = caller()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut children = Children::spawn(Command::new(program).args(arguments))?;
     let _ = socket.write_i32(children.main.as_raw_pid()).await;
     let stop = Notify::new();
-    let lease = async {
-        let term = if is_leased { LEASE } else { Duration::MAX };
-        let mut renewed = Instant::now();
-        while let Ok(Ok(byte)) =
-            timeout(term.saturating_sub(renewed.elapsed()), socket.read_u8()).await
-        {
-            match byte {
-                RENEW => renewed = Instant::now(),
-                _ => stop.notify_one(),
-            }
-        }
-        stop.notify_one();
-        sleep(term.saturating_sub(renewed.elapsed())).await;
-    };
+    let lease = lease(&mut socket, is_leased, &stop);
     let running = async {
         tokio::select! {
             _ = children.main_exit() => {}
@@ -83,6 +70,54 @@ pub async fn run_with(
         () = lease => {}
     }
     Ok(children.stop(Signal::KILL, KILL_TIMEOUT).await)
+}
+
+/// Like [`run_with`], for a systemd service.
+pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io::Result<i32> {
+    let (mut reader, mut writer) = caller()?.into_split();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (unit, stop) = (Unit::find(name).await, Notify::new());
+    let running = async {
+        let lifetime = async {
+            let pid = unit.start().await?;
+            let _ = writer.write_i32(pid).await;
+            Ok(unit.exit().await)
+        };
+        let outcome = tokio::select! {
+            outcome = lifetime => outcome,
+            () = stop.notified() => Ok(0),
+            _ = terminate.recv() => Ok(0),
+        };
+        unit.stop(stop_timeout).await;
+        outcome
+    };
+    tokio::select! {
+        outcome = running => return outcome,
+        () = lease(&mut reader, is_leased, &stop) => {}
+    }
+    unit.kill().await;
+    Ok(KILLED)
+}
+
+fn caller() -> io::Result<UnixStream> {
+    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.local_addr()?;
+    UnixStream::from_std(socket)
+}
+
+/// Notifies `stop` when the caller asks for that or is gone. Returns when the lease ends.
+async fn lease(caller: &mut (impl AsyncRead + Unpin), is_leased: bool, stop: &Notify) {
+    let term = if is_leased { LEASE } else { Duration::MAX };
+    let mut renewed = Instant::now();
+    while let Ok(Ok(byte)) = timeout(term.saturating_sub(renewed.elapsed()), caller.read_u8()).await
+    {
+        match byte {
+            RENEW => renewed = Instant::now(),
+            _ => stop.notify_one(),
+        }
+    }
+    stop.notify_one();
+    sleep(term.saturating_sub(renewed.elapsed())).await;
 }
 
 /// For PID 1: repeats this command line in a child, forwards signals to it and reaps orphans. Returns its exit code.

@@ -230,7 +230,7 @@ impl Database {
                 };
                 if let Some(warning) = override_warning(&status) {
                     output.remark(warning);
-                    if !yes && !confirms(output) {
+                    if !yes && stdin().is_terminal() && !output.confirms() {
                         return Err(CliError::Agent("the writer was not changed".into()));
                     }
                 }
@@ -360,16 +360,6 @@ impl Database {
             Ok(())
         }
     }
-}
-
-/// Asks, if there is a terminal. Scripts go on.
-fn confirms(output: &mut Output) -> bool {
-    if !stdin().is_terminal() {
-        return true;
-    }
-    output.remark("Type yes to continue:");
-    let mut reply = String::new();
-    stdin().read_line(&mut reply).is_ok() && reply.trim() == "yes"
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {

@@ -200,6 +200,7 @@ mod tests {
         };
         status.gossip.last_inbound_ms = inbound_ms;
         Running {
+            inspection: None,
             status,
             members: others.then_some(member).into_iter().collect(),
         }

@@ -149,19 +149,21 @@ fn evaluate(name: &str, url: &str, response: &HttpResponse, took: Duration) -> C
     let status = response.status;
     let kind = response.header("content-type").unwrap_or("no content type");
     let is_page = kind.starts_with("text/html");
+    // Many servers respond to any path. One that was chosen may well be a page.
+    let is_default_path = url.ends_with("/health") || url.starts_with("/health at");
     let check = if let Some(node) = response.header(BASIC_NODE) {
         Check::failure(
             name,
             format!("{url} is an agent's proxy (node {node} responded): requests would loop"),
             "set [app] url to the server itself",
         )
-    } else if status.is_success() && is_page {
+    } else if status.is_success() && is_page && is_default_path {
         Check::warning(
             name,
             format!("{url} returns a web page; is it the intended server?"),
             "set [app] health to a path that reports the server's health, and [app] url to the right server",
         )
-    } else if status.is_success() {
+    } else if status.is_success() || status.is_redirection() && !is_default_path {
         Check::ok(name, format!("{url} returns {status} in {took:.1?}"))
     } else if status.is_redirection() {
         Check::warning(

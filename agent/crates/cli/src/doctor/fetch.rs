@@ -15,15 +15,15 @@ const BODY_MAX: usize = 8 << 20;
 
 /// A response with any status.
 #[derive(Clone, Debug)]
-pub(super) struct HttpResponse {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
-    pub(super) body: Bytes,
+pub(crate) struct HttpResponse {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
 }
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum GetError {
+pub(crate) enum GetError {
     /// Nothing listens.
     #[error("nothing listens on {address}")]
     Refused {
@@ -54,13 +54,13 @@ pub(super) enum GetError {
 
 impl HttpResponse {
     /// A header's value, if it is text.
-    pub(super) fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
 /// Requests `path` from `address`, with `host` as the `Host` header.
-pub(super) async fn get(
+pub(crate) async fn get(
     address: &Target,
     host: &str,
     path: &str,
@@ -70,7 +70,7 @@ pub(super) async fn get(
 }
 
 /// Like [`get`], with headers that replace the default ones.
-pub(super) async fn get_with(
+pub(crate) async fn get_with(
     address: &Target,
     host: &str,
     path: &str,

@@ -1,8 +1,8 @@
 //! `doctor`: checks this host for problems, whether or not the agent is running.
 //!
 //! It takes the same input as `run` and produces a [`Report`] with a verdict, evidence and a next step for each
-//! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app, the
-//! seeds and advertised address (over TLS), peer clocks, the disk, process limits, the hook command, the access
+//! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app and its
+//! unreplicated state, the seeds and advertised address (over TLS), peer clocks, the disk, process limits, the hook command, the access
 //! log, the proxy's certificate, and conflicts with another agent.
 //!
 //! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
@@ -19,7 +19,7 @@ mod configuration;
 mod data_dir;
 mod database;
 mod disk;
-mod fetch;
+pub(crate) mod fetch;
 mod holder;
 mod hooks;
 mod limits;
@@ -28,6 +28,7 @@ mod removal;
 mod report;
 mod running;
 mod seeds;
+mod state;
 mod trust;
 
 #[cfg(test)]
@@ -116,6 +117,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let known = secret.ok().flatten();
     let (connector, keys) = trust::examine(&loaded.config, known.as_ref(), id.as_deref());
     checks.extend(keys);
+    let application = loaded.application().clone();
     let subject = Subject {
         at_api: running::probe(loaded.config.api.listen, credentials).await,
         config: loaded.config,
@@ -131,15 +133,16 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     // Check the ports before the others, because the check of the advertised address binds one of
     // them again.
     let ports = limited("ports", ports::examine(&subject)).await;
-    let (data, disk, app, database, seeds, advertised) = tokio::join!(
+    let (data, disk, app, state, database, seeds, advertised) = tokio::join!(
         limited("data directory", data_dir::examine(&subject, &identity)),
         limited("disk", disk::examine(&subject)),
         limited("app", app::examine(&subject)),
+        limited("app's state", state::examine(&subject, &application)),
         limited("database", database::examine(&subject)),
         limited("seeds", seeds::examine(&subject)),
         limited("advertised address", advertised::examine(&subject)),
     );
-    let rest = [ports, data, disk, app, database, seeds, advertised];
+    let rest = [ports, data, disk, app, state, database, seeds, advertised];
     checks.extend(rest.into_iter().flatten());
     checks.push(clocks::examine(&subject));
     checks.push(limits::examine(&subject));
@@ -169,6 +172,14 @@ pub(crate) async fn examine_setup(config: Config) -> Report {
         }));
     }
     Report::of(checks)
+}
+
+/// The status of the agent whose API listens there, if one responds.
+pub(crate) async fn status_at(listen: SocketAddr) -> Option<basic_agent_api_types::status::Status> {
+    match running::probe(listen, &HeaderMap::new()).await {
+        AtApi::Agent(running) => Some(running.status),
+        _ => None,
+    }
 }
 
 /// The process that listens at a TCP address, if it is visible from here.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::members::{Member, Members};
 use basic_agent_api_types::problem::MEDIA_TYPE;
 use basic_agent_api_types::status::Status;
@@ -44,6 +45,7 @@ pub(super) enum AtApi {
 pub(super) struct Running {
     pub(super) status: Status,
     pub(super) members: Vec<Member>,
+    pub(super) inspection: Option<Inspection>,
 }
 
 impl Running {
@@ -80,6 +82,7 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
         }
         Ok(response) => match understood(&response) {
             Some(status) => Running {
+                inspection: None,
                 status,
                 members: Vec::new(),
             },
@@ -103,6 +106,9 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
     {
         running.members = members;
     }
+    let inspection = get("/v1/inspection").await.ok();
+    running.inspection =
+        inspection.and_then(|response| serde_json::from_slice(&response.body).ok());
     AtApi::Agent(Box::new(running))
 }
 
@@ -223,6 +229,7 @@ mod tests {
             ..Member::default()
         };
         let running = Running {
+            inspection: None,
             status: Status {
                 own_id: "n1".to_owned(),
                 ..Status::default()

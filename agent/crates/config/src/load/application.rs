@@ -3,6 +3,7 @@
 use super::Reader;
 use crate::application::JobSettings;
 use crate::autopilot::LaunchConfig;
+use crate::hook::CommandLine;
 use crate::origin::Origin;
 use crate::problem::Problem;
 use crate::schema::{app, job};
@@ -11,12 +12,24 @@ use crate::value::ValueError;
 impl Reader {
     /// Also fills in `application`.
     pub(super) fn launch(&mut self) -> LaunchConfig {
-        let launch = LaunchConfig {
+        let mut launch = LaunchConfig {
             command: self.required(&app::COMMAND),
             environment: self.optional(&app::ENVIRONMENT),
             stop_timeout: self.required(&app::STOP_TIMEOUT),
             restarts_max: self.required(&app::RESTARTS_MAX),
         };
+        if let Some(unit) = self.optional(&app::UNIT) {
+            if !launch.command.words().is_empty() {
+                let expected = "possible together with [app] command; remove one of them";
+                self.refuse(app::UNIT.id(), unit.0.clone(), expected);
+            }
+            // Whatever asks whether the agent launches the app looks at the command.
+            launch.command =
+                CommandLine::new(vec!["systemctl".into(), "start".into(), unit.0.clone()]);
+            self.application.unit = Some(unit.0);
+        }
+        self.application.working_dir = self.optional(&app::WORKING_DIR);
+        self.application.environment_file = self.optional(&app::ENVIRONMENT_FILE);
         self.application.user = self.optional(&app::USER).map(|user| user.0);
         self.application.run_on = self.required(&app::RUN_ON);
         self.application.directories = self.required(&app::DIRECTORIES).0;
@@ -25,6 +38,11 @@ impl Reader {
                 .into_iter()
                 .map(|pattern| pattern.0),
         );
+        let dismiss = self.required(&app::DISMISS).into_iter();
+        self.application.dismiss = dismiss
+            .map(|entry| entry.0)
+            .filter(|entry| !entry.is_empty())
+            .collect();
         self.application.jobs = self.tables(&job::JOBS, Self::job);
         launch
     }

@@ -8,10 +8,7 @@ use crate::application::RunOn;
 use crate::database::{
     DatabaseConfig, DatabaseUrl, Migrations, PrimaryConfig, Topology, TopologyName, Writes,
 };
-use crate::origin::Origin;
-use crate::problem::Problem;
-use crate::schema::{KeyId, database as keys};
-use crate::value::ValueError;
+use crate::schema::database as keys;
 
 impl Reader {
     pub(super) fn database(&mut self) -> DatabaseConfig {
@@ -45,7 +42,7 @@ impl Reader {
             (TopologyName::Primary, Some(url), _) if url.parsed().endpoint().is_none() => {
                 (url.replicates_pages, self.application.run_on) = (true, RunOn::Writer);
             }
-            (TopologyName::Primary, Some(url), _) if !is_local_server(url) => self.refuse_database(
+            (TopologyName::Primary, Some(url), _) if !is_local_server(url) => self.refuse(
                 keys::URL.id(),
                 url.to_string(),
                 "a PostgreSQL or MySQL URL with a loopback address, which topology \"primary\" needs; for an app that uses a Unix socket, also set [database] socket",
@@ -58,12 +55,12 @@ impl Reader {
                     log_max,
                 }));
             }
-            (TopologyName::Primary, ..) => self.refuse_database(
+            (TopologyName::Primary, ..) => self.refuse(
                 keys::TOPOLOGY.id(),
                 "primary".to_owned(),
                 "possible without [database] url and data_dir",
             ),
-            (_, _, Some(data_dir)) => self.refuse_database(
+            (_, _, Some(data_dir)) => self.refuse(
                 keys::DATA_DIR.id(),
                 data_dir.display().to_string(),
                 "used unless [database] topology is \"primary\"",
@@ -89,20 +86,8 @@ impl Reader {
         config.id_stride &= has_own_stride || self.application.run_on != RunOn::Writer;
         if config.writes == Writes::Anywhere {
             let expected = "possible with [jobs] or run_on = \"writer\", which need one writer";
-            self.refuse_database(keys::WRITES.id(), "anywhere".to_owned(), expected);
+            self.refuse(keys::WRITES.id(), "anywhere".to_owned(), expected);
         }
-    }
-
-    fn refuse_database(&mut self, key: KeyId, value: String, expected: &'static str) {
-        if self.faulty.iter().any(|faulty| faulty.table == key.table) {
-            return;
-        }
-        let given = self.effective.iter().find(|given| given.key.id() == key);
-        self.problems.push(Problem {
-            origin: given.map_or(Origin::Default, |given| given.origin.clone()),
-            subject: Some(key.to_string()),
-            fault: ValueError::Malformed { value, expected }.into(),
-        });
     }
 }
 

@@ -7,7 +7,7 @@ use basic_agent_api_types::files::FileId;
 
 use super::{AnyKey, Initial, Key, KeyId};
 use crate::address::{AppUrl, HealthPath, HostPort};
-use crate::application::{Directories, RunOn};
+use crate::application::{Directories, RunOn, Unit};
 use crate::hook::CommandLine;
 use crate::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 use crate::sink::Text;
@@ -28,13 +28,17 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &PROBES_UP,
     &PROBES_DOWN,
     &COMMAND,
+    &UNIT,
+    &WORKING_DIR,
     &ENVIRONMENT,
+    &ENVIRONMENT_FILE,
     &STOP_TIMEOUT,
     &RESTARTS_MAX,
     &USER,
     &RUN_ON,
     &DIRECTORIES,
     &IGNORE,
+    &DISMISS,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -146,6 +150,31 @@ pub(crate) static COMMAND: Key<CommandLine> = Key::new(
     "Program and arguments that the agent launches and restarts, without a shell. If empty, the app is started by other means.",
 );
 
+pub(crate) static UNIT: Key<Unit> = Key::new(
+    id("unit"),
+    Initial::Unset {
+        example: "shop.service",
+    },
+    "The app's systemd service, which the agent starts and stops in place of a command. The agent must run as root.",
+)
+.with_flag("--app-unit");
+
+pub(crate) static WORKING_DIR: Key<PathBuf> = Key::new(
+    id("working_dir"),
+    Initial::Unset {
+        example: "/srv/app",
+    },
+    "The working directory of the command and the jobs; by default the agent's.",
+);
+
+pub(crate) static ENVIRONMENT_FILE: Key<PathBuf> = Key::new(
+    id("environment_file"),
+    Initial::Unset {
+        example: "/etc/app.env",
+    },
+    "A file of this host whose NAME=value lines are added to the environment of the command and the jobs. It is read when the agent starts.",
+);
+
 pub(crate) static ENVIRONMENT: Key<FileId> = Key::new(
     id("environment"),
     Initial::Unset {
@@ -179,7 +208,8 @@ pub(crate) static RUN_ON: Key<RunOn> = Key::new(
     id("run_on"),
     Initial::Default("all"),
     "all: every node serves requests; writer: only the writer does, and only it launches the command.",
-);
+)
+.with_flag("--run-on");
 
 pub(crate) static DIRECTORIES: Key<Directories> = Key::new(
     id("directories"),
@@ -192,4 +222,10 @@ pub(crate) static IGNORE: Key<Vec<Text>> = Key::new(
     id("ignore"),
     Initial::Default(""),
     "Patterns of files and directories in them that stay local, such as [\"*.tmp\", \"cache/\"].",
+);
+
+pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
+    id("dismiss"),
+    Initial::Default(""),
+    "State of the app that need not be replicated, and is not reported: paths, server addresses, \"locks\" or \"conflicts\". Each finding names its entry.",
 );

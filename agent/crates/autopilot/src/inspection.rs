@@ -1,0 +1,116 @@
+//! Keeps inspecting this node's app, and reports its state that no setting covers.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::inspection::Inspection;
+use basic_agent_api_types::rfc3339;
+use basic_agent_config::{Loaded, RunOn};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_inspect::coverage::{self, Inspector};
+use basic_directories::Directories;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+const FIRST_DELAY: Duration = Duration::from_secs(2);
+const INTERVAL_MIN: Duration = Duration::from_secs(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// The interval is this many times as long as an inspection took, which bounds the cost on a large host.
+const IDLE_RATIO: u32 = 200;
+/// This many file conflicts in a day are no accident.
+const RECURRING_CONFLICTS: u64 = 3;
+
+/// The results of the inspections.
+#[derive(Debug)]
+pub struct Inspections {
+    node: String,
+    settings: watch::Receiver<Loaded>,
+    directories: Option<Directories>,
+    /// Nothing is dismissed here, so that a reload takes effect at once.
+    last: watch::Sender<Inspection>,
+}
+
+impl Inspections {
+    /// There are no results until [`Inspections::run`] runs.
+    pub fn new(
+        node: &str,
+        settings: watch::Receiver<Loaded>,
+        directories: Option<Directories>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: node.to_owned(),
+            settings,
+            directories,
+            last: watch::Sender::default(),
+        })
+    }
+
+    /// Returns only if an inspection panics.
+    pub async fn run(self: Arc<Self>) {
+        let loaded = self.settings.borrow().clone();
+        let mut inspector = Inspector::new(&loaded.config, loaded.application());
+        let mut interval = FIRST_DELAY;
+        loop {
+            sleep(interval).await;
+            let began = Instant::now();
+            let Ok((outcome, returned)) =
+                spawn_blocking(move || (inspector.inspect(), inspector)).await
+            else {
+                return;
+            };
+            inspector = returned;
+            interval = (began.elapsed() * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            let mut inspection = Inspection::default();
+            inspection.at = Some(rfc3339(SystemTime::now()));
+            match outcome {
+                Ok(findings) => inspection.findings = findings,
+                Err(hidden) => {
+                    inspection.skipped = Some(hidden.to_string());
+                    inspection.next = hidden.remedy().map(str::to_owned);
+                }
+            }
+            self.last.send_replace(inspection);
+        }
+    }
+
+    /// The last result.
+    pub fn report(&self) -> Inspection {
+        let (mut inspection, settings) = (self.last.borrow().clone(), self.settings.borrow());
+        let application = settings.application();
+        let directories = self.directories.iter().flat_map(Directories::status);
+        let worst = directories.max_by_key(|directory| directory.recent_conflicts);
+        let conflicts = worst
+            .filter(|it| {
+                application.run_on == RunOn::All && it.recent_conflicts >= RECURRING_CONFLICTS
+            })
+            .map(|it| coverage::recurring_conflicts(&it.path, it.recent_conflicts));
+        (inspection.dismissed, inspection.findings) =
+            (inspection.findings.drain(..).chain(conflicts))
+                .map(|finding| finding.about(&self.node))
+                .partition(|finding| coverage::is_dismissed(finding, &application.dismiss));
+        inspection
+    }
+}
+
+impl Monitored for Inspections {
+    fn findings(&self) -> Vec<Finding> {
+        self.report().findings
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let report = self.report();
+        encoder.flag(
+            "app_inspected",
+            "Whether the last attempt to inspect the app succeeded.",
+            report.at.is_some() && report.skipped.is_none(),
+        )?;
+        encoder.gauge(
+            "app_unreplicated",
+            "Findings about state of the app that no setting covers.",
+            report.findings.len(),
+        )
+    }
+}

@@ -1,0 +1,320 @@
+//! Shows a plan, asks, and carries it out.
+
+use std::fs::{self, DirBuilder};
+use std::io::{IsTerminal as _, stdin};
+use std::os::unix::fs::{DirBuilderExt as _, chown};
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::Loaded;
+use basic_agent_inspect::coverage::Inspector;
+use basic_agent_inspect::process::Process;
+use basic_agent_inspect::roots::Account;
+use basic_agent_wiring::choices::INSTALLATION_FILE;
+use basic_membership::replace::replace;
+
+use super::plan::Plan;
+use super::undo::{Undo, line};
+use super::{DetectError, Request, Result, about, launch, refuse, units, verify};
+use crate::output::{Output, shown};
+use crate::service::{self, Service};
+use crate::settings::sqlite_file;
+use crate::setup::{NewNode, quoted};
+use crate::takeover::Takeover;
+use crate::{CliError, preflight};
+
+/// A confirmed plan that is being carried out.
+pub(crate) struct Chores {
+    plan: Plan,
+    undo: Undo,
+    /// The app's unit and its sockets.
+    app_units: Vec<String>,
+    takeover: Takeover,
+    is_first: bool,
+}
+
+impl Chores {
+    /// Makes the changes that leave the app running.
+    pub(super) fn begin(
+        request: &Request,
+        mut plan: Plan,
+        node: &NewNode,
+        undo: Undo,
+        output: &mut Output,
+    ) -> Result<Self> {
+        let (config, application) = (&node.loaded.config, node.loaded.application());
+        let is_first = request.cluster.is_none();
+        for left in Inspector::new(config, application)
+            .inspect()
+            .unwrap_or_default()
+        {
+            plan.note(format!("{}: {}", left.fact, left.next));
+        }
+        plan.show(output);
+        let has_data = !application.directories.is_empty() || sqlite_file(&node.loaded).is_some();
+        let takeover = Takeover {
+            processes: plan.processes.clone(),
+            // A member's files may be the only copy of something.
+            sets_aside: !is_first && has_data && !config.node.data_dir.exists(),
+        };
+        let app_units = application
+            .unit
+            .as_deref()
+            .map(units::with_sockets)
+            .unwrap_or_default();
+        let mut this = Self {
+            plan,
+            undo,
+            app_units,
+            takeover,
+            is_first,
+        };
+        if request.checks {
+            verify::ports(&node.loaded, output)?;
+        }
+        this.confirm(request, node, output)?;
+
+        this.write_files(node)?;
+        if let Some(account) = &this.plan.account {
+            account.create(&mut this.undo)?;
+        }
+        if request.checks {
+            preflight::check_paths(&node.loaded, output)?;
+            verify::database(&node.loaded, is_first, output)?;
+        }
+        Ok(this)
+    }
+
+    fn confirm(&self, request: &Request, node: &NewNode, output: &mut Output) -> Result<()> {
+        let mut steps = vec![format!("write {}", node.file.display())];
+        let account = self.plan.account.iter();
+        steps.extend(account.map(|it| {
+            format!(
+                "create the database administrator {} for the agent",
+                it.name
+            )
+        }));
+        let when = if request.is_service {
+            ""
+        } else {
+            " when the agent first starts"
+        };
+        if request.is_service {
+            let (app, server) = (self.app_units.iter(), self.plan.server_units.iter());
+            steps.extend(app.map(|unit| {
+                format!("stop and disable {unit}; the agent starts it where the app runs")
+            }));
+            steps.extend(
+                server.map(|unit| format!("stop and mask {unit}; the agent runs the server")),
+            );
+        }
+        let processes = self.takeover.processes.iter();
+        steps
+            .extend(processes.map(|process| {
+                format!("stop {process}{when}; the agent launches it from then on")
+            }));
+        let saved = Takeover::saved_in(&self.plan.data_dir);
+        if self.takeover.sets_aside {
+            steps.push(format!(
+                "move this host's own files in those paths to {}{when}, and copy the cluster's",
+                saved.display()
+            ));
+        }
+        if node.loaded.config.database.auto_adopt() && sqlite_file(&node.loaded).is_none() {
+            steps.push(format!(
+                "save this host's own database{when}, and copy the cluster's"
+            ));
+        }
+        if request.is_service {
+            steps.push("enable and start basic-agent.service".to_owned());
+        }
+        output.remark("To do:");
+        steps
+            .iter()
+            .for_each(|step| output.remark(format_args!("  - {}", shown(step))));
+        if request.is_confirmed {
+            Ok(())
+        } else if !stdin().is_terminal() {
+            Err(refuse(
+                "there is no terminal to ask on",
+                "check the above, and repeat with --yes",
+            ))
+        } else if output.confirms() {
+            Ok(())
+        } else {
+            Err(refuse(
+                "that was not confirmed",
+                "flags override what was found; see --help",
+            ))
+        }
+    }
+
+    fn write_files(&mut self, node: &NewNode) -> Result<()> {
+        let (file, data_dir) = (&node.file, &self.plan.data_dir);
+        if file.exists() {
+            let old = file.with_added_extension("old");
+            fs::copy(file, &old).map_err(about(&old))?;
+            self.undo
+                .push(format!("cp {} {}", quoted(&old), quoted(file)))?;
+        } else {
+            self.undo.push(format!("rm -f {}", quoted(file)))?;
+        }
+        if !data_dir.exists() {
+            self.undo.push(format!("rm -rf {}", quoted(data_dir)))?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(data_dir)
+                .map_err(about(data_dir))?;
+        }
+        let installation = serde_json::to_string(&self.plan.installation).unwrap_or_default();
+        let installation = (data_dir.join(INSTALLATION_FILE), installation);
+        for (path, content) in self.plan.secrets.iter().chain([&installation]) {
+            replace(path, content.as_bytes()).map_err(about(path))?;
+        }
+        self.create_directories(&node.loaded)
+    }
+
+    /// An app that has never run on this host has not created them.
+    fn create_directories(&mut self, loaded: &Loaded) -> Result<()> {
+        let owner = self
+            .plan
+            .installation
+            .user
+            .as_deref()
+            .and_then(Account::find);
+        let beside_database = sqlite_file(loaded).and_then(|file| Some(file.parent()?.to_owned()));
+        let wanted = loaded
+            .application()
+            .directories
+            .values()
+            .chain(&beside_database);
+        for directory in wanted.filter(|_| !self.is_first) {
+            let missing = Vec::from_iter(directory.ancestors().take_while(|path| !path.exists()));
+            for path in missing.into_iter().rev() {
+                self.undo.push(format!("rmdir {}", quoted(path)))?;
+                fs::create_dir(path).map_err(about(path))?;
+                if let Some(owner) = owner
+                    .as_ref()
+                    .filter(|_| rustix::process::geteuid().is_root())
+                {
+                    chown(path, Some(owner.user), Some(owner.group)).map_err(about(path))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Hands the app to the agent. The configuration file must have been written.
+    pub(crate) fn finish(
+        mut self,
+        node: &NewNode,
+        service: Option<Service>,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let Some(service) = service else {
+            return Ok(self.leave_to_operator(output)?);
+        };
+        for unit in &self.app_units {
+            units::disable(unit, &mut self.undo)?;
+        }
+        for process in self
+            .is_first
+            .then(|| self.takeover.processes.split_off(0))
+            .unwrap_or_default()
+        {
+            self.undo.push(relaunch(&process))?;
+            crate::takeover::stop(&process)
+                .map_err(|error| DetectError::Failed(error.to_string()))?;
+        }
+        for unit in &self.plan.server_units {
+            units::mask(unit, &mut self.undo)?;
+        }
+        self.takeover
+            .write(&self.plan.data_dir)
+            .map_err(about(&self.plan.data_dir))?;
+        self.undo.push(uninstall(node)?)?;
+        service.install(output)?;
+        output.remark("starting the service; `journalctl -u basic-agent` has its log");
+        let start = ["systemctl", "restart", "--no-block", service::UNIT];
+        if self.is_first {
+            self.undo.run(&start)?;
+            verify::service(&node.loaded, Some(self.plan.front_page_works))?;
+            self.undo.commit()?;
+        } else {
+            // Once it has started, the node is a member, and only the cluster can undo that.
+            self.undo.commit()?;
+            service::run(&start)?;
+            verify::service(&node.loaded, None)?;
+        }
+        output.remark("the node is ready; check the cluster with `basic-agent status`");
+        Ok(())
+    }
+
+    fn leave_to_operator(self, output: &mut Output) -> Result<()> {
+        self.takeover
+            .write(&self.plan.data_dir)
+            .map_err(about(&self.plan.data_dir))?;
+        let (app, server) = (line(&self.app_units), line(&self.plan.server_units));
+        if !app.is_empty() || !server.is_empty() {
+            output.remark("before you start the agent, as root, run what --service would have:");
+        }
+        if !app.is_empty() {
+            output.remark(format_args!("  systemctl disable --now {app}"));
+        }
+        if !server.is_empty() {
+            output.remark(format_args!(
+                "  systemctl stop {server}\n  systemctl mask {server}"
+            ));
+        }
+        self.undo.commit()
+    }
+}
+
+/// The command that removes the service, and what the agent has added to the database.
+fn uninstall(node: &NewNode) -> Result<String> {
+    let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
+    let mut commands = vec![line(&[
+        "systemctl",
+        "disable",
+        "--quiet",
+        "--now",
+        service::UNIT,
+    ])];
+    if node.loaded.config.database.url.is_some() {
+        let (own, file) = (quoted(&own), quoted(&node.file));
+        commands.push(format!(
+            "{own} database uninstall --config {file} >/dev/null"
+        ));
+    }
+    commands.push(format!(
+        "rm -f {}; systemctl daemon-reload",
+        service::DROP_IN
+    ));
+    Ok(commands.join("\n"))
+}
+
+/// The command that starts a process again as it was, without the guardian's lock and ignored signals.
+fn relaunch(process: &Process) -> String {
+    let user = Account::find(&process.user().unwrap_or(0).to_string());
+    let (user, group) = user.map_or((0, 0), |account| (account.user, account.group));
+    let mut words = Vec::from(["setsid", "--fork", "setpriv", "--init-groups"].map(str::to_owned));
+    words.extend([format!("--reuid={user}"), format!("--regid={group}")]);
+    words.extend(["env", "--default-signal", "--ignore-environment"].map(str::to_owned));
+    words.extend(
+        launch::variables(process)
+            .iter()
+            .map(|(name, value)| format!("{name}={value}")),
+    );
+    words.extend(launch::command_of(process).unwrap_or_else(|| process.arguments()));
+    let output = fs::read_link(format!("/proc/{}/fd/1", process.pid))
+        .ok()
+        .filter(|path| path.is_file());
+    format!(
+        "[ \"$(cat /proc/{}/comm 2>/dev/null)\" = {} ] || (cd {} && {} </dev/null >>{} 2>&1 3>&-)",
+        process.pid,
+        quoted(process.name.as_ref()),
+        quoted(&process.directory().unwrap_or_else(|| "/".into())),
+        line(&words),
+        quoted(&output.unwrap_or_else(|| PathBuf::from("/dev/null"))),
+    )
+}

@@ -1,0 +1,61 @@
+//! Blocking GET requests to the app.
+
+use std::time::Duration;
+
+use basic_agent_config::{AppUrl, Config};
+use basic_agent_wiring::settings;
+use basic_balancer::Target;
+use http::HeaderMap;
+use tokio::runtime::{Builder, Runtime};
+
+use super::{Result, refuse};
+use crate::CliError;
+use crate::doctor::fetch::{self, GetError, HttpResponse};
+
+/// Some servers load the app on its first request.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Client {
+    pub(super) url: AppUrl,
+    target: Target,
+    headers: HeaderMap,
+    runtime: Runtime,
+}
+
+impl Client {
+    pub(super) fn new(config: &Config) -> Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(CliError::Runtime)?;
+        let target = runtime.block_on(settings::app(config));
+        Ok(Self {
+            url: config.app.url.clone(),
+            target: target.map_err(|error| refuse(error.to_string(), "correct --app"))?,
+            headers: config.app.probe_options().headers,
+            runtime,
+        })
+    }
+
+    pub(super) fn get(&self, path: &str) -> Result<HttpResponse, GetError> {
+        let host = self.url.host_port().map(ToString::to_string);
+        let host = host.unwrap_or_else(|| self.target.host());
+        let headers = self.headers.clone();
+        self.runtime
+            .block_on(fetch::get_with(&self.target, &host, path, headers, TIMEOUT))
+    }
+
+    /// Requests the front page. A redirect's path is requested from this app, whatever host it names.
+    pub(super) fn front_page(&self) -> Result<HttpResponse, GetError> {
+        let first = self.get("/")?;
+        let location = first
+            .header("location")
+            .filter(|_| first.status.is_redirection());
+        let path = location.map(|location| match location.split_once("://") {
+            Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
+            None => location.trim_start_matches('/'),
+        });
+        match path {
+            Some(path) => self.get(&format!("/{path}")).or(Ok(first.clone())),
+            None => Ok(first),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! What the app's command line, environment and configuration files say about its state.
+//!
+//! The values may be secrets. Only paths that exist and the addresses of databases leave this module.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use basic_agent_inspect::app::{App, Usage};
+use basic_agent_inspect::names::{self, file_name};
+use basic_agent_inspect::roots::{Roots, children, program_names};
+use basic_sql::DatabaseUrl;
+
+use super::directories::entries as entries_of;
+use super::{launch, units};
+
+const FILES_MAX: usize = 32;
+const FILE_BYTES_MAX: u64 = 256 << 10;
+/// Words in the names of configuration files beside a program.
+const FILE_WORDS: [&str; 4] = ["config", "settings", ".env", ".conf"];
+
+pub(super) struct Configuration {
+    pub(super) files: Vec<PathBuf>,
+    /// The names and values of options, variables and lines.
+    entries: Vec<(String, String)>,
+    directory: PathBuf,
+}
+
+impl Configuration {
+    pub(super) fn read(app: &App, usage: &Usage, roots: &Roots) -> Self {
+        let (directory, arguments) = (
+            app.main.directory().unwrap_or_default(),
+            app.main.arguments(),
+        );
+        let mut entries = launch::variables(&app.main);
+        for (place, pair) in arguments.windows(2).enumerate() {
+            entries.push(
+                match pair[1]
+                    .split_once('=')
+                    .filter(|(name, _)| !name.contains(':'))
+                {
+                    Some((name, value)) => (name.to_owned(), value.to_owned()),
+                    None if pair[0].starts_with('-') => (pair[0].clone(), pair[1].clone()),
+                    None => (format!("argument {place}"), pair[1].clone()),
+                },
+            );
+        }
+        let is_configuration = |name: &str| {
+            FILE_WORDS
+                .iter()
+                .any(|word| name.to_ascii_lowercase().contains(word))
+        };
+        let named = entries.iter().filter(|(name, value)| {
+            is_configuration(name) || is_configuration(value) || name == "-c"
+        });
+        let mut files: BTreeSet<_> = named.map(|(_, value)| directory.join(value)).collect();
+        files.extend(
+            app.main
+                .unit()
+                .iter()
+                .flat_map(|unit| units::environment_files(unit)),
+        );
+        for name in program_names(app, usage) {
+            let own = Path::new("/etc").join(&name);
+            files.extend(children(&own).chain([own]).flat_map(|it| entries_of(&it)));
+            files.insert(format!("/etc/{name}.conf").into());
+        }
+        let beside = roots.iter().flat_map(|root| entries_of(&root.path));
+        files.extend(beside.filter(|path| is_configuration(file_name(path))));
+
+        let is_small = |path: &PathBuf| {
+            path.metadata()
+                .is_ok_and(|it| it.is_file() && it.len() <= FILE_BYTES_MAX)
+        };
+        let is_sample = |path: &PathBuf| {
+            ["example", "sample", "dist"]
+                .iter()
+                .any(|word| file_name(path).contains(word))
+        };
+        let files = files
+            .into_iter()
+            .filter(|path| is_small(path) && !is_sample(path));
+        let files: Vec<_> = files.take(FILES_MAX).collect();
+        for file in &files {
+            let text = fs::read(file).unwrap_or_default();
+            entries.extend(
+                String::from_utf8_lossy(&text)
+                    .lines()
+                    .filter_map(parse_line),
+            );
+        }
+        Self {
+            files,
+            entries,
+            directory,
+        }
+    }
+
+    /// Adds the directories for data and of SQLite files.
+    pub(super) fn add_roots(&self, roots: &mut Roots) {
+        const REASON: &str = "the app's configuration names it";
+        for (name, path) in self.paths() {
+            if path.is_dir() && names::means_state(&name) {
+                roots.add(&path, REASON, true);
+            } else if let Some(parent) = path.parent().filter(|_| names::is_database(&path)) {
+                roots.add(parent, REASON, false);
+            }
+        }
+    }
+
+    /// The values that are paths of this host, by their names. The working directory has the empty name.
+    pub(super) fn paths(&self) -> BTreeMap<String, PathBuf> {
+        let path = |(name, value): &(String, String)| {
+            let url = value.parse::<DatabaseUrl>().ok();
+            let value = url
+                .as_ref()
+                .and_then(DatabaseUrl::sqlite_path)
+                .unwrap_or(value);
+            let path = self.directory.join(value).canonicalize().ok();
+            Some((name.clone(), path.filter(|_| !value.is_empty())?))
+        };
+        let own = (String::new(), self.directory.clone());
+        self.entries.iter().filter_map(path).chain([own]).collect()
+    }
+
+    /// The URLs of database servers.
+    pub(super) fn urls(&self) -> Vec<DatabaseUrl> {
+        let url = |(_, value): &(String, String)| {
+            // As in `jdbc:postgresql://`, `postgresql+psycopg://` and `mysql2://`.
+            let plain =
+                value
+                    .trim_start_matches("jdbc:")
+                    .split_once("://")
+                    .map(|(scheme, rest)| {
+                        format!(
+                            "{}://{rest}",
+                            scheme.split(['+', '2']).next().unwrap_or(scheme)
+                        )
+                    });
+            let url: DatabaseUrl = plain.as_ref().unwrap_or(value).parse().ok()?;
+            url.endpoint().is_some().then_some(url)
+        };
+        self.entries.iter().filter_map(url).collect()
+    }
+
+    /// Whether a value is the name of this database.
+    pub(super) fn names_database(&self, name: &str) -> bool {
+        self.entries.iter().any(|(_, value)| value == name)
+            || (self.urls().iter()).any(|url| url.endpoint().is_some_and(|it| it.name == name))
+    }
+}
+
+/// Reads `name = value` as INI, TOML, YAML, JSON, shell and PHP files have it.
+fn parse_line(line: &str) -> Option<(String, String)> {
+    let line = line.trim_start_matches('\u{feff}').trim();
+    if line.starts_with(['#', ';', '/', '*']) {
+        return None;
+    }
+    let (name, value) = line.split_once(['=', ':', ','])?;
+    let value = value.trim_start_matches('>').trim();
+    let value = match value.chars().next() {
+        Some(quote @ ('"' | '\'')) => value[1..].split(quote).next()?,
+        _ => value.split(" #").next()?.trim_end_matches([',', ';', ' ']),
+    };
+    Some((
+        name.trim_matches([' ', '"', '\'']).to_owned(),
+        value.to_owned(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_read_from_the_usual_formats() {
+        for line in [
+            "data = /srv/梁",
+            "\u{feff}data=\"/srv/梁\"\r",
+            "  data: /srv/梁 # uploads",
+            "\"data\": \"/srv/梁\",",
+            "$data = '/srv/梁';",
+            "'data' => '/srv/梁',",
+            "define('DATA', '/srv/梁');",
+        ] {
+            let (name, value) = parse_line(line).unwrap();
+            assert!(names::means_state(&name), "{line}");
+            assert_eq!(value, "/srv/梁", "{line}");
+        }
+        for line in ["# data = /srv", "// data = /srv", "", "[data]"] {
+            assert_eq!(parse_line(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_urls_of_other_drivers_are_understood() {
+        let values = [
+            "jdbc:postgresql://db/a",
+            "postgresql+psycopg://u:p@db/a",
+            "mysql2://db/a",
+            "https://db/a",
+        ];
+        let configuration = Configuration {
+            files: Vec::new(),
+            entries: values.map(|value| (String::new(), value.to_owned())).into(),
+            directory: "/".into(),
+        };
+        assert_eq!(configuration.urls().len(), 3);
+        assert!(configuration.names_database("a"));
+    }
+}

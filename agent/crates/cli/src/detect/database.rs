@@ -1,0 +1,251 @@
+//! Chooses the database to replicate, and its topology.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+
+use basic_agent_inspect::service::{Server, Service};
+use basic_agent_inspect::sockets::{self, Address};
+use basic_sql::{DatabaseUrl, Endpoint};
+
+use super::observe::Observed;
+use super::plan::{Plan, as_text};
+use super::server::LocalServer;
+use super::{NO_DATABASE, Request, Result, refuse};
+
+const NAME_IT: &str = "name the one to replicate with --database sqlite:PATH, postgres://127.0.0.1:PORT/NAME or mysql://127.0.0.1:PORT/NAME, or give --database none";
+
+/// A server that the app uses.
+pub(super) struct Used {
+    pub(super) service: Service,
+    pub(super) address: Address,
+    /// `None` if it is not on this host, or not visible.
+    pub(super) server: Option<Server>,
+    why: &'static str,
+}
+
+pub(super) fn decide(
+    plan: &mut Plan,
+    request: &Request,
+    observed: Option<&Observed>,
+) -> Result<()> {
+    match (request.value("database.url"), observed) {
+        (Some(NO_DATABASE), _) | (None, None) => Ok(()),
+        (Some(given), _) => decide_given(plan, request, given, observed),
+        (None, Some(observed)) => detect(plan, request, observed),
+    }
+}
+
+fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
+    let (used, files) = (used_servers(observed), &observed.files);
+    if used.len() > 1 || !used.is_empty() && !files.databases.is_empty() {
+        let servers = used
+            .iter()
+            .map(|it| format!("{} at {}", it.service, it.address));
+        let all = servers.chain(
+            files
+                .databases
+                .iter()
+                .map(|path| path.display().to_string()),
+        );
+        let what = format!(
+            "the app has several databases, and they cannot all be replicated: {}",
+            Vec::from_iter(all).join(", ")
+        );
+        return Err(refuse(what, NAME_IT));
+    } else if let Some(used) = used.first() {
+        return decide_server(plan, request, used, None, Some(observed));
+    }
+    // The others are replicated with their directories.
+    let size = |path: &&PathBuf| path.metadata().map_or(0, |it| it.len());
+    if let Some(path) = files.databases.iter().rev().max_by_key(size) {
+        return decide_sqlite(
+            plan,
+            request,
+            as_text(path)?,
+            "the app has it open, or has written to it",
+        );
+    }
+    if let Some(server) = observed
+        .servers
+        .iter()
+        .find(|server| LocalServer::may_be_used(server))
+    {
+        let what = format!(
+            "it is unknown whether the app uses the database server on this host, {}",
+            server.process
+        );
+        return Err(refuse(what, NAME_IT));
+    }
+    match files.idle_databases.iter().rev().max_by_key(size) {
+        Some(path) => decide_sqlite(plan, request, as_text(path)?, "it is among the app's files"),
+        None => {
+            plan.found(
+                "database",
+                "none",
+                "the app was not seen to use one; otherwise give --database",
+            );
+            Ok(())
+        }
+    }
+}
+
+/// Those that it was connected to, or else those that its configuration names.
+pub(super) fn used_servers(observed: &Observed) -> Vec<Used> {
+    let connections = observed
+        .usage
+        .connections
+        .iter()
+        .filter(|it| it.service.is_sql());
+    let mut used: Vec<_> = connections
+        .map(|it| {
+            Used::at(
+                it.service,
+                it.address.clone(),
+                &observed.servers,
+                "the app connects to it",
+            )
+        })
+        .collect();
+    if used.is_empty() && observed.files.databases.is_empty() {
+        let urls = observed.configuration.urls();
+        let named = urls.iter().filter_map(DatabaseUrl::endpoint);
+        used.extend(
+            named.map(|it| Used::of(it, &observed.servers, "the app's configuration names it")),
+        );
+    }
+    let pid = |it: &Used| it.server.as_ref().map(|server| server.process.pid);
+    used.sort_by_key(pid);
+    used.dedup_by(|one, other| {
+        one.address == other.address || pid(one).is_some() && pid(one) == pid(other)
+    });
+    used
+}
+
+fn decide_given(
+    plan: &mut Plan,
+    request: &Request,
+    given: &str,
+    observed: Option<&Observed>,
+) -> Result<()> {
+    // The settings report an invalid URL, without its password.
+    let Ok(url) = given.parse::<DatabaseUrl>() else {
+        return Ok(());
+    };
+    let Some(endpoint) = url.endpoint() else {
+        return decide_sqlite(
+            plan,
+            request,
+            url.sqlite_path().unwrap_or_default(),
+            "as given",
+        );
+    };
+    if request.value("database.topology") == Some("shared") {
+        return Ok(());
+    }
+    let mut used = Used::of(endpoint, &Server::all(&sockets::streams()), "as given");
+    // How the app itself reaches that server decides whether the relay can take its place.
+    let seen = observed.map(used_servers).unwrap_or_default();
+    if let Some(seen) = seen.into_iter().find(|it| {
+        used.server
+            .as_ref()
+            .is_some_and(|own| own.is_at(&it.address))
+    }) {
+        used.address = seen.address;
+    }
+    decide_server(plan, request, &used, Some(endpoint), observed)
+}
+
+fn decide_sqlite(plan: &mut Plan, request: &Request, path: &str, why: &str) -> Result<()> {
+    // By pages, only one node can have the database open.
+    let usual = if plan.get("app", "run_on") == Some("all") {
+        "per-node"
+    } else {
+        "primary"
+    };
+    let topology = request.value("database.topology").unwrap_or(usual);
+    plan.set("database", "url", format!("sqlite:{path}"));
+    plan.set("database", "topology", topology);
+    plan.found(
+        "database",
+        format!("SQLite in {path}, with topology {topology}"),
+        why,
+    );
+    Ok(())
+}
+
+fn decide_server(
+    plan: &mut Plan,
+    request: &Request,
+    used: &Used,
+    given: Option<Endpoint<'_>>,
+    observed: Option<&Observed>,
+) -> Result<()> {
+    let mut server = LocalServer::of(used)?;
+    let topology = request.value("database.topology").unwrap_or("primary");
+    let name = match given {
+        Some(given) => given.name.to_owned(),
+        None => server.database_of(observed.map(|it| &it.configuration))?,
+    };
+    plan.found(
+        "database",
+        format!(
+            "{name} on {} at {}, with topology {topology}",
+            used.service, used.address
+        ),
+        used.why,
+    );
+    plan.set("database", "topology", topology);
+    if topology == "primary" {
+        if matches!(used.address, Address::Unix(_)) {
+            server.check_socket_login(observed.and_then(|it| it.account.as_ref()))?;
+        }
+        server.take_over(plan)?;
+    } else if topology == "per-node" {
+        // Scripts and drivers assume consecutive ids, and the fenced writer makes the stride needless.
+        plan.set("database", "id_stride", false);
+    }
+    match given.filter(|given| !given.user.is_empty()) {
+        Some(_) => Ok(()),
+        None => server.plan_account(plan, &name),
+    }
+}
+
+impl Used {
+    fn at(service: Service, address: Address, servers: &[Server], why: &'static str) -> Self {
+        let is_local = match &address {
+            Address::Ip(address) => std::net::UdpSocket::bind((address.ip(), 0)).is_ok(),
+            _ => true,
+        };
+        let server = servers
+            .iter()
+            .find(|it| is_local && it.is_at(&address))
+            .cloned();
+        Self {
+            service,
+            address,
+            server,
+            why,
+        }
+    }
+
+    pub(super) fn of(endpoint: Endpoint<'_>, servers: &[Server], why: &'static str) -> Self {
+        let service = if endpoint.is_postgres {
+            Service::Postgres
+        } else {
+            Service::Mysql
+        };
+        let address = match endpoint.host.starts_with('/') {
+            true if endpoint.is_postgres => {
+                Address::Unix(format!("{}/.s.PGSQL.{}", endpoint.host, endpoint.port).into())
+            }
+            true => Address::Unix(endpoint.host.into()),
+            false => {
+                let resolved = (endpoint.host, endpoint.port).to_socket_addrs();
+                // A name that does not resolve is no address of this host, and neither is this one.
+                let unknown = SocketAddr::from(([192, 0, 2, 0], endpoint.port));
+                Address::Ip(resolved.ok().and_then(Iterator::min).unwrap_or(unknown))
+            }
+        };
+        Self::at(service, address, servers, why)
+    }
+}

@@ -1,0 +1,388 @@
+//! Chooses the directories to replicate.
+//!
+//! Replicating too much can be undone, and losing a file cannot. So a directory that the app can write to and that
+//! holds no code is taken whole, even if nothing in it has changed lately.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use basic_agent_inspect::names::{self, file_name};
+use basic_agent_inspect::roots::children;
+use toml_edit::{Array, InlineTable};
+
+use super::observe::Observed;
+use super::plan::{Plan, as_text};
+use super::recipe::Recipe;
+use super::{Request, Result, refuse};
+
+/// Directories that come with a program.
+const RESOURCES: [&str; 27] = [
+    "assets",
+    "bin",
+    "build",
+    "conf",
+    "config",
+    "dist",
+    "doc",
+    "docs",
+    "etc",
+    "fixtures",
+    "fonts",
+    "html",
+    "i18n",
+    "include",
+    "lang",
+    "lib",
+    "locale",
+    "locales",
+    "migrations",
+    "public",
+    "resources",
+    "share",
+    "static",
+    "templates",
+    "test",
+    "tests",
+    "views",
+];
+/// Files beside a program that are data if they have changed since it was installed.
+const DATA_EXTENSIONS: [&str; 5] = ["csv", "dat", "db", "json", "jsonl"];
+const NETWORK_FILE_SYSTEMS: [&str; 6] = ["nfs", "cifs", "smb", "ceph", "fuse.", "lustre"];
+/// How far below a program's directory code and data are looked for.
+const DEPTH_MAX: usize = 3;
+
+struct Chooser<'a> {
+    observed: &'a Observed,
+    /// The app's executable and script.
+    programs: Vec<PathBuf>,
+    /// The agent's data directory, which no replicated directory may contain.
+    data_dir: &'a Path,
+    /// Files that only their directory replicates.
+    state: BTreeSet<&'a Path>,
+    /// With the reasons.
+    chosen: BTreeMap<PathBuf, String>,
+    /// Paths in those that stay local.
+    local: BTreeSet<PathBuf>,
+}
+
+pub(super) fn decide(
+    plan: &mut Plan,
+    request: &Request,
+    observed: &Observed,
+    recipe: &Recipe,
+) -> Result<()> {
+    if request.has("app.directories") {
+        return Ok(());
+    }
+    let main = plan
+        .get("database", "url")
+        .and_then(|url| url.strip_prefix("sqlite:"))
+        .map(PathBuf::from);
+    let data_dir = plan.data_dir.clone();
+    let mut chooser = Chooser::new(observed, main.as_deref(), &data_dir);
+    for root in observed.roots.iter() {
+        chooser.consider(&root.path, &root.reason, root.is_for_data)?;
+    }
+    for path in recipe.directories(observed) {
+        chooser.chosen.insert(path, "a recipe names it".to_owned());
+    }
+    let Chooser {
+        chosen, mut local, ..
+    } = chooser;
+    local.extend(observed.files.locks.iter().chain([&request.file]).cloned());
+
+    let (mut named, mut ignore) = (InlineTable::new(), BTreeSet::new());
+    for (path, why) in &chosen {
+        if path
+            .ancestors()
+            .skip(1)
+            .any(|above| chosen.contains_key(above))
+        {
+            continue;
+        } else if is_on_network(path) {
+            plan.note(format!(
+                "{} is on a network file system, and is not replicated",
+                path.display()
+            ));
+            continue;
+        }
+        let name = Some(file_name(path).to_owned()).filter(|name| !named.contains_key(name));
+        named.insert(
+            name.unwrap_or(as_text(path)?[1..].replace('/', "-")),
+            as_text(path)?.into(),
+        );
+        plan.found("directory", path.display(), why);
+        let pattern =
+            |file: &PathBuf| Some(format!("/{}", file.strip_prefix(path).ok()?.to_str()?));
+        ignore.extend(
+            local
+                .iter()
+                .cloned()
+                .chain(runtime_files(path))
+                .filter_map(|it| pattern(&it)),
+        );
+        // A rotated log has a suffix.
+        ignore.extend(
+            observed
+                .usage
+                .logs
+                .iter()
+                .filter_map(pattern)
+                .map(|log| log + "*"),
+        );
+        plan.installation
+            .configuration
+            .retain(|file| !file.starts_with(path) || local.contains(file));
+        for file in observed
+            .usage
+            .files
+            .iter()
+            .filter(|it| it.starts_with(path) && observed.files.written.contains(*it))
+        {
+            plan.note(format!(
+                "the app keeps {} open, so its copies may be late or inconsistent",
+                file.display()
+            ));
+        }
+    }
+    if named.is_empty() {
+        plan.found(
+            "directory",
+            "none",
+            "no directory for files was seen; otherwise give --directory",
+        );
+        return Ok(());
+    }
+    ignore.extend(recipe.list("ignore").map(str::to_owned));
+    if !ignore.is_empty() {
+        plan.found(
+            "ignore",
+            Vec::from_iter(ignore.iter().cloned()).join(" "),
+            "code, logs, locks and the like",
+        );
+        plan.set("app", "ignore", Array::from_iter(ignore));
+    }
+    plan.set("app", "directories", named);
+    Ok(())
+}
+
+impl<'a> Chooser<'a> {
+    fn new(observed: &'a Observed, main: Option<&Path>, data_dir: &'a Path) -> Self {
+        let process = &observed.app.main;
+        let directory = process.directory().unwrap_or_default();
+        let script = process.arguments().into_iter().skip(1).take(1);
+        let script = script.filter_map(|word| directory.join(word).canonicalize().ok());
+        let script =
+            script.filter(|path| path.is_file() && (names::is_code(path) || is_executable(path)));
+        let state = observed
+            .files
+            .written
+            .iter()
+            .chain(&observed.files.databases);
+        Self {
+            observed,
+            programs: script.chain(process.program()).collect(),
+            data_dir,
+            state: state
+                .map(|path| &**path)
+                .filter(|path| Some(*path) != main)
+                .collect(),
+            chosen: BTreeMap::new(),
+            local: BTreeSet::new(),
+        }
+    }
+
+    fn consider(&mut self, root: &Path, reason: &str, is_for_data: bool) -> Result<()> {
+        if self.may_be_whole(root) && (is_for_data || !has_code(root, DEPTH_MAX)) {
+            if self.may_write(root) && (is_for_data || !is_resource(root) || self.has_state(root)) {
+                self.chosen.insert(root.to_owned(), reason.to_owned());
+            } else {
+                self.search(root, 0);
+            }
+            return Ok(());
+        }
+        self.search(root, 0);
+        let entries = entries(root);
+        let loose = entries
+            .iter()
+            .find(|it| self.state.contains(&***it) || self.is_changed_data(it, &entries));
+        let why = match loose {
+            Some(file) if self.data_dir.starts_with(root) => {
+                let what = format!(
+                    "{} must be replicated, but its directory would hold the agent's own data",
+                    file.display()
+                );
+                return Err(refuse(
+                    what,
+                    "run this in another directory, or give --data-dir",
+                ));
+            }
+            Some(file) => format!("the app keeps {} beside its program", file_name(file)),
+            None if self.is_reserved(root) && !self.data_dir.starts_with(root) => reason.to_owned(),
+            None => return Ok(()),
+        };
+        for entry in &entries {
+            let is_program = match entry.is_dir() {
+                true => !self.chosen.keys().any(|it| it.starts_with(entry)),
+                false => {
+                    !self.state.contains(&**entry)
+                        && (names::is_code(entry)
+                            || is_executable(entry)
+                            || self.observed.configuration.files.contains(entry))
+                }
+            };
+            self.local.extend(is_program.then(|| entry.clone()));
+        }
+        self.chosen.insert(root.to_owned(), why);
+        Ok(())
+    }
+
+    /// Chooses among the subdirectories of a program's directory.
+    fn search(&mut self, directory: &Path, depth: usize) {
+        for child in
+            children(directory).filter(|it| !it.is_symlink() && !names::is_disposable_directory(it))
+        {
+            let why = if !self.may_write(&child) || !self.may_be_whole(&child) {
+                None
+            } else if self.state.iter().any(|file| file.parent() == Some(&child)) {
+                Some("the app has written to it")
+            } else if names::means_state(file_name(&child))
+                && !entries(&child)
+                    .iter()
+                    .any(|it| names::is_code(it) && file_name(it) != "index.php")
+            {
+                Some("it is named like a directory for data")
+            } else if self.is_reserved(&child) {
+                Some("it belongs to the app's user, unlike the program")
+            } else if is_resource(&child) || has_code(&child, DEPTH_MAX) {
+                None
+            } else if self.has_state(&child) {
+                Some("the app has written to it")
+            } else {
+                (depth == 0 && !file_name(&child).starts_with('.'))
+                    .then_some("the app can write to it, and it holds no code")
+            };
+            match why {
+                Some(why) => drop(self.chosen.insert(child, why.to_owned())),
+                None if depth < DEPTH_MAX || self.has_state(&child) => {
+                    self.search(&child, depth + 1)
+                }
+                None => {}
+            }
+        }
+    }
+
+    fn has_state(&self, directory: &Path) -> bool {
+        self.state.iter().any(|file| file.starts_with(directory))
+    }
+
+    fn may_be_whole(&self, directory: &Path) -> bool {
+        !self.data_dir.starts_with(directory)
+            && !self.programs.iter().any(|it| it.starts_with(directory))
+    }
+
+    /// Root can write anywhere, but what a package has installed is not its data.
+    fn may_write(&self, path: &Path) -> bool {
+        match (&self.observed.account, path.metadata()) {
+            (Some(account), _) if account.user == 0 => {
+                !path.starts_with("/usr") || self.has_state(path)
+            }
+            (Some(account), Ok(it)) => account.may_own(&it) || it.mode() & 0o002 != 0,
+            (None, Ok(it)) => it.uid() == self.observed.app.user(),
+            (_, Err(_)) => false,
+        }
+    }
+
+    /// Whether an administrator has given it to the app's user, who may not change the app's program.
+    fn is_reserved(&self, directory: &Path) -> bool {
+        let is_beside_program = self
+            .programs
+            .first()
+            .and_then(|it| it.parent())
+            .is_some_and(|it| directory.starts_with(it));
+        is_beside_program
+            && self.may_write(directory)
+            && !self.may_write(&self.programs[0])
+            && self.observed.app.user() != 0
+    }
+
+    /// Whether a file is newer than all code beside it, so that the app may have written it before its last start.
+    fn is_changed_data(&self, file: &Path, siblings: &[PathBuf]) -> bool {
+        const INSTALLATION_SECONDS: i64 = 60;
+        let changed = |path: &Path| path.metadata().map_or(0, |it| it.ctime());
+        let code = siblings
+            .iter()
+            .filter(|it| names::is_code(it) || self.programs.contains(it));
+        let (files, extension) = (&self.observed.files, file.extension().unwrap_or_default());
+        DATA_EXTENSIONS.iter().any(|it| extension == *it)
+            && !["package", "composer", "config"]
+                .iter()
+                .any(|word| file_name(file).contains(word))
+            && !files.databases.contains(file)
+            && !files.idle_databases.contains(file)
+            && self.may_write(file)
+            && code
+                .map(|it| changed(it))
+                .min()
+                .is_none_or(|code| changed(file) > code + INSTALLATION_SECONDS)
+    }
+}
+
+fn is_resource(directory: &Path) -> bool {
+    RESOURCES.contains(&file_name(directory))
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+}
+
+/// Code in a directory for data was uploaded.
+fn has_code(directory: &Path, depth: usize) -> bool {
+    entries(directory).iter().any(|entry| match entry.is_dir() {
+        true if matches!(file_name(entry), ".git" | "node_modules" | "site-packages") => true,
+        true => {
+            depth > 0
+                && !entry.is_symlink()
+                && !names::means_state(file_name(entry))
+                && has_code(entry, depth - 1)
+        }
+        false => names::is_code(entry),
+    })
+}
+
+pub(super) fn entries(directory: &Path) -> Vec<PathBuf> {
+    const ENTRIES_MAX: usize = 1000;
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .take(ENTRIES_MAX)
+        .map(|entry| entry.path())
+        .collect()
+}
+
+/// Sockets and process ids mean nothing on another host.
+fn runtime_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    entries(directory).into_iter().filter(|path| {
+        path.extension().is_some_and(|it| it == "pid")
+            || path.metadata().is_ok_and(|it| it.file_type().is_socket())
+    })
+}
+
+/// Other hosts may already share such a directory.
+pub(super) fn is_on_network(path: &Path) -> bool {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let mounts = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        Some((fields.next()?.replace(r"\040", " "), fields.next()?))
+    });
+    let innermost = mounts
+        .filter(|(point, _)| path.starts_with(point))
+        .max_by_key(|(point, _)| point.len());
+    innermost.is_some_and(|(_, kind)| {
+        NETWORK_FILE_SYSTEMS
+            .iter()
+            .any(|name| kind.starts_with(name))
+    })
+}

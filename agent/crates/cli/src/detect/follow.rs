@@ -1,0 +1,356 @@
+//! `join --detect`: takes the cluster's settings, and fits them to this host.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use basic_agent_autopilot::process::is_executable;
+use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::roots::Account;
+use basic_agent_inspect::service::Server;
+use basic_agent_inspect::sockets;
+use basic_agent_wiring::choices::{self, Choices};
+use basic_sql::DatabaseUrl;
+use toml_edit::{DocumentMut, InlineTable, Item};
+
+use super::database::{Used, used_servers};
+use super::directories::is_on_network;
+use super::launch::{self, ENVIRONMENT_FILE};
+use super::observe::Observed;
+use super::plan::{Plan, as_text};
+use super::server::{LocalServer, PASSWORD_FILE};
+use super::{DetectError, Request, Result, not_inspected, refuse, units};
+
+const SHARED_TABLES: [&str; 5] = ["app", "database", "proxy", "routes", "jobs"];
+const OWN_KEYS: [(&str, &str); 2] = [("app", "advertise"), ("app", "weight")];
+const LAUNCH_KEYS: [&str; 4] = ["unit", "command", "working_dir", "environment_file"];
+const AS_CLUSTER: &str = "as in the cluster";
+
+/// Translates the member's paths into this host's.
+struct Paths(BTreeMap<PathBuf, PathBuf>);
+
+pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
+    let mut plan = Plan::new(request)?;
+    copy_settings(&mut plan, choices)?;
+    let client = request.client(plan.get("app", "url"))?;
+    let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
+    let observed = match Observed::of(&client, unit.as_deref()) {
+        Ok(observed) => Some(observed),
+        Err(hidden @ Hidden::Permission) => {
+            return Err(not_inspected(&client.url.to_string(), &hidden));
+        }
+        Err(hidden) => {
+            plan.found("app", "not inspected", hidden);
+            None
+        }
+    };
+    let here = observed
+        .as_ref()
+        .map(|it| it.configuration.paths())
+        .unwrap_or_default();
+    let paths = Paths::new(&choices.installation.paths, &here);
+    observed.iter().for_each(|observed| plan.describe(observed));
+    follow_launch(&mut plan, request, observed.as_ref(), unit)?;
+    follow_directories(&mut plan, &paths)?;
+    follow_database(&mut plan, request, observed.as_ref(), &paths)?;
+    check_data_is_own(&plan, request, choices)?;
+    let run_on = plan.get("app", "run_on").unwrap_or("all").to_owned();
+    plan.found(
+        "runs on",
+        if run_on == "all" {
+            "all nodes"
+        } else {
+            "the writer only"
+        },
+        AS_CLUSTER,
+    );
+    for (file, digest) in &choices.digests {
+        let own = paths.translate(file);
+        if choices::digest(&own).as_ref() != Some(digest) {
+            plan.note(format!(
+                "{} is missing here, or differs from the cluster's. The app needs the same database password and secret keys on every host, or it fails here after a failover",
+                own.display()
+            ));
+        }
+    }
+    Ok(plan)
+}
+
+fn copy_settings(plan: &mut Plan, choices: &Choices) -> Result<()> {
+    // The parser's message would quote the text, which may hold a password.
+    let invalid = |_| DetectError::Failed("the cluster's settings cannot be read".to_owned());
+    plan.settings = choices.settings.parse::<DocumentMut>().map_err(invalid)?;
+    plan.settings
+        .retain(|name, item| SHARED_TABLES.contains(&name) && item.is_table());
+    plan.installation = choices.installation.clone();
+    for (table, key) in OWN_KEYS {
+        plan.table(table).remove(key);
+    }
+    let listen = plan.get("proxy", "listen").and_then(|it| it.parse().ok());
+    if let Some(listen) = listen {
+        plan.set(
+            "proxy",
+            "listen",
+            crate::setup::listen_for(listen).to_string(),
+        );
+    }
+    if let Some(password) = &choices.password {
+        plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
+    }
+    if let Some(variables) = &choices.environment {
+        plan.keep_secret(
+            "app",
+            "environment_file",
+            ENVIRONMENT_FILE,
+            variables.clone(),
+        )?;
+    }
+    Ok(())
+}
+
+fn follow_launch(
+    plan: &mut Plan,
+    request: &Request,
+    observed: Option<&Observed>,
+    unit: Option<String>,
+) -> Result<()> {
+    let app = plan.table("app").clone();
+    let is_given = request.has("app.unit") || request.has("app.command");
+    if !is_given && !app.contains_key("unit") && !app.contains_key("command") {
+        return Ok(());
+    }
+    if let Some(observed) = observed {
+        plan.table("app")
+            .retain(|key, _| !LAUNCH_KEYS.contains(&key));
+        plan.secrets
+            .retain(|(path, _)| !path.ends_with(ENVIRONMENT_FILE));
+        if let Some(unit) = unit.filter(|_| !request.has("app.command")) {
+            plan.found("unit", &unit, "the app runs in it");
+            plan.set("app", "unit", unit);
+            return Ok(());
+        }
+        return launch::decide(plan, request, observed);
+    }
+    let missing = |what: String| {
+        let next = "install the app as on the other hosts; or start it, and give its address with --app; or give --app-unit or `-- COMMAND`";
+        Err(refuse(format!("this host lacks {what}"), next))
+    };
+    let user = app
+        .get("user")
+        .and_then(Item::as_str)
+        .or(plan.installation.user.as_deref());
+    if let Some(user) =
+        user.filter(|user| Account::find(user).is_none() && !request.has("app.user"))
+    {
+        return missing(format!("the app's user {user}"));
+    }
+    if is_given {
+        plan.table("app")
+            .retain(|key, _| !matches!(key, "unit" | "command"));
+    } else if let Some(name) = app.get("unit").and_then(Item::as_str) {
+        if unit.is_none() {
+            return missing(format!("the app's unit {name}"));
+        }
+        plan.found("unit", name, AS_CLUSTER);
+    } else {
+        let directory = Path::new(app.get("working_dir").and_then(Item::as_str).unwrap_or("."));
+        let program = app["command"]
+            .get(0)
+            .and_then(Item::as_str)
+            .unwrap_or_default();
+        if !directory.is_dir() {
+            return missing(format!("the app's directory {}", directory.display()));
+        } else if !is_executable(program) && !directory.join(program).is_file() {
+            return missing(format!("the app's program {program}"));
+        }
+        plan.found("command", program, AS_CLUSTER);
+    }
+    Ok(())
+}
+
+fn follow_directories(plan: &mut Plan, paths: &Paths) -> Result<()> {
+    let mut named = InlineTable::new();
+    for (name, path) in directories(plan) {
+        let own = paths.translate(&path);
+        plan.found("directory", own.display(), AS_CLUSTER);
+        named.insert(name, as_text(&own)?.into());
+    }
+    if !named.is_empty() {
+        plan.set("app", "directories", named);
+    }
+    Ok(())
+}
+
+/// The setting is a list of paths, or a table of them by name.
+fn directories(plan: &Plan) -> Vec<(String, PathBuf)> {
+    let setting = plan
+        .settings
+        .get("app")
+        .and_then(|app| app.get("directories"));
+    let listed = setting
+        .and_then(Item::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it.as_str());
+    let listed = listed.map(|path| (basic_agent_inspect::names::file_name(path.as_ref()), path));
+    let named = setting
+        .and_then(Item::as_inline_table)
+        .into_iter()
+        .flatten();
+    let all = listed.chain(named.filter_map(|(name, path)| Some((name, path.as_str()?))));
+    all.map(|(name, path)| (name.to_owned(), path.into()))
+        .collect()
+}
+
+fn follow_database(
+    plan: &mut Plan,
+    request: &Request,
+    observed: Option<&Observed>,
+    paths: &Paths,
+) -> Result<()> {
+    let topology = plan
+        .get("database", "topology")
+        .unwrap_or("per-node")
+        .to_owned();
+    let url = plan
+        .get("database", "url")
+        .and_then(|url| url.parse::<DatabaseUrl>().ok());
+    let Some(url) = url.filter(|_| topology != "shared") else {
+        return Ok(());
+    };
+    plan.set("database", "auto_adopt", true);
+    let Some(endpoint) = url.endpoint() else {
+        let own = paths.translate(url.sqlite_path().unwrap_or_default().as_ref());
+        plan.found(
+            "database",
+            format!("SQLite in {}, with topology {topology}", own.display()),
+            AS_CLUSTER,
+        );
+        plan.set("database", "url", format!("sqlite:{}", as_text(&own)?));
+        return Ok(());
+    };
+    let given = request
+        .value("database.url")
+        .and_then(|url| url.parse::<DatabaseUrl>().ok());
+    let given = given.as_ref().and_then(DatabaseUrl::endpoint);
+    let usual = Used::of(
+        given.unwrap_or(endpoint),
+        &Server::all(&sockets::streams()),
+        AS_CLUSTER,
+    );
+    let mut seen = observed
+        .filter(|_| given.is_none())
+        .map(used_servers)
+        .unwrap_or_default();
+    seen.retain(|it| it.service == usual.service);
+    let used = seen.pop().unwrap_or(usual);
+    plan.found(
+        "database",
+        format!(
+            "{} on {} at {}, with topology {topology}",
+            endpoint.name, used.service, used.address
+        ),
+        AS_CLUSTER,
+    );
+    if topology == "per-node" {
+        return match given.filter(|given| !given.user.is_empty()) {
+            Some(_) => Ok(()),
+            None => LocalServer::of(&used)?.plan_account(plan, endpoint.name),
+        };
+    }
+    if used.server.is_none() {
+        let data_dir = request
+            .value("database.data_dir")
+            .or(plan.get("database", "data_dir"));
+        plan.server_units = units::of_server(data_dir.unwrap_or_default().as_ref(), None);
+        return Ok(());
+    }
+    // The account comes with the copy.
+    let server = LocalServer::of(&used)?;
+    if let Ok(Some(password)) = url.password() {
+        plan.keep_secret("database", "password_file", PASSWORD_FILE, password)?;
+    }
+    plan.set("database", "url", server.url(endpoint.user, endpoint.name));
+    plan.table("database").remove("socket");
+    server.take_over(plan)
+}
+
+/// This node's data is about to be set aside, so it must not be a member's.
+fn check_data_is_own(plan: &Plan, request: &Request, choices: &Choices) -> Result<()> {
+    let value = |key: &str| {
+        request
+            .value(&format!("database.{key}"))
+            .or(plan.get("database", key))
+    };
+    let database = value("data_dir").or(value("url").and_then(|url| url.strip_prefix("sqlite:")));
+    let listed = request
+        .value("app.directories")
+        .map(|list| list.split(',').filter_map(|it| it.rsplit('=').next()));
+    let directories = match listed {
+        Some(listed) => listed.map(PathBuf::from).collect(),
+        None => Vec::from_iter(directories(plan).into_iter().map(|(_, path)| path)),
+    };
+    for path in directories.into_iter().chain(database.map(PathBuf::from)) {
+        if is_on_network(&path)
+            || choices::identity(&path).is_some_and(|own| choices.identities.contains(&own))
+        {
+            let what = format!("{} is, or may be, another node's too", path.display());
+            return Err(refuse(
+                what,
+                "give this node paths of its own with --directory NAME=PATH, --database and --database-dir",
+            ));
+        }
+    }
+    Ok(())
+}
+
+impl Paths {
+    /// Pairs the paths that both apps have under one name, such as their working directories.
+    fn new(theirs: &BTreeMap<String, PathBuf>, ours: &BTreeMap<String, PathBuf>) -> Self {
+        let pairs = theirs
+            .iter()
+            .filter_map(|(name, theirs)| Some((&**theirs, &**ours.get(name)?)));
+        let with_parents = pairs.flat_map(|(theirs, ours)| {
+            let parents = theirs
+                .parent()
+                .zip(ours.parent())
+                .filter(|_| ours.is_file());
+            parents.into_iter().chain([(theirs, ours)])
+        });
+        Self(
+            with_parents
+                .map(|(theirs, ours)| (theirs.to_owned(), ours.to_owned()))
+                .collect(),
+        )
+    }
+
+    fn translate(&self, path: &Path) -> PathBuf {
+        let translated = path.ancestors().find_map(|above| {
+            let rest = path.strip_prefix(above).ok()?;
+            Some(PathBuf::from_iter(self.0.get(above)?.iter().chain(rest)))
+        });
+        translated.unwrap_or_else(|| path.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_known_path_is_replaced() {
+        let paths = |pairs: [(&str, &str); 2]| {
+            pairs
+                .map(|(name, path)| (name.to_owned(), path.into()))
+                .into()
+        };
+        let theirs = paths([("", "/srv/a"), ("--data", "/srv/a/data")]);
+        let paths = Paths::new(&theirs, &paths([("", "/srv/b"), ("--data", "/mnt/data")]));
+        for (theirs, ours) in [
+            ("/srv/a/up", "/srv/b/up"),
+            ("/srv/a/data", "/mnt/data"),
+            ("/srv/ab", "/srv/ab"),
+        ] {
+            assert_eq!(paths.translate(theirs.as_ref()).to_str(), Some(ours));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Finds out how the agent can start and stop the app: by its systemd unit, or else by its command.
+
+use std::env;
+use std::path::PathBuf;
+
+use basic_agent_inspect::names;
+use basic_agent_inspect::process::Process;
+use basic_agent_inspect::roots::Account;
+use toml_edit::Array;
+
+use super::observe::Observed;
+use super::plan::Plan;
+use super::{Request, Result, refuse, units};
+
+/// The name of `[app] environment_file` in the data directory.
+pub(super) const ENVIRONMENT_FILE: &str = "app.env";
+/// Programs that start an app again when it is stopped.
+const SUPERVISORS: [&str; 7] = [
+    "supervisord",
+    "runsv",
+    "s6-supervise",
+    "circusd",
+    "monit",
+    "supervise",
+    "PM2",
+];
+/// Programs whose units run more than the app.
+const SESSIONS: [&str; 9] = [
+    "sshd", "cron", "atd", "login", "tmux", "screen", "SCREEN", "sudo", "Runner.",
+];
+/// The beginnings of variables that belong to a login or a service manager.
+const SESSION_VARIABLES: [&str; 16] = [
+    "BASIC_AGENT_",
+    "DBUS_",
+    "DISPLAY",
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "LISTEN_FD",
+    "LISTEN_PID",
+    "LS_COLORS",
+    "NOTIFY_SOCKET",
+    "OLDPWD",
+    "SHLVL",
+    "SSH_",
+    "SUDO_",
+    "SYSTEMD_",
+    "TMUX",
+    "XDG_SESSION",
+];
+
+pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
+    let main = &observed.app.main;
+    let above = |names: &[&str]| {
+        main.ancestors()
+            .find(|it| names.iter().any(|name| it.name.starts_with(name)))
+    };
+    if above(&["basic-agent"]).is_some() {
+        let next = "give the address of this node's own app with --app";
+        return Err(refuse(
+            format!("an agent already runs the app, {main}"),
+            next,
+        ));
+    }
+    let is_shared = above(&SUPERVISORS).or_else(|| above(&SESSIONS)).is_some();
+    let own_unit = unit_of(main).filter(|_| !is_shared && !request.has("app.command"));
+    if let Some(unit) = request.unit(None).or(own_unit) {
+        plan.set("app", "unit", &unit);
+        plan.found("unit", &unit, "the app runs in it");
+        return Ok(());
+    }
+    if let Some(supervisor) = above(&SUPERVISORS) {
+        let what = format!("{supervisor} would restart the app on the standbys");
+        let next = "give the app a systemd unit of its own, or start it by hand; or let the agent stop all of that supervisor's programs with --app-unit UNIT";
+        return Err(refuse(what, next));
+    }
+    if !request.has("app.command") {
+        let is_daemon = names::WEB_SERVERS.contains(&&*main.name)
+            || main
+                .arguments()
+                .iter()
+                .any(|word| word.starts_with("--daemon"));
+        let words = command_of(main).filter(|_| !is_daemon).ok_or_else(|| {
+            let what = format!("the command that runs the app in the foreground is unknown: {main} is a daemon, or has replaced its command line");
+            refuse(what, "give it after `--`, or the app's systemd unit with --app-unit")
+        })?;
+        // The arguments may hold secrets.
+        let shown = format!(
+            "{} with {}",
+            words[0],
+            crate::output::counted(words.len() - 1, "argument")
+        );
+        plan.found(
+            "command",
+            shown,
+            "the app runs with it, in no systemd unit of its own",
+        );
+        plan.set("app", "command", Array::from_iter(words));
+    }
+    if let Some(directory) = main.directory() {
+        plan.set_path("app", "working_dir", &directory)?;
+    }
+    let user = main.user().unwrap_or(0).to_string();
+    plan.set(
+        "app",
+        "user",
+        Account::find(&user).map_or(user, |account| account.name),
+    );
+    let lines = variables(main)
+        .into_iter()
+        .map(|(name, value)| format!("{name}={}\n", quoted(&value)));
+    plan.keep_secret("app", "environment_file", ENVIRONMENT_FILE, lines.collect())?;
+    plan.processes.push(main.clone());
+    Ok(())
+}
+
+/// The service that a process runs in, unless that cannot be started again or also runs this command.
+pub(super) fn unit_of(process: &Process) -> Option<String> {
+    let own = Process::current().and_then(|own| own.unit());
+    process
+        .unit()
+        .filter(|unit| Some(unit) != own.as_ref() && units::property(unit, "Transient") == "no")
+}
+
+/// A process's command line, with an absolute path for the program. `None` if it has overwritten that.
+pub(super) fn command_of(process: &Process) -> Option<Vec<String>> {
+    let (mut words, program) = (process.arguments(), process.program()?);
+    let first = PathBuf::from(words.first()?);
+    let search = process
+        .environment()
+        .into_iter()
+        .find(|(name, _)| name == "PATH");
+    let directories = match first.components().count() {
+        1 => env::split_paths(&search.map_or("/usr/bin".to_owned(), |(_, path)| path)).collect(),
+        _ => Vec::from_iter(process.directory()),
+    };
+    // Links stay, because Python finds its virtual environment by the path that it was started with.
+    let mut candidates = directories
+        .iter()
+        .map(|directory| PathBuf::from_iter(directory.join(&first).components()));
+    let found = candidates.find(|path| path.canonicalize().is_ok_and(|it| it == program));
+    // A server that has changed its directory can still be found by its program's name.
+    let found = found.or_else(|| (first.file_name() == program.file_name()).then_some(program))?;
+    words[0] = found.to_str()?.to_owned();
+    // A new title is padded with empty words.
+    (!words.ends_with(&[String::new(), String::new()])).then_some(words)
+}
+
+/// The variables that a process should get again.
+pub(super) fn variables(process: &Process) -> Vec<(String, String)> {
+    let is_kept = |name: &str| {
+        !matches!(name, "" | "_" | "PWD" | "TERM")
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+            && !SESSION_VARIABLES
+                .iter()
+                .any(|start| name.starts_with(start))
+    };
+    let mut variables = process.environment();
+    variables.retain(|(name, _)| is_kept(name));
+    variables
+}
+
+fn quoted(value: &str) -> String {
+    let escaped = value.replace('\\', r"\\").replace('"', "\\\"");
+    format!("\"{}\"", escaped.replace('\n', r"\n").replace('\r', r"\r"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_value_is_read_back_from_the_environment_file() {
+        for value in ["", " a # b ", "$HOME \\n \\", "\"'`", "two\r\nlines\t梁"] {
+            let line = format!("NAME={}\n", quoted(value));
+            let read = basic_agent_rollout::files::parse_env(line.as_bytes()).unwrap();
+            assert_eq!(read, [("NAME".to_owned(), value.to_owned())]);
+        }
+    }
+}

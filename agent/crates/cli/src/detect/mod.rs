@@ -1,0 +1,254 @@
+//! `--detect`: derives a node's settings from its running app, and takes that app over.
+//!
+//! Nothing changes until the [`Plan`] is confirmed, and what changes afterwards is undone unless the set-up succeeds.
+//!
+//! - `observe`, `client`, `configuration`: look at the app.
+//! - `health`, `launch`, `database`, `directories`, `recipe`: each decides its settings. `server` talks to a database server.
+//! - `follow`: for `join`, fits the cluster's settings to this host instead.
+//! - `plan`: what was decided, and why.
+//! - `chores`, `units`, `verify`, `undo`: carry it out.
+
+mod chores;
+mod client;
+mod configuration;
+mod database;
+mod directories;
+mod follow;
+mod health;
+mod launch;
+mod observe;
+mod plan;
+mod recipe;
+mod server;
+mod undo;
+mod units;
+mod verify;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
+use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::service::Service;
+use basic_agent_wiring::choices::Choices;
+
+pub(super) use chores::Chores;
+pub(super) use undo::Undo;
+
+use crate::CliError;
+use crate::output::Output;
+use crate::running::Agent;
+use crate::setup::{NewNode, flag};
+use client::Client;
+use observe::Observed;
+use plan::Plan;
+use recipe::Recipe;
+
+/// The value of `--database` for an app without one.
+const NO_DATABASE: &str = "none";
+
+type Result<T, E = DetectError> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+enum DetectError {
+    #[error("{what}. Nothing was changed\n  next: {next}")]
+    Refused { what: String, next: String },
+    #[error("{0}")]
+    Failed(String),
+    #[error("cannot use {}", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Other(Box<CliError>),
+}
+
+/// What the operator has asked for.
+pub(super) struct Request {
+    pub(super) file: PathBuf,
+    pub(super) flags: Vec<FlagValue>,
+    pub(super) is_service: bool,
+    pub(super) is_confirmed: bool,
+    pub(super) checks: bool,
+    /// For `join`.
+    pub(super) cluster: Option<Choices>,
+}
+
+/// Plans the node, asks, and makes the changes that leave the app running.
+pub(super) fn prepare(
+    request: Request,
+    undo: Undo,
+    output: &mut Output,
+) -> Result<(NewNode, Chores), CliError> {
+    if !Agent::using(Some(&request.file)).is_empty() {
+        let what = format!("an agent is running with {}", request.file.display());
+        return Err(refuse(
+            what,
+            "edit that file, or stop the agent and start the app by itself",
+        )
+        .into());
+    }
+    let plan = match &request.cluster {
+        Some(choices) => follow::plan(&request, choices)?,
+        None => first_node(&request)?,
+    };
+    let mut flags = request.flags.clone();
+    flags.retain(|flag| (&*flag.flag, &*flag.value) != ("--database", NO_DATABASE));
+    let node = NewNode::plan_from(
+        request.file.clone(),
+        Some(&plan.settings.to_string()),
+        flags,
+    )?;
+    let chores = Chores::begin(&request, plan, &node, undo, output)?;
+    Ok((node, chores))
+}
+
+fn first_node(request: &Request) -> Result<Plan> {
+    let mut plan = Plan::new(request)?;
+    let client = request.client(None)?;
+    let observed = match Observed::of(&client, request.unit(None).as_deref()) {
+        Ok(observed) => Some(observed),
+        Err(hidden) => {
+            let has_state = request.has("database.url") || request.has("app.directories");
+            if !has_state || hidden == Hidden::NotRunning {
+                return Err(not_inspected(&client.url.to_string(), &hidden));
+            }
+            plan.note(format!("the app was not inspected, because {hidden}. Only what the flags name is replicated"));
+            None
+        }
+    };
+    let recipe = Recipe::of(observed.as_ref(), &client);
+    if let Some(observed) = &observed {
+        plan.describe(observed);
+        launch::decide(&mut plan, request, observed)?;
+    } else if !request.has("app.unit") && !request.has("app.command") {
+        plan.note(
+            "the agent cannot stop the app on the standbys without --app-unit or `-- COMMAND`",
+        );
+    }
+    health::decide(&mut plan, request, &client, &recipe)?;
+    decide_placement(&mut plan, request, &recipe, observed.as_ref());
+    database::decide(&mut plan, request, observed.as_ref())?;
+    if let Some(observed) = &observed {
+        directories::decide(&mut plan, request, observed, &recipe)?;
+    }
+    recipe.apply(&mut plan);
+    Ok(plan)
+}
+
+/// What an app holds in memory cannot be seen, so only a recipe or the operator can say that it may run twice.
+fn decide_placement(
+    plan: &mut Plan,
+    request: &Request,
+    recipe: &Recipe,
+    observed: Option<&Observed>,
+) {
+    let mut connections = observed.iter().flat_map(|it| &it.usage.connections);
+    let has_redis = connections.any(|it| it.is_local && it.service == Service::Redis);
+    let has_sqlite = observed.is_some_and(|it| !it.files.databases.is_empty());
+    let (run_on, why) = match (request.value("app.run_on"), recipe.runs_on_all()) {
+        (Some(given), _) => (given, "as given".to_owned()),
+        (None, Some(name)) if !has_redis && !has_sqlite => {
+            ("all", format!("the recipe for {name} allows it"))
+        }
+        _ => (
+            "writer",
+            "it may keep state in memory; if it does not, give --run-on all".to_owned(),
+        ),
+    };
+    plan.set("app", "run_on", run_on);
+    plan.found(
+        "runs on",
+        if run_on == "all" {
+            "all nodes"
+        } else {
+            "the writer only"
+        },
+        why,
+    );
+}
+
+fn not_inspected(url: &str, hidden: &Hidden) -> DetectError {
+    const FLAGS: &str = "name its state with --database URL (or none) and --directory DIR";
+    let next = match hidden {
+        Hidden::NotRunning => "start the app, or give its address with --app URL".to_owned(),
+        Hidden::Remote => {
+            "run this on the app's host, or give its local address with --app URL".to_owned()
+        }
+        Hidden::Permission => format!("use sudo, or {FLAGS}"),
+        Hidden::Behind(_) => format!(
+            "give the systemd unit of the app or of PHP-FPM with --app-unit UNIT, or the app's own address with --app URL, or {FLAGS}"
+        ),
+        _ => format!("{FLAGS}, by this host's paths"),
+    };
+    refuse(
+        format!("the state of the app at {url} is unknown: {hidden}"),
+        next,
+    )
+}
+
+fn refuse(what: impl Into<String>, next: impl Into<String>) -> DetectError {
+    DetectError::Refused {
+        what: what.into(),
+        next: next.into(),
+    }
+}
+
+fn about(path: &Path) -> impl FnOnce(io::Error) -> DetectError {
+    move |error| DetectError::File(path.to_owned(), error)
+}
+
+impl Request {
+    /// What the flags give for a key such as `app.url`.
+    fn value(&self, key: &str) -> Option<&str> {
+        let named = KEYS
+            .iter()
+            .find(|it| key.split_once('.') == Some((it.id().table, it.id().name)));
+        let own_flag = named.and_then(|it| it.flag());
+        self.flags
+            .iter()
+            .rev()
+            .find_map(|given| match &*given.flag {
+                SET => given.value.strip_prefix(key)?.strip_prefix('='),
+                flag => (Some(flag) == own_flag).then_some(&*given.value),
+            })
+    }
+
+    fn has(&self, key: &str) -> bool {
+        self.value(key).is_some()
+    }
+
+    /// A client of the app, with the flags that say how to reach it.
+    fn client(&self, otherwise: Option<&str>) -> Result<Client> {
+        let keys = ["app.tls_ca", "app.probe_host", "app.probe_headers"];
+        let given = keys
+            .iter()
+            .filter_map(|key| Some(flag(SET, format!("{key}={}", self.value(key)?))));
+        let url = self
+            .value("app.url")
+            .or(otherwise)
+            .map(|url| flag("--app-url", url));
+        let sources = Sources {
+            flags: given.chain(url).collect(),
+            ..Sources::default()
+        };
+        Client::new(&Config::load(&sources).map_err(CliError::from)?.config)
+    }
+
+    fn unit(&self, otherwise: Option<&str>) -> Option<String> {
+        self.value("app.unit").or(otherwise).map(units::full_name)
+    }
+}
+
+impl From<DetectError> for CliError {
+    fn from(error: DetectError) -> Self {
+        match error {
+            DetectError::Other(error) => *error,
+            error => Self::Agent(Box::new(error)),
+        }
+    }
+}
+
+impl From<CliError> for DetectError {
+    fn from(error: CliError) -> Self {
+        Self::Other(Box::new(error))
+    }
+}

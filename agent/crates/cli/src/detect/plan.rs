@@ -1,0 +1,146 @@
+//! What `--detect` has decided and why, before anything is changed.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf, absolute};
+
+use basic_agent_inspect::process::Process;
+use basic_agent_wiring::choices::Installation;
+use toml_edit::{DocumentMut, Table, Value, table, value};
+
+use super::observe::Observed;
+use super::server::NewAccount;
+use super::{Request, Result, about, refuse};
+use crate::output::{Output, shown};
+use crate::setup::DATA_DIR_DEFAULT;
+
+pub(super) struct Plan {
+    /// The flags override these.
+    pub(super) settings: DocumentMut,
+    /// The agent's own.
+    pub(super) data_dir: PathBuf,
+    /// Files to write there, with mode 0600.
+    pub(super) secrets: Vec<(PathBuf, String)>,
+    pub(super) installation: Installation,
+    pub(super) account: Option<NewAccount>,
+    /// The units of the database server that the agent runs from now on.
+    pub(super) server_units: Vec<String>,
+    /// Processes without a unit that the agent launches from now on, in the order in which they stop.
+    pub(super) processes: Vec<Process>,
+    /// It must still work after the takeover.
+    pub(super) front_page_works: bool,
+    found: Vec<Found>,
+    notes: Vec<String>,
+}
+
+struct Found {
+    topic: &'static str,
+    what: String,
+    why: String,
+}
+
+impl Plan {
+    pub(super) fn new(request: &Request) -> Result<Self> {
+        let data_dir = Path::new(request.value("node.data_dir").unwrap_or(DATA_DIR_DEFAULT));
+        Ok(Self {
+            settings: DocumentMut::new(),
+            data_dir: absolute(data_dir).map_err(about(data_dir))?,
+            secrets: Vec::new(),
+            installation: Installation::default(),
+            account: None,
+            server_units: Vec::new(),
+            processes: Vec::new(),
+            front_page_works: false,
+            found: Vec::new(),
+            notes: Vec::new(),
+        })
+    }
+
+    pub(super) fn table(&mut self, name: &str) -> &mut Table {
+        let item = self.settings.entry(name).or_insert_with(table);
+        item.as_table_mut()
+            .expect("the settings have only tables at the top")
+    }
+
+    pub(super) fn set(&mut self, table: &str, key: &str, new: impl Into<Value>) {
+        self.table(table).insert(key, value(new));
+    }
+
+    pub(super) fn set_path(&mut self, table: &str, key: &str, path: &Path) -> Result<()> {
+        self.set(table, key, as_text(path)?);
+        Ok(())
+    }
+
+    pub(super) fn get(&self, table: &str, key: &str) -> Option<&str> {
+        self.settings.get(table)?.get(key)?.as_str()
+    }
+
+    /// Plans a file in the data directory, and the setting that names it.
+    pub(super) fn keep_secret(
+        &mut self,
+        table: &str,
+        key: &str,
+        name: &str,
+        content: String,
+    ) -> Result<()> {
+        let path = self.data_dir.join(name);
+        self.set_path(table, key, &path)?;
+        self.secrets.retain(|(other, _)| *other != path);
+        self.secrets.push((path, content));
+        Ok(())
+    }
+
+    /// Neither text may hold a secret.
+    pub(super) fn found(&mut self, topic: &'static str, what: impl Display, why: impl Display) {
+        let (what, why) = (what.to_string(), why.to_string());
+        self.found.push(Found { topic, what, why });
+    }
+
+    pub(super) fn note(&mut self, note: impl Into<String>) {
+        self.notes.push(note.into());
+    }
+
+    /// Records who the app is.
+    pub(super) fn describe(&mut self, observed: &Observed) {
+        let name = observed
+            .account
+            .as_ref()
+            .map(|account| account.name.clone());
+        let user = name
+            .clone()
+            .unwrap_or_else(|| observed.app.user().to_string());
+        self.found(
+            "app",
+            format!("{} of the user {user}", observed.app.main),
+            "it serves the app's URL",
+        );
+        self.installation.user = name;
+        self.installation.paths = observed.configuration.paths();
+        self.installation
+            .configuration
+            .clone_from(&observed.configuration.files);
+    }
+
+    pub(super) fn show(&self, output: &mut Output) {
+        output.remark("Found:");
+        for Found { topic, what, why } in &self.found {
+            output.remark(format_args!(
+                "  {topic:<10} {}  ({})",
+                shown(what),
+                shown(why)
+            ));
+        }
+        for note in &self.notes {
+            output.remark(format_args!("note: {}", shown(note)));
+        }
+    }
+}
+
+pub(super) fn as_text(path: &Path) -> Result<&str> {
+    let refused = || {
+        refuse(
+            format!("the path {path:?} is not UTF-8, which the settings need"),
+            "rename it",
+        )
+    };
+    path.to_str().ok_or_else(refused)
+}

@@ -1,0 +1,133 @@
+//! Applies what `recipes.toml` knows about particular apps.
+
+use std::path::PathBuf;
+
+use basic_agent_inspect::roots::program_names;
+use toml_edit::{DocumentMut, Item, Table, value};
+
+use super::client::Client;
+use super::observe::Observed;
+use super::plan::Plan;
+
+const RECIPES: &str = include_str!("recipes.toml");
+
+/// The recipes that match an app.
+pub(super) struct Recipe(Vec<Table>);
+
+impl Recipe {
+    pub(super) fn of(observed: Option<&Observed>, client: &Client) -> Self {
+        let responds = |recipe: &Table| {
+            let (wanted, path) = (text(recipe, "response")?, text(recipe, "health")?);
+            Some(String::from_utf8_lossy(&client.get(path).ok()?.body).contains(wanted))
+        };
+        let is_seen = |recipe: &Table,
+                       Observed {
+                           app, usage, roots, ..
+                       }: &Observed| {
+            text(recipe, "program")
+                .is_some_and(|name| program_names(app, usage).iter().any(|it| it == name))
+                || text(recipe, "file")
+                    .is_some_and(|file| roots.iter().any(|it| it.path.join(file).exists()))
+                || recipe.contains_key("php") && app.is_php()
+        };
+        let mut recipes = all();
+        recipes.retain(|it| {
+            responds(it) == Some(true) || observed.is_some_and(|observed| is_seen(it, observed))
+        });
+        Self(recipes)
+    }
+
+    pub(super) fn health(&self) -> Option<&str> {
+        self.0.iter().find_map(|recipe| text(recipe, "health"))
+    }
+
+    /// The name of a recipe that lets the app run on all nodes.
+    pub(super) fn runs_on_all(&self) -> Option<&str> {
+        let recipe = self.0.iter().find(|it| it.contains_key("runs_on_all"))?;
+        text(recipe, "name")
+    }
+
+    /// Those that exist.
+    pub(super) fn directories(&self, observed: &Observed) -> Vec<PathBuf> {
+        let bases = || {
+            observed
+                .roots
+                .iter()
+                .map(|root| &*root.path)
+                .chain(["/".as_ref()])
+        };
+        let paths = self
+            .list("directories")
+            .flat_map(|path| bases().map(move |base| base.join(path)));
+        paths.filter_map(|path| path.canonicalize().ok()).collect()
+    }
+
+    /// The items of a key in all recipes.
+    pub(super) fn list(&self, key: &str) -> impl Iterator<Item = &str> {
+        let arrays = self
+            .0
+            .iter()
+            .filter_map(move |recipe| recipe.get(key)?.as_array());
+        arrays.flatten().filter_map(|item| item.as_str())
+    }
+
+    /// Adds the routes and the notes.
+    pub(super) fn apply(&self, plan: &mut Plan) {
+        for path in self.list("read_routes") {
+            let route = Table::from_iter([("access", value("read"))]);
+            plan.table("routes").insert(path, Item::Table(route));
+        }
+        for recipe in &self.0 {
+            plan.found(
+                "recipe",
+                text(recipe, "name").unwrap_or_default(),
+                "it matches the app",
+            );
+            text(recipe, "note").inspect(|note| plan.note(*note));
+        }
+    }
+}
+
+fn all() -> Vec<Table> {
+    let document: DocumentMut = RECIPES.parse().expect("the recipes are valid");
+    let recipes = document["recipe"].as_array_of_tables();
+    recipes.into_iter().flatten().cloned().collect()
+}
+
+fn text<'a>(recipe: &'a Table, key: &str) -> Option<&'a str> {
+    recipe.get(key)?.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_recipe_can_match_and_has_only_known_keys() {
+        let matchers = ["program", "file", "response", "php"];
+        let others = [
+            "name",
+            "health",
+            "runs_on_all",
+            "directories",
+            "ignore",
+            "read_routes",
+            "note",
+        ];
+        assert!(!all().is_empty());
+        for recipe in all() {
+            assert!(
+                matchers.iter().any(|key| recipe.contains_key(key)),
+                "{recipe}"
+            );
+            for (key, item) in &recipe {
+                assert!(matchers.contains(&key) || others.contains(&key), "{key}");
+                assert_ne!(
+                    item.as_bool(),
+                    Some(false),
+                    "only the presence of {key} is read"
+                );
+            }
+        }
+    }
+}

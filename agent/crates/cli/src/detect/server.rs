@@ -1,0 +1,451 @@
+//! A PostgreSQL, MySQL or MariaDB server on this host: its settings, its units, and an account on it for the agent.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use basic_agent_autopilot::process::is_executable;
+use basic_agent_inspect::names::file_name;
+use basic_agent_inspect::roots::Account;
+use basic_agent_inspect::service::{Server, Service};
+use basic_agent_inspect::sockets::Address;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use toml_edit::Array;
+
+use super::configuration::Configuration;
+use super::database::Used;
+use super::plan::Plan;
+use super::undo::{self, Undo};
+use super::{DetectError, Result, launch, refuse, units};
+
+/// The name of `[database] password_file` in the data directory.
+pub(super) const PASSWORD_FILE: &str = "database.password";
+const ACCOUNT: &str = "basic_agent";
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
+/// Options that the agent gives the server itself.
+const OWN_OPTIONS: [&str; 6] = [
+    "--datadir=",
+    "--port=",
+    "--socket=",
+    "--pid-file=",
+    "--bind-address=",
+    "--user=",
+];
+const OWN_POSTGRES_OPTIONS: [&str; 4] = ["-D", "-p", "-h", "-k"];
+
+pub(super) struct LocalServer {
+    server: Server,
+    /// Where the app connects.
+    used: Address,
+    /// A command that runs statements as an administrator, once one is known.
+    client: Option<Vec<String>>,
+}
+
+/// An administrator's account to create for the agent.
+pub(super) struct NewAccount {
+    pub(super) name: String,
+    password: String,
+    is_postgres: bool,
+    client: Vec<String>,
+}
+
+impl LocalServer {
+    pub(super) fn of(used: &Used) -> Result<Self> {
+        let Some(server) = used.server.clone() else {
+            let what = format!(
+                "the app's database, {} at {}, is on another host, behind a pooler, in a container, or hidden from this user",
+                used.service, used.address
+            );
+            let next = "if all nodes can use that server, give --topology shared --database URL, or --database none to leave it alone. For a server of this host, use sudo, and give its own address with --database";
+            return Err(refuse(what, next));
+        };
+        Ok(Self {
+            server,
+            used: used.address.clone(),
+            client: None,
+        })
+    }
+
+    /// Whether it is the host's usual server, and is not known to be empty.
+    pub(super) fn may_be_used(server: &Server) -> bool {
+        let usual = Address::Ip(([127, 0, 0, 1], server.service.usual_port()).into());
+        let is_usual = server.is_at(&usual) || launch::unit_of(&server.process).is_some();
+        let mut local = Self {
+            server: server.clone(),
+            used: usual,
+            client: None,
+        };
+        server.service.is_sql()
+            && is_usual
+            && !local.databases().is_ok_and(|names| names.is_empty())
+    }
+
+    fn is_postgres(&self) -> bool {
+        self.server.service == Service::Postgres
+    }
+
+    /// The app's port, or else the lowest. MySQL has a second one for another protocol.
+    fn port(&self) -> Option<u16> {
+        let port = |address: &Address| match address {
+            Address::Ip(address) => Some(address.port()),
+            _ => None,
+        };
+        port(&self.used).or_else(|| self.server.addresses.iter().filter_map(port).min())
+    }
+
+    fn socket(&self) -> Option<&Path> {
+        let mut addresses = [&self.used].into_iter().chain(&self.server.addresses);
+        addresses.find_map(|address| match address {
+            Address::Unix(path) if path.is_absolute() && !file_name(path).contains("mysqlx") => {
+                Some(&**path)
+            }
+            _ => None,
+        })
+    }
+
+    /// The name of the app's database.
+    pub(super) fn database_of(&mut self, configuration: Option<&Configuration>) -> Result<String> {
+        let all = self.databases()?;
+        let in_use = self.query(match self.is_postgres() {
+            true => "SELECT datname FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
+            false => "SELECT db FROM information_schema.processlist",
+        })?;
+        let only =
+            |test: &dyn Fn(&String) -> bool| match Vec::from_iter(all.iter().filter(|it| test(it)))
+                [..]
+            {
+                [name] => Some(name.clone()),
+                _ => None,
+            };
+        let found = only(&|_| true)
+            .or_else(|| only(&|name| configuration.is_some_and(|it| it.names_database(name))))
+            .or_else(|| only(&|name| in_use.contains(name)))
+            .or_else(|| (all.is_empty() && self.is_postgres()).then(|| "postgres".to_owned()));
+        found.ok_or_else(|| {
+            let what = format!(
+                "it is unknown which of the server's databases is the app's: {}",
+                all.join(", ")
+            );
+            refuse(what, format!("give --database {}", self.url("", "NAME")))
+        })
+    }
+
+    fn databases(&mut self) -> Result<Vec<String>> {
+        self.query(match self.is_postgres() {
+            true => "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'",
+            false => "SELECT schema_name FROM information_schema.schemata
+                      WHERE schema_name NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')",
+        })
+    }
+
+    /// The relay passes a socket's clients on by TCP, where the server cannot see their user.
+    pub(super) fn check_socket_login(&mut self, account: Option<&Account>) -> Result<()> {
+        let logins = self.query(match self.is_postgres() {
+            true => "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL
+                     AND NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'trust' AND address = '127.0.0.1' AND 'all' = ANY (database))",
+            false => "SELECT user FROM mysql.user WHERE host = 'localhost'
+                      AND (plugin IN ('unix_socket', 'auth_socket') OR authentication_string = 'invalid' OR @@skip_name_resolve)",
+        })?;
+        let sessions = self.query(match self.is_postgres() {
+            true => "SELECT usename FROM pg_stat_activity WHERE client_port = -1 AND pid <> pg_backend_pid()",
+            false => "SELECT user FROM information_schema.processlist WHERE host = 'localhost' AND db IS NOT NULL",
+        })?;
+        let is_apps = |login: &&String| match sessions.is_empty() {
+            true => account.is_some_and(|it| it.name == **login && it.user != 0),
+            false => sessions.contains(login),
+        };
+        match logins.iter().find(is_apps) {
+            Some(login) => Err(refuse(
+                format!(
+                    "the app logs in to its database as {login} in a way that works only on the server's own socket"
+                ),
+                "give that account a password for 127.0.0.1, and set it in the app; or give --topology per-node",
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Plans for the agent to run this server.
+    pub(super) fn take_over(&self, plan: &mut Plan) -> Result<()> {
+        let process = &self.server.process;
+        if matches!(self.used, Address::Ip(address) if !address.ip().is_loopback()) {
+            let what = format!(
+                "the app reaches its database at {}, and the agent relays only on loopback",
+                self.used
+            );
+            return Err(refuse(
+                what,
+                "point the app to 127.0.0.1, or give --topology per-node",
+            ));
+        }
+        // Both engines work in their data directory.
+        let (Some(data_dir), Some(words)) = (process.directory(), launch::command_of(process))
+        else {
+            return Err(refuse(
+                format!("the data directory of {process} is unknown"),
+                "use sudo",
+            ));
+        };
+        plan.set_path("database", "data_dir", &data_dir)?;
+        plan.found("data", data_dir.display(), format!("{process} works in it"));
+        if let Some(socket) = self.socket() {
+            plan.set_path("database", "socket", socket)?;
+            plan.found("socket", socket.display(), "the server listens there");
+        }
+        let is_open =
+            |it: &Address| matches!(it, Address::Ip(address) if !address.ip().is_loopback());
+        if self.server.addresses.iter().any(is_open) {
+            plan.note("the database will accept connections only from this host");
+        }
+        if process.name == "mariadbd" && !is_executable("mariadb-backup") {
+            plan.note("install mariadb-backup on every host; without it, copies are slow and some tables are refused");
+        }
+        plan.set(
+            "database",
+            "command",
+            Array::from_iter(without_own_options(words, self.is_postgres())),
+        );
+        let unit = launch::unit_of(process);
+        plan.processes
+            .extend(unit.is_none().then(|| process.clone()));
+        plan.server_units = units::of_server(&data_dir, unit);
+        Ok(())
+    }
+
+    /// Plans an account with a new name and password.
+    pub(super) fn plan_account(&mut self, plan: &mut Plan, database: &str) -> Result<()> {
+        let taken = self.query(match self.is_postgres() {
+            true => "SELECT rolname FROM pg_roles",
+            false => "SELECT user FROM mysql.user",
+        })?;
+        let mut names = [ACCOUNT.to_owned()]
+            .into_iter()
+            .chain((2..).map(|number| format!("{ACCOUNT}_{number}")));
+        let name = names.find(|name| !taken.contains(name)).unwrap_or_default();
+        // MySQL replicates only with a password of up to 32 characters.
+        let mut bytes = [0; 16];
+        getrandom::fill(&mut bytes).map_err(|error| DetectError::Failed(error.to_string()))?;
+        let password = format!("{:032x}", u128::from_ne_bytes(bytes));
+        plan.set("database", "url", self.url(&name, database));
+        plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
+        plan.account = Some(NewAccount {
+            name,
+            password,
+            is_postgres: self.is_postgres(),
+            client: self.client()?,
+        });
+        Ok(())
+    }
+
+    pub(super) fn url(&self, user: &str, database: &str) -> String {
+        let scheme = if self.is_postgres() {
+            "postgres"
+        } else {
+            "mysql"
+        };
+        // The relay then listens on both loopback addresses.
+        let host = if matches!(self.used, Address::Ip(SocketAddr::V6(_))) {
+            "localhost"
+        } else {
+            "127.0.0.1"
+        };
+        let port = self.port().unwrap_or(self.server.service.usual_port());
+        let encoded = |text| utf8_percent_encode(text, ESCAPED).to_string();
+        let at = if user.is_empty() { "" } else { "@" };
+        format!(
+            "{scheme}://{}{at}{host}:{port}/{}",
+            encoded(user),
+            encoded(database)
+        )
+    }
+
+    fn query(&mut self, statement: &str) -> Result<Vec<String>> {
+        let rows = run(&self.client()?, statement).map_err(DetectError::Failed)?;
+        Ok(rows.lines().map(str::to_owned).collect())
+    }
+
+    fn client(&mut self) -> Result<Vec<String>> {
+        let works = |client: &Vec<String>| run(client, "SELECT 1").is_ok();
+        self.client = self
+            .client
+            .take()
+            .or_else(|| self.clients().into_iter().find(works));
+        self.client.clone().ok_or_else(|| {
+            let what = format!(
+                "no administrator's login to {} is known",
+                self.server.process
+            );
+            refuse(
+                what,
+                format!(
+                    "use sudo, or give one with --database {}",
+                    self.url("USER", "NAME").replace('@', ":PASSWORD@")
+                ),
+            )
+        })
+    }
+
+    /// The ways in which an administrator logs in without a password on a stock installation.
+    fn clients(&self) -> Vec<Vec<String>> {
+        let program = |names: &[&str]| {
+            let own = self.server.process.program().unwrap_or_default();
+            let beside = names.iter().map(|name| own.with_file_name(name));
+            let mut candidates = beside
+                .chain(names.iter().map(PathBuf::from))
+                .map(|it| it.display().to_string());
+            candidates.find(|it| is_executable(it)).unwrap_or_default()
+        };
+        let port = format!(
+            "--port={}",
+            self.port().unwrap_or(self.server.service.usual_port())
+        );
+        let words = |parts: &[&[&str]]| parts.concat().into_iter().map(str::to_owned).collect();
+        if self.is_postgres() {
+            let directory = self
+                .socket()
+                .and_then(Path::parent)
+                .unwrap_or("127.0.0.1".as_ref());
+            let (psql, host) = (
+                program(&["psql"]),
+                format!("--host={}", directory.display()),
+            );
+            let owner = format!("--reuid={}", self.server.process.user().unwrap_or(0));
+            let client = [
+                "setpriv",
+                &owner,
+                &psql,
+                "-XqAtw",
+                "-vON_ERROR_STOP=1",
+                "-vVERBOSITY=terse",
+                &host,
+                &port,
+                "--dbname=postgres",
+            ];
+            return vec![
+                words(&[&client]),
+                words(&[&client, &["--username=postgres"]]),
+            ];
+        }
+        let place = match self.socket() {
+            Some(socket) => [
+                "--protocol=socket".to_owned(),
+                format!("--socket={}", socket.display()),
+            ],
+            None => ["--host=127.0.0.1".to_owned(), port],
+        };
+        let (client, options) = (
+            program(&["mariadb", "mysql"]),
+            ["-NBr", &place[0], &place[1]],
+        );
+        let logins: [&[&str]; 3] = [
+            &["--no-defaults", "--user=root"],
+            &[],
+            &["--defaults-file=/etc/mysql/debian.cnf"],
+        ];
+        logins
+            .iter()
+            .map(|login| words(&[&[&client], login, &options]))
+            .collect()
+    }
+}
+
+impl NewAccount {
+    pub(super) fn create(&self, undo: &mut Undo) -> Result<()> {
+        let Self { name, password, .. } = self;
+        let (create, drop) = match self.is_postgres {
+            true => (
+                format!(
+                    "SET log_statement = none; SET log_min_error_statement = panic; CREATE ROLE {name} SUPERUSER LOGIN PASSWORD '{password}'"
+                ),
+                format!("DROP ROLE IF EXISTS {name}"),
+            ),
+            false => (
+                format!(
+                    "CREATE USER {name}@'127.0.0.1' IDENTIFIED BY '{password}'; GRANT ALL ON *.* TO {name}@'127.0.0.1' WITH GRANT OPTION"
+                ),
+                format!("DROP USER IF EXISTS {name}@'127.0.0.1'"),
+            ),
+        };
+        // The server may just have been started again.
+        let dropping = format!(
+            "{} | {}",
+            undo::line(&["echo", &drop]),
+            undo::line(&self.client)
+        );
+        undo.push(format!(
+            "for attempt in $(seq 30); do {dropping} && break; sleep 1; done"
+        ))?;
+        run(&self.client, &create).map(|_| ()).map_err(|error| {
+            DetectError::Failed(format!(
+                "cannot create the account {name}: {}",
+                error.replace(password, "***")
+            ))
+        })
+    }
+}
+
+fn without_own_options(words: Vec<String>, is_postgres: bool) -> Vec<String> {
+    let own: &[&str] = if is_postgres {
+        &OWN_POSTGRES_OPTIONS
+    } else {
+        &OWN_OPTIONS
+    };
+    let (mut kept, mut words) = (Vec::new(), words.into_iter());
+    while let Some(word) = words.next() {
+        if OWN_POSTGRES_OPTIONS.contains(&&*word) && is_postgres {
+            words.next();
+        } else if !own.iter().any(|option| word.starts_with(option)) {
+            kept.push(word);
+        }
+    }
+    kept
+}
+
+/// The statements go to standard input, where other users cannot see a password.
+fn run(client: &[String], statements: &str) -> Result<String, String> {
+    let mut command = Command::new("timeout");
+    command.arg("30").args(client).current_dir("/");
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(|error| error.to_string())?;
+    // If it has already exited, its error is reported.
+    let _ = child
+        .stdin
+        .take()
+        .map(|mut input| writeln!(input, "{statements};"));
+    let output = child
+        .wait_with_output()
+        .map_err(|error| error.to_string())?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_keeps_only_the_options_that_the_agent_does_not_set() {
+        let kept = |line: &str, is_postgres| {
+            without_own_options(line.split(' ').map(str::to_owned).collect(), is_postgres).join(" ")
+        };
+        assert_eq!(
+            kept("postgres -D /d -p5432 -k  -c config_file=/f", true),
+            "postgres -c config_file=/f"
+        );
+        assert_eq!(
+            kept(
+                "mariadbd --no-defaults --datadir=/d --port=1 --port-open-timeout=2",
+                false
+            ),
+            "mariadbd --no-defaults --port-open-timeout=2"
+        );
+    }
+}

@@ -1,0 +1,156 @@
+//! Undoes a set-up that fails or is interrupted.
+//!
+//! Before each change, the shell command that reverts it is added to a script. A shell in a process group of its own
+//! waits for this process to close a pipe, and then runs the script unless it was deleted. So one mechanism covers an
+//! error, a lost terminal and SIGKILL. After a power cut, the next set-up finds the script and runs it first.
+
+use std::fs::{self, File};
+use std::io::{self, PipeWriter};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use basic_membership::replace::replace;
+
+use super::{DetectError, Result, about};
+use crate::setup::quoted;
+use crate::{CliError, service};
+
+/// In a directory that only root can write to.
+const SERVICE_SCRIPT: &str = "/var/lib/basic-agent.undo";
+/// Its standard output is the lock, which it holds as descriptor 3 until it is done.
+const GUARDIAN: &str = r#"trap '' HUP INT TERM PIPE
+exec 3>&1 1>&2
+read -r line
+[ -O "$0" ] || exit 0
+echo "undoing the set-up"
+cd / && . "$0"
+rm -f "$0"
+echo "the set-up is undone"
+"#;
+
+/// Dropping it undoes the changes, unless [`Undo::commit`] was called.
+pub(crate) struct Undo {
+    script: PathBuf,
+    /// The newest first.
+    commands: String,
+    pipe: Option<PipeWriter>,
+    guardian: Child,
+}
+
+impl Undo {
+    /// Waits for another set-up to end, and undoes one that a power cut has interrupted.
+    pub(crate) fn open(configuration: &Path, is_service: bool) -> Result<Self, CliError> {
+        let script = match is_service {
+            true => PathBuf::from(SERVICE_SCRIPT),
+            false => configuration.with_added_extension("undo"),
+        };
+        let directory = script.parent().unwrap_or(&script);
+        let locked = fs::create_dir_all(directory).and_then(|()| File::open(directory));
+        let lock = locked
+            .and_then(|lock| lock.lock().map(|()| lock))
+            .map_err(about(directory))?;
+        if let Ok(found) = script.symlink_metadata() {
+            if found.uid() != rustix::process::geteuid().as_raw() {
+                let message = format!("{} is another user's; remove it", script.display());
+                return Err(DetectError::Failed(message).into());
+            }
+            drop(Self::guard(&script, &lock).map_err(about(&script))?);
+        }
+        Ok(Self::guard(&script, &lock).map_err(about(&script))?)
+    }
+
+    fn guard(script: &Path, lock: &File) -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", GUARDIAN]).arg(script).process_group(0);
+        Ok(Self {
+            guardian: shell.stdin(reader).stdout(lock.try_clone()?).spawn()?,
+            script: script.to_owned(),
+            commands: String::new(),
+            pipe: Some(writer),
+        })
+    }
+
+    /// Adds a shell command, which must do no harm if the change was never made.
+    pub(super) fn push(&mut self, command: String) -> Result<()> {
+        self.commands = format!("{command}\n{}", self.commands);
+        replace(&self.script, self.commands.as_bytes()).map_err(about(&self.script))
+    }
+
+    /// Runs a command that reads no input. It holds the pipe, so nothing is undone while it runs.
+    pub(super) fn run(&self, words: &[&str]) -> Result<()> {
+        let pipe = self.pipe.as_ref().map(PipeWriter::try_clone).transpose();
+        let input = pipe
+            .map_err(about(&self.script))?
+            .map_or_else(Stdio::null, Stdio::from);
+        service::run_with(words, input).map_err(CliError::from)?;
+        Ok(())
+    }
+
+    /// Keeps the changes.
+    pub(super) fn commit(self) -> Result<()> {
+        let directory = self.script.parent().unwrap_or(&self.script);
+        let removed =
+            fs::remove_file(&self.script).and_then(|()| File::open(directory)?.sync_all());
+        removed.map_err(about(&self.script))
+    }
+}
+
+impl Drop for Undo {
+    fn drop(&mut self) {
+        self.pipe = None;
+        let _ = self.guardian.wait();
+    }
+}
+
+/// Words as a shell command.
+pub(super) fn line(words: &[impl AsRef<str>]) -> String {
+    Vec::from_iter(words.iter().map(|word| quoted(word.as_ref().as_ref()))).join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_undone_in_reverse_unless_they_are_committed() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, log) = (
+            directory.path().join("a.toml"),
+            directory.path().join("it's $x"),
+        );
+        let begin = || {
+            let mut undo = Undo::open(&file, false).unwrap();
+            for word in ["first", ""] {
+                undo.push(format!(
+                    "{} >>{}",
+                    line(&["printf", "<%s>", word]),
+                    quoted(&log)
+                ))
+                .unwrap();
+            }
+            undo
+        };
+        begin().commit().unwrap();
+        assert!(!log.exists());
+        drop(begin());
+        assert_eq!(fs::read_to_string(&log).unwrap(), "<><first>");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_script_that_was_left_behind_runs_first() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a.toml");
+        fs::write(&file, "").unwrap();
+        fs::write(
+            directory.path().join("a.toml.undo"),
+            format!("rm {}", quoted(&file)),
+        )
+        .unwrap();
+        let _undo = Undo::open(&file, false).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+}

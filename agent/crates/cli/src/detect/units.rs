@@ -1,0 +1,147 @@
+//! Takes systemd units away from systemd's own start-up.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use basic_agent_inspect::names::file_name;
+
+use super::undo::{Undo, line};
+use super::{Result, about};
+use crate::service::{self, CONFIG};
+
+const MYSQL_UNITS: [&str; 5] = [
+    "mariadb.socket",
+    "mariadb-extra.socket",
+    "mariadb.service",
+    "mysql.service",
+    "mysqld.service",
+];
+
+/// Empty if there is no systemd.
+pub(super) fn property(unit: &str, name: &str) -> String {
+    service::run(&[
+        "systemctl",
+        "show",
+        "--value",
+        "--property",
+        name,
+        "--",
+        unit,
+    ])
+    .unwrap_or_default()
+}
+
+pub(super) fn exists(unit: &str) -> bool {
+    property(unit, "LoadState") == "loaded"
+}
+
+/// The name under which a service's processes run, for a short name or an alias.
+pub(super) fn full_name(given: &str) -> String {
+    let name = format!("{}.service", given.trim_end_matches(".service"));
+    Some(property(&name, "Id"))
+        .filter(|id| !id.is_empty())
+        .unwrap_or(name)
+}
+
+pub(super) fn environment_files(unit: &str) -> Vec<PathBuf> {
+    let files = property(unit, "EnvironmentFiles");
+    files
+        .lines()
+        .filter_map(|line| Some(line.rsplit_once(" (")?.0.into()))
+        .collect()
+}
+
+/// A service, after the sockets that would start it.
+pub(super) fn with_sockets(unit: &str) -> Vec<String> {
+    let triggers = property(unit, "TriggeredBy");
+    let sockets = triggers
+        .split_whitespace()
+        .filter(|name| name.ends_with(".socket"));
+    sockets.chain([unit]).map(str::to_owned).collect()
+}
+
+/// The units that can start a server on a data directory: the one that runs it, and the distribution's.
+pub(super) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String> {
+    let mut units = running.as_deref().map(with_sockets).unwrap_or_default();
+    if data_dir == Path::new("/var/lib/mysql") {
+        units.splice(..0, MYSQL_UNITS.map(str::to_owned));
+    } else if let Some(version) = data_dir
+        .parent()
+        .filter(|it| it.parent() == Some("/var/lib/postgresql".as_ref()))
+    {
+        units.push(format!(
+            "postgresql@{}-{}.service",
+            file_name(version),
+            file_name(data_dir)
+        ));
+    }
+    let mut found = Vec::new();
+    for id in units
+        .iter()
+        .filter(|unit| exists(unit))
+        .map(|unit| property(unit, "Id"))
+    {
+        if !found.contains(&id) {
+            found.push(id);
+        }
+    }
+    found
+}
+
+/// Stops a unit, and keeps it from starting at boot.
+pub(super) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
+    stop(unit, undo)?;
+    if service::run(&["systemctl", "is-enabled", "--", unit]).is_ok_and(|state| state == "enabled")
+    {
+        undo.push(line(&["systemctl", "enable", "--quiet", "--", unit]))?;
+        undo.run(&["systemctl", "disable", "--", unit])?;
+    }
+    Ok(())
+}
+
+/// Stops a unit, and keeps it from starting at all.
+pub(super) fn mask(unit: &str, undo: &mut Undo) -> Result<()> {
+    // A masked unit would be stopped without its own commands.
+    stop(unit, undo)?;
+    let is_required = property(unit, "RequiredBy")
+        .split_whitespace()
+        .any(|other| !MYSQL_UNITS.contains(&other));
+    if !is_required && !property(unit, "FragmentPath").starts_with("/etc") {
+        undo.push(line(&["systemctl", "unmask", "--quiet", "--", unit]))?;
+        return undo.run(&["systemctl", "mask", "--", unit]);
+    }
+    // A unit in /etc cannot be masked, and a masked one fails the units that require it. One that is skipped does not.
+    let directory = PathBuf::from(format!("/etc/systemd/system/{unit}.d"));
+    let drop_in = directory.join("basic-agent.conf");
+    undo.push(format!(
+        "{}; systemctl daemon-reload",
+        line(&["rm", "-f", &drop_in.to_string_lossy()])
+    ))?;
+    let text = format!("# The agent runs this server.\n[Unit]\nConditionPathExists=!{CONFIG}\n");
+    fs::create_dir_all(&directory)
+        .and_then(|()| fs::write(&drop_in, text))
+        .map_err(about(&drop_in))?;
+    undo.run(&["systemctl", "daemon-reload"])
+}
+
+fn stop(unit: &str, undo: &mut Undo) -> Result<()> {
+    if !matches!(&*property(unit, "ActiveState"), "inactive" | "failed") {
+        // Stopping it also stops these.
+        let dependents = property(unit, "RequiredBy,BoundBy,ConsistsOf");
+        for unit in dependents
+            .split_whitespace()
+            .filter(|it| property(it, "ActiveState") == "active")
+            .chain([unit])
+        {
+            undo.push(
+                format!(
+                    "{} 2>/dev/null",
+                    line(&["systemctl", "reset-failed", "--", unit])
+                ) + "; "
+                    + &line(&["systemctl", "start", "--", unit]),
+            )?;
+        }
+        undo.run(&["systemctl", "stop", "--", unit])?;
+    }
+    Ok(())
+}

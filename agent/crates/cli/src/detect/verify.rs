@@ -1,0 +1,125 @@
+//! Checks a detected set-up before and after the takeover.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::{Loaded, ProbeMode};
+use basic_agent_wiring::primary;
+
+use super::client::Client;
+use super::{DetectError, Result, units};
+use crate::output::Output;
+use crate::{CliError, block_on, doctor, preflight, service};
+
+/// How long something may be wrong after the start. A copy that makes progress has no limit.
+const TROUBLE_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) fn ports(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
+    let mut config = loaded.config.clone();
+    config.database.url = None;
+    preflight::check_config(config, true, output)
+}
+
+/// The server of topology `primary` still runs, which the usual check would refuse.
+pub(super) fn database(
+    loaded: &Loaded,
+    is_first: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    let settings = loaded
+        .config
+        .database
+        .primary()
+        .and(primary::settings(&loaded.config, ""));
+    let Some(settings) = settings else {
+        return preflight::check_config(loaded.config.clone(), true, output);
+    };
+    block_on(async {
+        let failed = |error: &basic_sql::Error| {
+            DetectError::Failed(format!("{error}\n  next: {}", error.next))
+        };
+        let plan = basic_primary::examine(settings)
+            .await
+            .map_err(|error| failed(&error))?;
+        // A joining node's server is about to be replaced.
+        for problem in plan.problems.iter().filter(|_| is_first) {
+            match problem.code {
+                basic_sql::Code::Authentication | basic_sql::Code::Privilege => {
+                    return Err(failed(problem).into());
+                }
+                _ if problem.is_warning() => {
+                    output.remark(format_args!("warning: {problem}; {}", problem.next))
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Waits until the agent is ready. With `front_page_works`, the app must run here too, and as well as it did.
+pub(super) fn service(loaded: &Loaded, front_page_works: Option<bool>) -> Result<()> {
+    let (client, mut fine_at) = (Client::new(&loaded.config)?, Instant::now());
+    loop {
+        let mut status = None;
+        block_on(async {
+            status = doctor::status_at(loaded.config.api.listen).await;
+            Ok(())
+        })?;
+        let error = status
+            .iter()
+            .flat_map(|it| &it.findings)
+            .find(|it| it.is_error());
+        let trouble = match (&status, error) {
+            (None, _) => "it does not respond".to_owned(),
+            (
+                _,
+                Some(Finding {
+                    fact,
+                    cause,
+                    evidence,
+                    ..
+                }),
+            ) => format!("{fact}; {cause}; {evidence}"),
+            (Some(status), None) if !status.ready => {
+                fine_at = Instant::now();
+                String::new()
+            }
+            _ => match front_page_works.and_then(|works| app_trouble(&client, loaded, works)) {
+                Some(trouble) => trouble,
+                None => return Ok(()),
+            },
+        };
+        let has_failed = error.is_some_and(|it| it.code == Code::AppCrashLoop)
+            || status.is_none()
+                && matches!(
+                    &*units::property(service::UNIT, "SubState"),
+                    "failed" | "auto-restart"
+                );
+        if has_failed || fine_at.elapsed() > TROUBLE_MAX {
+            let message = format!(
+                "the agent has not become ready: {trouble}\n  next: `journalctl -u basic-agent` has its log"
+            );
+            return Err(DetectError::Failed(message));
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+fn app_trouble(client: &Client, loaded: &Loaded, front_page_works: bool) -> Option<String> {
+    let app = &loaded.config.app;
+    let health = match client.get(app.health.as_str()) {
+        Ok(response) => response.status,
+        Err(error) => return Some(format!("the app does not respond: {error}")),
+    };
+    if app.probe == ProbeMode::Http && !app.probe_options().accepts(health) {
+        return Some(format!("the app's health check returns {health}"));
+    }
+    let is_broken = front_page_works
+        && !client
+            .front_page()
+            .is_ok_and(|it| !it.status.is_server_error());
+    is_broken.then(|| "the app's front page fails, and did not before".to_owned())
+}

@@ -1,0 +1,265 @@
+//! Compares an app's state with the settings, and names what they do not cover.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::{ApplicationConfig, Config, RunOn};
+
+use crate::app::{App, Hidden, Usage};
+use crate::files::Files;
+use crate::names;
+use crate::roots::{Account, Roots};
+use crate::service::{Connection, Server, Service};
+use crate::sockets::{self, Address};
+
+/// Of each kind, no more findings than this are reported at once.
+const FINDINGS_MAX: usize = 5;
+/// The open files that are remembered from earlier inspections.
+const REMEMBERED_MAX: usize = 1000;
+
+/// Inspects one node's app, again and again.
+///
+/// An app may open a file or a connection for only one request. So what was seen once is remembered, until the
+/// app's process exits or the file is deleted.
+#[derive(Debug)]
+pub struct Inspector {
+    config: Config,
+    application: ApplicationConfig,
+    known: Option<Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    app: App,
+    account: Option<Account>,
+    usage: Usage,
+}
+
+impl Inspector {
+    /// For a node with these settings.
+    pub fn new(config: &Config, application: &ApplicationConfig) -> Self {
+        Self {
+            config: config.clone(),
+            application: application.clone(),
+            known: None,
+        }
+    }
+
+    /// Returns a warning for each piece of state that no setting covers. Its subject is what dismisses it.
+    ///
+    /// # Errors
+    /// Why the app cannot be inspected.
+    pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
+        let refreshed = self.known.take().and_then(|known| {
+            let app = known.app.refreshed()?;
+            Some(Known { app, ..known })
+        });
+        let mut known = refreshed.map_or_else(|| self.find(), Ok)?;
+        let Known {
+            app,
+            account,
+            usage,
+        } = &mut known;
+        for paths in [
+            &mut usage.files,
+            &mut usage.locked,
+            &mut usage.logs,
+            &mut usage.directories,
+        ] {
+            let is_full = paths.len() > REMEMBERED_MAX;
+            paths.retain(|path| !is_full && path.exists());
+        }
+        app.sample(&Server::all(&sockets::streams()), usage);
+
+        let roots = Roots::of(app, account.as_ref(), usage);
+        let covered = Covered::new(&self.config, &self.application);
+        let files = Files::search(app, usage, &roots, &|path| covered.contains(path));
+        let databases = files.databases.iter().map(|path| self.database(path));
+        let connections = usage
+            .connections
+            .iter()
+            .filter_map(|it| self.connection(it));
+        let directories = written_directories(&files, &roots);
+        let directories = directories.iter().map(|(path, file)| directory(path, file));
+        let lock = files
+            .locks
+            .first()
+            .filter(|_| self.application.run_on == RunOn::All);
+        let findings = (databases.take(FINDINGS_MAX))
+            .chain(connections.take(FINDINGS_MAX))
+            .chain(directories.take(FINDINGS_MAX))
+            .chain(lock.map(|path| expects_to_be_alone(path)));
+        let findings = findings.map(with_dismissal).collect();
+        self.known = Some(known);
+        Ok(findings)
+    }
+
+    fn find(&self) -> Result<Known, Hidden> {
+        let app = App::find(&self.config.app.url, self.application.unit.as_deref())?;
+        Ok(Known {
+            account: Account::find(&app.user().to_string()),
+            usage: Usage::default(),
+            app,
+        })
+    }
+
+    fn database(&self, path: &Path) -> Finding {
+        let (shown, database) = (path.display(), &self.config.database);
+        let next = match &database.url {
+            None => format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\""),
+            Some(_) if database.replicates_pages() => {
+                "add its directory to [app] directories".to_owned()
+            }
+            Some(url) if url.parsed().sqlite_path().is_some() => {
+                "set [database] topology = \"primary\", and add its directory to [app] directories"
+                    .to_owned()
+            }
+            Some(_) => "move its tables to the database of [database] url".to_owned(),
+        };
+        unreplicated(format!("the app's SQLite database {shown}"))
+            .subject(shown)
+            .evidence("the app has opened it for writing, or it has changed since the app started")
+            .next(next)
+    }
+
+    fn connection(&self, connection: &Connection) -> Option<Finding> {
+        let Connection {
+            service,
+            address,
+            is_local,
+        } = connection;
+        let finding = unreplicated(format!("the app's data in {connection}"));
+        let finding = match (service.is_sql(), is_local) {
+            // All nodes use the same server.
+            (false, false) => return None,
+            (false, true) => finding.next(format!(
+                "point every node's app to one {service} server. [app] run_on = \"writer\" also keeps its data in one place, but a failover loses it"
+            )),
+            (true, _) if self.is_configured(connection) => return None,
+            (true, true) => finding.next("set [database] url to it, with topology = \"primary\""),
+            (true, false) => finding.next("if all nodes use it, set [database] url to it, with topology = \"shared\""),
+        };
+        Some(
+            finding
+                .subject(address)
+                .evidence("the app has connected to it"),
+        )
+    }
+
+    fn is_configured(&self, connection: &Connection) -> bool {
+        let url = self.config.database.url.as_ref().map(|url| url.parsed());
+        let Some(own) = url.as_ref().and_then(|url| url.endpoint()) else {
+            return false;
+        };
+        // One server has both a socket file and a port, so only two ports can be compared.
+        let has_same_port = match &connection.address {
+            Address::Ip(address) if !own.host.starts_with('/') => address.port() == own.port,
+            _ => true,
+        };
+        own.is_postgres == (connection.service == Service::Postgres) && has_same_port
+    }
+}
+
+/// Whether `[app] dismiss` names a finding's subject, or a directory above it.
+pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
+    let subject = Path::new(finding.subject.as_deref().unwrap_or_default());
+    dismissed.iter().any(|entry| subject.starts_with(entry))
+}
+
+/// A sign that an app which runs on all nodes expects to be alone.
+pub fn recurring_conflicts(directory: &str, count: u64) -> Finding {
+    let evidence = format!(
+        "{count} files in {directory} were changed on several nodes at once in the last day"
+    );
+    with_dismissal(alone().subject("conflicts").evidence(evidence))
+}
+
+fn expects_to_be_alone(lock: &Path) -> Finding {
+    let evidence = format!(
+        "it uses {} as a lock, which other nodes do not see",
+        lock.display()
+    );
+    alone().subject("locks").evidence(evidence)
+}
+
+fn alone() -> Finding {
+    Finding::warning(
+        Code::DataDiffers,
+        "the app runs on all nodes, but seems to expect to be alone",
+    )
+    .cause("its copies can accept changes that contradict each other")
+    .next("set [app] run_on = \"writer\"")
+}
+
+fn directory(path: &Path, example: &Path) -> Finding {
+    unreplicated(format!("the app's directory {}", path.display()))
+        .subject(path.display())
+        .evidence(format!(
+            "{} has been written since the app started",
+            example.display()
+        ))
+        .next("add it to [app] directories on every node")
+}
+
+fn unreplicated(what: String) -> Finding {
+    Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
+        .cause("no setting covers it, so other nodes and a failover do not have it")
+}
+
+fn with_dismissal(finding: Finding) -> Finding {
+    let subject = finding.subject.as_deref().unwrap_or_default();
+    let next = format!(
+        "{}. If that is not needed, add {subject:?} to [app] dismiss",
+        finding.next
+    );
+    finding.next(next)
+}
+
+/// Each written file's directory just below its root, with one such file.
+fn written_directories<'a>(files: &'a Files, roots: &Roots) -> BTreeMap<&'a Path, &'a Path> {
+    let mut directories = BTreeMap::new();
+    for file in &files.written {
+        let is_root = |path: &Path| roots.iter().any(|root| root.path == path);
+        let mut above = file.ancestors().skip(1);
+        let found = above.find(|path| is_root(path) || path.parent().is_some_and(is_root));
+        // A file directly in /tmp has no root.
+        if let Some(directory) = found.filter(|path| !names::is_shared(path)) {
+            directories.entry(directory).or_insert(file.as_path());
+        }
+    }
+    directories
+}
+
+/// The paths that the settings replicate, or that are the agent's own.
+struct Covered {
+    trees: Vec<PathBuf>,
+    /// The device and inode of `[database] url`, which may have other paths.
+    database: Option<(u64, u64)>,
+}
+
+impl Covered {
+    fn new(config: &Config, application: &ApplicationConfig) -> Self {
+        let url = config.database.url.as_ref().map(|url| url.parsed());
+        let trees = (application.directories.values())
+            .chain([&config.node.data_dir])
+            .chain(&config.backup.dir)
+            .chain(&config.proxy.access_log)
+            .chain(&config.log_store.files)
+            .chain(config.files.values().map(|file| &file.path));
+        Self {
+            trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
+            database: url.and_then(|url| identity(url.sqlite_path()?.as_ref())),
+        }
+    }
+
+    fn contains(&self, path: &Path) -> bool {
+        self.trees.iter().any(|tree| path.starts_with(tree))
+            || self.database.is_some() && identity(path) == self.database
+    }
+}
+
+fn identity(path: &Path) -> Option<(u64, u64)> {
+    path.metadata().ok().map(|it| (it.dev(), it.ino()))
+}

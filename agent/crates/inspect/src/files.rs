@@ -1,0 +1,132 @@
+//! What an app has written below its roots.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::fs::{self, File, Metadata};
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use rustix::fs::{Mode, OFlags};
+
+use crate::app::{App, Usage};
+use crate::names::{self, file_name};
+use crate::roots::Roots;
+
+/// The limits of one search. It goes breadth first, so they cut off the deepest entries.
+const ENTRIES_MAX: usize = 20_000;
+pub(crate) const DIRECTORY_ENTRIES_MAX: usize = 1000;
+const DEPTH_MAX: usize = 8;
+/// A lock file holds at most a process id and a host name, unlike a package manager's.
+const LOCK_BYTES_MAX: u64 = 128;
+
+/// The files of an app.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Files {
+    /// Files that its user has written since it started, and that it has open for writing.
+    pub written: BTreeSet<PathBuf>,
+    /// SQLite databases that were written in that time, or are open. They are not in `written`.
+    pub databases: BTreeSet<PathBuf>,
+    /// Its user's other SQLite databases.
+    pub idle_databases: BTreeSet<PathBuf>,
+    /// Lock files, and other files that it has locked.
+    pub locks: BTreeSet<PathBuf>,
+}
+
+impl Files {
+    /// Of the files for which `is_known` holds, only locks are listed, and none is opened. It must hold for every
+    /// SQLite file that this process has open, because closing any descriptor of a file releases the process's locks.
+    pub fn search(
+        app: &App,
+        usage: &Usage,
+        roots: &Roots,
+        is_known: &dyn Fn(&Path) -> bool,
+    ) -> Self {
+        let mut files = Self::default();
+        for path in &usage.files {
+            if names::is_disposable_file(path) {
+            } else if names::is_lock(path) {
+                files.locks.insert(path.clone());
+            } else if is_known(path) {
+            } else if is_sqlite(path) {
+                files.databases.insert(path.clone());
+            } else {
+                files.written.insert(path.clone());
+                files.locks.extend(usage.locked.get(path).cloned());
+            }
+        }
+        let (user, started) = (app.user(), app.main.start_time());
+        files.locks.retain(|path| roots.contain(path));
+        walk(roots, |path, metadata| {
+            if metadata.uid() != user || usage.logs.contains(path) || usage.files.contains(path) {
+                return;
+            }
+            let is_written = is_modified_after(metadata, started);
+            if names::is_lock(path) {
+                let is_small = metadata.len() <= LOCK_BYTES_MAX;
+                files.locks.extend(is_small.then(|| path.to_owned()));
+            } else if names::is_disposable_file(path) || is_known(path) {
+            } else if may_be_sqlite(path, metadata) && is_sqlite(path) {
+                match is_written {
+                    true => files.databases.insert(path.to_owned()),
+                    false => files.idle_databases.insert(path.to_owned()),
+                };
+            } else if is_written && !is_deployed(path) {
+                files.written.insert(path.to_owned());
+            }
+        });
+        files
+    }
+}
+
+/// Calls `visit` for each regular file. Links are not followed.
+fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
+    let mut queue: VecDeque<_> = roots.iter().map(|root| (root.path.clone(), 0)).collect();
+    let (mut seen, mut count) = (HashSet::new(), 0);
+    while let Some((directory, depth)) = queue.pop_front().filter(|_| count < ENTRIES_MAX) {
+        if !seen.insert(directory.clone()) || names::is_disposable_directory(&directory) {
+            continue;
+        }
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        for entry in entries.take(DIRECTORY_ENTRIES_MAX) {
+            count += 1;
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_file() => visit(&entry.path(), &metadata),
+                Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => {
+                    queue.push_back((entry.path(), depth + 1));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn is_modified_after(metadata: &Metadata, time: Option<SystemTime>) -> bool {
+    time.is_some_and(|time| metadata.modified().is_ok_and(|modified| modified >= time))
+}
+
+/// Whether a change is more likely a deployment's than the app's. Some apps store their data as code.
+fn is_deployed(path: &Path) -> bool {
+    names::is_code(path) && !names::means_state(path.parent().map_or("", file_name))
+}
+
+/// Spares opening most files. A database consists of whole pages.
+fn may_be_sqlite(path: &Path, metadata: &Metadata) -> bool {
+    let is_named = names::is_database(path) || path.extension().is_none();
+    is_named && metadata.len().is_multiple_of(512)
+}
+
+/// A database stays empty until its first commit.
+fn is_sqlite(path: &Path) -> bool {
+    const HEADER: &[u8] = b"SQLite format 3\0";
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let Ok(file) = rustix::fs::open(path, flags, Mode::empty()) else {
+        return false;
+    };
+    let mut start = Vec::new();
+    let read = File::from(file)
+        .take(HEADER.len() as u64)
+        .read_to_end(&mut start);
+    read.is_ok() && (start == HEADER || start.is_empty() && names::is_database(path))
+}

@@ -1,0 +1,257 @@
+//! The directories in which an app may keep files.
+
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::app::{App, Usage};
+use crate::names::{self, file_name};
+
+/// Where packages and administrators put the directories of a service's account.
+const SERVICE_TREES: [&str; 7] = [
+    "/var/lib",
+    "/var/www",
+    "/var/spool",
+    "/var/local",
+    "/var/opt",
+    "/srv",
+    "/opt",
+];
+/// Programs whose name is not the app's.
+const INTERPRETERS: [&str; 9] = [
+    "python", "node", "java", "ruby", "perl", "php", "gunicorn", "uvicorn", "apache",
+];
+const OWNED_DEPTH_MAX: usize = 3;
+const OWNED_CANDIDATES_MAX: usize = 2000;
+const WEB_ACCOUNTS: [&str; 3] = ["www-data", "apache", "nginx"];
+const FIRST_PERSON: u32 = 1000;
+
+/// A directory in which the app may keep files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Root {
+    /// Without symbolic links.
+    pub path: PathBuf,
+    /// Why it may be the app's.
+    pub reason: String,
+    /// It is meant for data, whatever it holds. Otherwise it may be the program's.
+    pub is_for_data: bool,
+}
+
+/// An account of this host.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Account {
+    /// Its name.
+    pub name: String,
+    /// Its number.
+    pub user: u32,
+    /// The number of its group.
+    pub group: u32,
+    home: PathBuf,
+    /// It is neither root nor a person's.
+    pub is_for_service: bool,
+}
+
+impl Account {
+    /// Looks up a name or a number.
+    pub fn find(key: &str) -> Option<Self> {
+        let output = Command::new("getent").args(["passwd", "--", key]).output();
+        let entry = String::from_utf8(output.ok()?.stdout).ok()?;
+        let fields: Vec<_> = entry.trim_end().split(':').collect();
+        let &[name, _, user, group, _, home, shell] = fields.as_slice() else {
+            return None;
+        };
+        let user = user.parse().ok()?;
+        let has_no_shell = shell.ends_with("/nologin") || shell.ends_with("/false");
+        Some(Self {
+            name: name.to_owned(),
+            user,
+            group: group.parse().ok()?,
+            home: home.into(),
+            is_for_service: user != 0 && name != "nobody" && (user < FIRST_PERSON || has_no_shell),
+        })
+    }
+
+    /// Whether a file is its own, or writable for its group.
+    pub fn may_own(&self, file: &Metadata) -> bool {
+        file.uid() == self.user || file.gid() == self.group && file.mode() & 0o020 != 0
+    }
+}
+
+/// The roots that an app's processes point to.
+#[derive(Clone, Debug, Default)]
+pub struct Roots(Vec<Root>);
+
+impl Roots {
+    /// `account` is that of [`App::user`].
+    pub fn of(app: &App, account: Option<&Account>, usage: &Usage) -> Self {
+        let (mut roots, directory) = (Self::default(), app.main.directory().unwrap_or_default());
+        let arguments = app.main.arguments();
+        for (before, argument) in arguments.iter().zip(arguments.iter().skip(1)) {
+            let (option, value) = argument.split_once('=').unwrap_or((before, argument));
+            let is_for_data = option.starts_with('-') && names::means_state(option);
+            let path = directory.join(value);
+            let path = if names::is_code(&path) {
+                path.parent().unwrap_or(&path)
+            } else {
+                &path
+            };
+            roots.add(path, "the app's command line names it", is_for_data);
+        }
+        for (name, value) in app.main.environment() {
+            if names::means_state(&name) && !name.starts_with("XDG_") && !value.is_empty() {
+                roots.add(
+                    &directory.join(value),
+                    &format!("the app's {name} names it"),
+                    true,
+                );
+            }
+        }
+        roots.add(&directory, "it is the app's working directory", false);
+        for directory in &usage.directories {
+            roots.add(directory, "one of the app's processes works in it", false);
+        }
+        let is_temporary =
+            |path: &&PathBuf| path.starts_with("/tmp") || path.starts_with("/var/tmp");
+        for file in usage.files.iter().filter(|path| !is_temporary(path)) {
+            let reason = format!("the app has {} open", file_name(file));
+            roots.add(file.parent().unwrap_or(file), &reason, false);
+        }
+        if let Some(account) = account {
+            let programs = program_names(app, usage);
+            roots.add_conventional(&programs, account);
+            if account.is_for_service {
+                roots.add_owned(&programs, account);
+            }
+        }
+        roots
+    }
+
+    /// Adds a directory if it exists. Of one that others use too, only subdirectories that are named for data count.
+    pub fn add(&mut self, path: &Path, reason: &str, is_for_data: bool) {
+        let Some(path) = path.canonicalize().ok().filter(|path| path.is_dir()) else {
+            return;
+        };
+        if names::is_disposable_directory(&path) {
+            return;
+        }
+        let is_shared = names::is_shared(&path);
+        let is_home = path.starts_with("/home") || path.starts_with("/root");
+        for child in children(&path).filter(|_| is_home || !is_shared) {
+            if names::means_state(file_name(&child)) && (is_shared || child.is_symlink()) {
+                self.insert(&child, "it is named like a directory for data", true);
+            }
+        }
+        self.insert(&path, reason, is_for_data);
+    }
+
+    fn insert(&mut self, path: &Path, reason: &str, is_for_data: bool) {
+        let path = path.canonicalize().ok();
+        let Some(path) = path.filter(|it| !names::is_shared(it) && !names::is_system(it)) else {
+            return;
+        };
+        match self.0.iter_mut().find(|root| root.path == path) {
+            Some(root) => root.is_for_data |= is_for_data,
+            None => self.0.push(Root {
+                path,
+                reason: reason.to_owned(),
+                is_for_data,
+            }),
+        }
+    }
+
+    fn add_conventional(&mut self, programs: &[String], account: &Account) {
+        for name in programs {
+            for path in [
+                account.home.join(format!(".{name}")),
+                account.home.join(".local/share").join(name),
+                Path::new("/var/lib").join(name),
+            ] {
+                if path.metadata().is_ok_and(|it| it.uid() == account.user) {
+                    self.add(&path, "it is named after the app", true);
+                }
+            }
+        }
+    }
+
+    fn add_owned(&mut self, programs: &[String], account: &Account) {
+        let is_owned = |path: &PathBuf| path.metadata().is_ok_and(|it| account.may_own(&it));
+        let (mut owned, mut level) = (Vec::new(), Vec::from(SERVICE_TREES.map(PathBuf::from)));
+        for _ in 0..OWNED_DEPTH_MAX {
+            let below = level.iter().flat_map(|path| children(path));
+            let below =
+                below.filter(|path| !path.is_symlink() && !names::is_disposable_directory(path));
+            let found: Vec<_>;
+            (found, level) = below.take(OWNED_CANDIDATES_MAX).partition(is_owned);
+            owned.extend(found);
+        }
+        // Several apps may share the web server's account.
+        let is_related = |path: &PathBuf| {
+            path.iter()
+                .any(|part| programs.iter().any(|name| part == name.as_str()))
+                || self
+                    .iter()
+                    .any(|root| path.starts_with(&root.path) || root.path.starts_with(path))
+        };
+        if WEB_ACCOUNTS.contains(&&*account.name) && !(programs.is_empty() && self.0.is_empty()) {
+            owned.retain(is_related);
+        }
+        let reason = format!("it belongs to the app's user, {}", account.name);
+        for path in owned {
+            self.add(&path, &reason, path.starts_with("/var/lib"));
+        }
+    }
+
+    /// Whether a path is in one of them.
+    pub fn contain(&self, path: &Path) -> bool {
+        self.iter().any(|root| path.starts_with(&root.path))
+    }
+
+    /// In the order in which they were added.
+    pub fn iter(&self) -> impl Iterator<Item = &Root> {
+        self.0.iter()
+    }
+}
+
+/// The subdirectories, also linked ones, of a directory that is not huge.
+pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.take(crate::files::DIRECTORY_ENTRIES_MAX);
+    let candidates = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
+    candidates
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+}
+
+/// What the app may be called: its process, its unit, its directories, and what an interpreter runs.
+pub fn program_names(app: &App, usage: &Usage) -> Vec<String> {
+    let words = app
+        .main
+        .arguments()
+        .into_iter()
+        .filter(|word| !word.starts_with('-'));
+    let directories = usage
+        .directories
+        .iter()
+        .filter(|path| !names::is_shared(path));
+    let words = (words.take(2).filter(|word| !word.contains(' ')))
+        .chain([app.main.name.clone()])
+        .chain(app.main.unit())
+        .chain(directories.map(|path| file_name(path).to_owned()));
+    let stem = |word: String| {
+        let name = word
+            .rsplit('/')
+            .next()?
+            .split(['.', ':', '@', ' '])
+            .next()?;
+        let is_generic = name.is_empty()
+            || INTERPRETERS.iter().any(|it| {
+                name.strip_prefix(it)
+                    .is_some_and(|rest| !rest.starts_with('-') || rest == "-fpm")
+            });
+        (!is_generic).then(|| name.to_owned())
+    };
+    words.filter_map(stem).collect()
+}

@@ -1,0 +1,28 @@
+//! The inspection of the app, and the settings that `join --detect` asks for.
+
+use basic_agent_autopilot::inspection::Inspections;
+use basic_agent_wiring::choices;
+
+use super::Context;
+use crate::api::{self, Features};
+use crate::tasks::Tasks;
+
+pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+    let (node, settings) = (
+        &context.core.cluster.identity().id,
+        context.reloader.loaded(),
+    );
+    let inspections = Inspections::new(
+        node.as_str(),
+        settings.clone(),
+        context.directories.cloned(),
+    );
+    if !context.config.node.is_witness() {
+        choices::serve(&context.core.rpc, settings);
+        tasks.spawn("app inspection", inspections.clone().run());
+        features.monitored.push(inspections.clone());
+    }
+    features
+        .routes
+        .push(api::autopilot::inspection_routes(inspections));
+}
