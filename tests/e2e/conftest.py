@@ -19,6 +19,7 @@ pytest.register_assert_rewrite(
     "managed",
     "nodes",
     "recipes",
+    "shops",
     "support",
 )
 

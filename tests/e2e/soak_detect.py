@@ -79,6 +79,8 @@ def form_cluster(machines, port, flags=""):
     token = set_up(first, init(first, port, flags))
     for machine in others:
         set_up(machine, detect(machine, f"join {token}", flags))
+        # `status` warns until an operator deletes a server's replaced data.
+        machine.sh("rm -rf /var/lib/postgresql/*/main.saved-* /var/lib/mysql.saved-*")
     wait_well(machines)
 
 
@@ -266,8 +268,8 @@ def test_an_interrupted_init_leaves_the_server_as_it_was(server, moment, signal)
     said = machine.sh("cat /run/said")
     print(said)
     assert_no_secret(said)
-    if signal != "KILL":
-        server.assert_as_before()
+    wait(machine.sh, "test ! -e /var/lib/basic-agent.undo")
+    server.assert_as_before()
     server.unblock_agent()
     server.assert_init_succeeds()
 

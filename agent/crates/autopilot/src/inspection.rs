@@ -19,7 +19,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(2);
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The interval is this many times as long as an inspection took, which bounds the cost on a large host.
-const IDLE_RATIO: u32 = 200;
+const IDLE_RATIO: u32 = 100;
 /// This many file conflicts in a day are no accident.
 const RECURRING_CONFLICTS: u64 = 3;
 

@@ -218,12 +218,15 @@ impl Init {
         let token = token_of(config, secret)?.expose();
         let run = self.setup.run_command(node);
         let service = if self.setup.service { " --service" } else { "" };
-        let (detect, same_flags) = match self.setup.detect {
-            true => (" --detect", ""),
-            false => ("", ", with the same flags for the app and its data"),
+        let (detect, address, same_flags) = match self.setup.detect {
+            true => (" --detect", "", ""),
+            false => (
+                "",
+                " --advertise ITS_ADDRESS:9400",
+                ", with the same flags for the app and its data",
+            ),
         };
-        let join =
-            format!("basic-agent join {token}{detect}{service} --advertise ITS_ADDRESS:9400");
+        let join = format!("basic-agent join {token}{detect}{service}{address}");
         let database = database::settings(config, identity.id.as_str())
             .map(|settings| match primary::settings(config, "") {
                 Some(_) => Topology::Primary,
@@ -248,7 +251,9 @@ impl Init {
             config.node.cluster,
             node.file.display()
         ));
-        output.remark(format_args!("database: {database}"));
+        if !self.setup.detect {
+            output.remark(format_args!("database: {database}"));
+        }
         if !self.setup.service {
             output.remark(format_args!("start it here:\n  {run}"));
         }

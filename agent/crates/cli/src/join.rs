@@ -4,7 +4,7 @@
 //! one in the data directory, and the node counts as newly joined.
 
 use std::io::{self, Read as _};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -83,14 +83,14 @@ impl Join {
             return Err(SetupError::FileExists { path: file }.into());
         } else if is_kept {
             self.setup.check(kept(file, &flags, &token)?, output)?
-        } else {
-            let choices = self
-                .setup
-                .detect
-                .then(|| choices_of(&flags, &token))
-                .transpose()?;
+        } else if self.setup.detect {
+            let flags = with_seeds(with_own_address(flags, &token), &token);
+            let choices = choices_of(&flags, &token)?;
             self.setup
-                .prepare(file, with_seeds(flags, &token), (undo, choices), output)?
+                .prepare(file, flags, (undo, Some(choices)), output)?
+        } else {
+            self.setup
+                .prepare(file, with_seeds(flags, &token), (None, None), output)?
         };
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
@@ -319,11 +319,39 @@ fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(), C
     })
 }
 
+/// Advertises the address from which this host reaches the cluster, unless the flags give one.
+fn with_own_address(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
+    let is_given = flags.iter().any(|it| {
+        matches!(&*it.flag, "--advertise" | "--peer-listen") || it.value.starts_with("peer.")
+    });
+    // Connecting a UDP socket sends nothing, but chooses the route.
+    let own = token.addresses().iter().find_map(|seed| {
+        let seed = (seed.host(), seed.port()).to_socket_addrs().ok()?.next()?;
+        let socket = UdpSocket::bind(SocketAddr::new(setup::listen_for(seed).ip(), 0)).ok()?;
+        let own = socket
+            .connect(seed)
+            .and_then(|()| socket.local_addr())
+            .ok()?;
+        (own.ip() != seed.ip() && !own.ip().is_loopback())
+            .then(|| SocketAddr::new(own.ip(), seed.port()))
+    });
+    flags.extend(
+        own.filter(|_| !is_given)
+            .map(|own| setup::flag("--advertise", own)),
+    );
+    flags
+}
+
 /// The settings of the first node of the token that gives them.
 fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, CliError> {
     // The other flags may be valid only together with the cluster's settings.
-    let is_for_peers = |it: &&FlagValue| it.flag == "--id" || it.value.starts_with("peer.tls_");
-    let flags = with_seeds(flags.iter().filter(is_for_peers).cloned().collect(), token);
+    let is_for_peers = |it: &&FlagValue| {
+        matches!(
+            &*it.flag,
+            "--id" | "--advertise" | "--peer-listen" | "--cluster" | "--seed"
+        ) || it.value.starts_with("peer.")
+    };
+    let flags = flags.iter().filter(is_for_peers).cloned().collect();
     let config = NewNode::plan(PathBuf::new(), flags)?.loaded.config;
     let id = config
         .node
@@ -332,8 +360,8 @@ fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, CliErro
         .map_or("joining", |id| id.as_str())
         .parse();
     let connector = connector(&id.map_err(SetupError::Name)?, &config, token)?;
-    let (mut found, mut errors) = (None, Vec::new());
     block_on(async {
+        let mut errors = Vec::new();
         for address in token.addresses() {
             let asked = async {
                 choices::ask(
@@ -343,21 +371,15 @@ fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, CliErro
                 .await
             };
             match asked.await {
-                Ok(choices) => found = Some(choices),
+                Ok(choices) => return Ok(choices),
                 Err(error) => errors.push(format!("{address}: {error}")),
             }
-            if found.is_some() {
-                break;
-            }
         }
-        Ok(())
-    })?;
-    found.ok_or_else(|| {
         let message = format!(
             "the cluster's settings are unknown: {}. Nothing was changed\n  next: start the first node's agent and open its peer port, or join without --detect",
             errors.join("; ")
         );
-        CliError::Agent(message.into())
+        Err(CliError::Agent(message.into()))
     })
 }
 

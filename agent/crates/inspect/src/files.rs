@@ -108,7 +108,8 @@ fn is_modified_after(metadata: &Metadata, time: Option<SystemTime>) -> bool {
 
 /// Whether a change is more likely a deployment's than the app's. Some apps store their data as code.
 fn is_deployed(path: &Path) -> bool {
-    names::is_code(path) && !names::means_state(path.parent().map_or("", file_name))
+    (names::is_code(path) || names::is_configuration(path))
+        && !names::means_state(path.parent().map_or("", file_name))
 }
 
 /// Spares opening most files. A database consists of whole pages.

@@ -138,6 +138,7 @@ const CODE_EXTENSIONS: &[&str] = &[
     "c", "cgi", "cjs", "class", "css", "dll", "erb", "ex", "go", "h", "jar", "java", "js", "jsx",
     "lua", "mjs", "php", "pl", "pm", "py", "pyc", "rb", "rs", "ru", "sh", "so", "ts", "tsx", "war",
 ];
+const CONFIGURATION_EXTENSIONS: &[&str] = &["cfg", "conf", "env", "ini", "toml", "yaml", "yml"];
 const DISPOSABLE_EXTENSIONS: &[&str] = &["pid", "pyc", "rdb", "sock", "swp", "tmp"];
 const DATABASE_EXTENSIONS: &[&str] = &["db", "db3", "s3db", "sq3", "sqlite", "sqlite3"];
 
@@ -177,7 +178,7 @@ pub fn is_disposable_file(path: &Path) -> bool {
         || ["-wal", "-shm", "-journal", "_history", "~"]
             .iter()
             .any(|end| name.ends_with(end))
-        || name.starts_with("basic-agent")
+        || name.contains("basic-agent")
         || name.contains(".saved-")
 }
 
@@ -194,6 +195,11 @@ pub fn is_log(path: &Path) -> bool {
 /// Whether it is a program's source or binary.
 pub fn is_code(path: &Path) -> bool {
     has_extension(path, CODE_EXTENSIONS)
+}
+
+/// Whether it is named like a file that an operator edits.
+pub(crate) fn is_configuration(path: &Path) -> bool {
+    has_extension(path, CONFIGURATION_EXTENSIONS) || file_name(path).starts_with(".env")
 }
 
 /// Whether it is named like a lock file.

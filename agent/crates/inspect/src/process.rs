@@ -82,7 +82,8 @@ impl Process {
     pub fn start_time(&self) -> Option<SystemTime> {
         let uptime = fs::read_to_string("/proc/uptime").ok()?;
         let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
-        let after_boot = self.started * 1000 / rustix::param::clock_ticks_per_second();
+        // Rounded up, so that a file that was written just before does not seem newer.
+        let after_boot = (self.started + 1) * 1000 / rustix::param::clock_ticks_per_second();
         SystemTime::now().checked_sub(uptime.saturating_sub(Duration::from_millis(after_boot)))
     }
 

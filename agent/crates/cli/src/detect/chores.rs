@@ -49,6 +49,16 @@ impl Chores {
         {
             plan.note(format!("{}: {}", left.fact, left.next));
         }
+        let own = config.peer.advertised(config.peer.listen);
+        if own.ip().is_loopback() {
+            plan.note(format!("other hosts cannot reach this node at {own}; for that, give --advertise ADDRESS:9400"));
+        }
+        let (peers, proxy) = (format!("{own} for other nodes"), config.proxy.listen);
+        plan.found(
+            "agent",
+            format!("{peers}, and {proxy} for clients"),
+            "--advertise and --proxy-listen",
+        );
         plan.show(output);
         let has_data = !application.directories.is_empty() || sqlite_file(&node.loaded).is_some();
         let takeover = Takeover {

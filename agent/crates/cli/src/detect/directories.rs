@@ -91,6 +91,8 @@ pub(super) fn decide(
     let Chooser {
         chosen, mut local, ..
     } = chooser;
+    // A later root may lie in what an earlier one took for code.
+    local.retain(|path| !chosen.keys().any(|it| it.starts_with(path)));
     local.extend(observed.files.locks.iter().chain([&request.file]).cloned());
 
     let (mut named, mut ignore) = (InlineTable::new(), BTreeSet::new());
@@ -195,6 +197,11 @@ impl<'a> Chooser<'a> {
     }
 
     fn consider(&mut self, root: &Path, reason: &str, is_for_data: bool) -> Result<()> {
+        let is_below = |path: &PathBuf| root.starts_with(path);
+        if self.chosen.keys().any(is_below) && !self.local.iter().any(is_below) {
+            return Ok(());
+        }
+        let is_for_data = is_for_data || names::means_state(file_name(root));
         if self.may_be_whole(root) && (is_for_data || !has_code(root, DEPTH_MAX)) {
             if self.may_write(root) && (is_for_data || !is_resource(root) || self.has_state(root)) {
                 self.chosen.insert(root.to_owned(), reason.to_owned());

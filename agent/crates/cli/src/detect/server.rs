@@ -48,6 +48,8 @@ pub(super) struct NewAccount {
     password: String,
     is_postgres: bool,
     client: Vec<String>,
+    /// The arguments with which `psql` logs in as a standby would, if the server is to have standbys.
+    standby_client: Option<Vec<String>>,
 }
 
 impl LocalServer {
@@ -229,7 +231,19 @@ impl LocalServer {
         let password = format!("{:032x}", u128::from_ne_bytes(bytes));
         plan.set("database", "url", self.url(&name, database));
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
+        let has_standbys =
+            self.is_postgres() && plan.get("database", "topology") == Some("primary");
+        let standby_client = self.port().filter(|_| has_standbys).map(|port| {
+            let connection =
+                format!("host=127.0.0.1 port={port} user={name} replication=true sslmode=disable");
+            vec![
+                self.program(&["psql"]),
+                "-XwvON_ERROR_STOP=1".to_owned(),
+                connection,
+            ]
+        });
         plan.account = Some(NewAccount {
+            standby_client,
             name,
             password,
             is_postgres: self.is_postgres(),
@@ -261,12 +275,12 @@ impl LocalServer {
     }
 
     fn query(&mut self, statement: &str) -> Result<Vec<String>> {
-        let rows = run(&self.client()?, statement).map_err(DetectError::Failed)?;
+        let rows = run(&self.client()?, None, statement).map_err(DetectError::Failed)?;
         Ok(rows.lines().map(str::to_owned).collect())
     }
 
     fn client(&mut self) -> Result<Vec<String>> {
-        let works = |client: &Vec<String>| run(client, "SELECT 1").is_ok();
+        let works = |client: &Vec<String>| run(client, None, "SELECT 1").is_ok();
         self.client = self
             .client
             .take()
@@ -286,16 +300,18 @@ impl LocalServer {
         })
     }
 
+    /// The first of the programs that is beside the server, or else in the search path.
+    fn program(&self, names: &[&str]) -> String {
+        let own = self.server.process.program().unwrap_or_default();
+        let beside = names.iter().map(|name| own.with_file_name(name));
+        let mut candidates = beside
+            .chain(names.iter().map(PathBuf::from))
+            .map(|it| it.display().to_string());
+        candidates.find(|it| is_executable(it)).unwrap_or_default()
+    }
+
     /// The ways in which an administrator logs in without a password on a stock installation.
     fn clients(&self) -> Vec<Vec<String>> {
-        let program = |names: &[&str]| {
-            let own = self.server.process.program().unwrap_or_default();
-            let beside = names.iter().map(|name| own.with_file_name(name));
-            let mut candidates = beside
-                .chain(names.iter().map(PathBuf::from))
-                .map(|it| it.display().to_string());
-            candidates.find(|it| is_executable(it)).unwrap_or_default()
-        };
         let port = format!(
             "--port={}",
             self.port().unwrap_or(self.server.service.usual_port())
@@ -307,7 +323,7 @@ impl LocalServer {
                 .and_then(Path::parent)
                 .unwrap_or("127.0.0.1".as_ref());
             let (psql, host) = (
-                program(&["psql"]),
+                self.program(&["psql"]),
                 format!("--host={}", directory.display()),
             );
             let owner = format!("--reuid={}", self.server.process.user().unwrap_or(0));
@@ -335,7 +351,7 @@ impl LocalServer {
             None => ["--host=127.0.0.1".to_owned(), port],
         };
         let (client, options) = (
-            program(&["mariadb", "mysql"]),
+            self.program(&["mariadb", "mysql"]),
             ["-NBr", &place[0], &place[1]],
         );
         let logins: [&[&str]; 3] = [
@@ -376,11 +392,19 @@ impl NewAccount {
         undo.push(format!(
             "for attempt in $(seq 30); do {dropping} && break; sleep 1; done"
         ))?;
-        run(&self.client, &create).map(|_| ()).map_err(|error| {
+        run(&self.client, None, &create).map_err(|error| {
             DetectError::Failed(format!(
                 "cannot create the account {name}: {}",
                 error.replace(password, "***")
             ))
+        })?;
+        let as_standby = self
+            .standby_client
+            .as_ref()
+            .map(|client| run(client, Some(password), "IDENTIFY_SYSTEM"));
+        as_standby.transpose().map(|_| ()).map_err(|error| {
+            let next = "allow `host replication all 127.0.0.1/32 scram-sha-256` in pg_hba.conf, and reload the server";
+            refuse(format!("standbys could not copy the database: {error}"), next)
         })
     }
 }
@@ -403,9 +427,10 @@ fn without_own_options(words: Vec<String>, is_postgres: bool) -> Vec<String> {
 }
 
 /// The statements go to standard input, where other users cannot see a password.
-fn run(client: &[String], statements: &str) -> Result<String, String> {
+fn run(client: &[String], password: Option<&str>, statements: &str) -> Result<String, String> {
     let mut command = Command::new("timeout");
     command.arg("30").args(client).current_dir("/");
+    command.envs(password.map(|password| ("PGPASSWORD", password)));
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -63,11 +63,7 @@ pub(super) fn database(
 pub(super) fn service(loaded: &Loaded, front_page_works: Option<bool>) -> Result<()> {
     let (client, mut fine_at) = (Client::new(&loaded.config)?, Instant::now());
     loop {
-        let mut status = None;
-        block_on(async {
-            status = doctor::status_at(loaded.config.api.listen).await;
-            Ok(())
-        })?;
+        let status = block_on(async { Ok(doctor::status_at(loaded.config.api.listen).await) })?;
         let error = status
             .iter()
             .flat_map(|it| &it.findings)
