@@ -301,6 +301,31 @@ def test_the_distributions_units_cannot_start_a_second_server(server, engine):
 
 
 @pytest.mark.engines(*SERVERS)
+def test_an_app_may_require_the_unit_of_its_database(server):
+    unit = f"{server.units[-1]}.service"
+    drop_in(server.machine, "shop", "[Unit]", f"Requires={unit}", f"After={unit}")
+    server.assert_init_succeeds()
+    assert not is_active(server.machine, unit)
+
+
+def test_an_app_that_another_unit_left_in_the_background_is_launched_by_its_command(boot):
+    [machine] = boot(1)
+    machine.sh("useradd --create-home shop; install -d -o shop /srv/shop")
+    app = f"/opt/sample-server --port={SHOP} --database=sqlite:shop.db"
+    install_unit(machine, "shop", f"sh -c 'setsid --fork {app}; exec sleep 3600'", "/srv/shop")
+    machine.sh("systemctl start shop")
+    wait(account_request, machine, SHOP, "register", USER)
+    install_agent(machine)
+    drop_in(machine, "basic-agent", "ExecStartPre=+test -e /run/allowed")
+    machine.sh(init(machine, SHOP), code=1)
+    assert_serves(machine, SHOP, "bob")
+    machine.sh("touch /run/allowed")
+    set_up(machine, init(machine, SHOP))
+    assert is_active(machine, "shop")
+    assert_serves(machine, PROXY, "eve")
+
+
+@pytest.mark.engines(*SERVERS)
 def test_no_secret_of_the_app_is_printed(server):
     machine = server.machine
     unconfirmed = machine.sh(server.init.replace(" --yes", ""), code=None)

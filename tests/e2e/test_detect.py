@@ -4,7 +4,9 @@ soak_detect.py has `--service`, and real applications.
 """
 
 import os
+import signal
 import socket
+import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -68,6 +70,7 @@ def test_three_servers_started_by_hand_become_one_cluster(host_named):
     assert first.app.running and first.settings()["app"]["health"] == "/healthz"
     first.run()
     for host in second, third:
+        (host.own / "basic-agent-data").mkdir()
         host.detect("join", token)
         host.run()
     assert not any(host.app.running for host in hosts)
@@ -79,6 +82,10 @@ def test_three_servers_started_by_hand_become_one_cluster(host_named):
         host.cli("config", "show")
     saved = second.own / "basic-agent-data/before-join"
     assert (saved / "directories/uploads/key").read_text() == "n2" and (saved / "shop.db").exists()
+
+    third.launch(sys.executable, "-m", "http.server", "--bind=127.0.0.1", third.port)
+    wait(lambda: "only the writer may run it" in str(third.findings()))
+    third.app.kill()
 
     first.agent.kill()
     for name in "n1", "late":
@@ -114,6 +121,10 @@ def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
         wait(lambda: account(second.port, "login", "n1").expect(200))
         account(second.port, "login", "n2").expect(401)
         account(second.proxy, "register", "bob").expect(200)
+        # The writer's idle app does not wait for a handover that begins only after it has stopped.
+        first.agent.kill(signal.SIGTERM)
+        assert "still has requests" not in first.agent.log.read_text()
+        wait(lambda: account(second.proxy, "register", "eve").expect(200))
 
 
 @pytest.mark.parametrize(
@@ -122,19 +133,20 @@ def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
         (["uploads/", "static/a.png", "lib/a.py", "logs/"], "", None, ["uploads"], []),
         (["wiki/Home.md", "templates/a.html"], "", None, ["wiki"], []),
         (["src/a.py"], "write('src/pages/a.txt')", None, ["src/pages"], []),
-        (["lib/a.py"], "write('todo.json')", None, ["."], ["/lib", "/out*", "/server.py"]),
+        (["lib/a.py"], "write('todo.json')", None, ["."], ["/lib", "/out", "/out.*", "/server.py"]),
         ([], "database('shop.db').close()", "shop.db", [], []),
         ([], "a = database('a b,c/梁.db'); b = database('x/z')", "a b,c/梁.db", ["a b,c", "x"], []),
+        ([], "write('x/b'); b = open('x/b', 'r+'); fcntl.flock(b, 2)", None, ["x"], []),
         (["a/data/", "b/data/", "a/a.py", "b/b.py"], "", None, ["a/data", "b/data"], []),
         (
             [],
             "write('data/000003.log'); log = open('data/a.log', 'w')",
             None,
             ["data"],
-            ["/a.log*"],
+            ["/a.log", "/a.log.*"],
         ),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_data_is_told_from_code(host, installed, setup, database, directories, ignore):
     host.install(*installed)
@@ -156,6 +168,36 @@ def test_a_directory_is_found_through_a_configuration_file(host, directory):
     app = host.settings()["app"]
     assert app["directories"] == [str(store)]
     assert (app["health"], app["probe_statuses"]) == ("/", ["200-399", "401"])
+
+
+def test_a_database_that_is_opened_for_each_use_is_found_by_its_url(host):
+    file = host.home.with_name("elsewhere.db")
+    host.start(f"database('{file}').close()", "pass", f"--db=sqlite://{file}?mode=rwc")
+    host.detect("init")
+    assert host.settings()["database"]["url"] == f"sqlite:{file}"
+
+
+def test_the_app_keeps_its_umask_and_survives_an_agent_that_cannot_start(host):
+    host.start("os.umask(0o077)", "name == 'upload' and write('uploads/a')")
+    host.detect("init", NO_DATABASE)
+    with socket.create_server(("127.0.0.1", host.proxy)):
+        host.cli("run", code=1)
+    assert host.app.running
+    script = host.home / "server.py"
+    script.write_text(script.read_text().replace("os.umask(0o077)", ""))
+    host.run()
+    request(host.proxy, "/upload").expect(200)
+    assert (host.home / "uploads/a").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_write_among_what_was_taken_for_code_is_reported(host):
+    host.install("static/site.js")
+    host.start("write('notes.json')", "name == 'upload' and write('static/uploads/a.png')")
+    host.detect("init", NO_DATABASE)
+    assert "/static" in host.settings()["app"]["ignore"]
+    host.run()
+    request(host.proxy, "/upload").expect(200)
+    assert "remove it from [app] ignore" in host.cli("doctor")
 
 
 def assert_refused(host, *words, command=("init",), **options):
@@ -225,11 +267,11 @@ def test_join_refuses_a_members_own_app_and_files(host, host_named):
 
 
 def test_unreplicated_state_is_reported_until_it_is_dismissed(host, redis):
-    host.install("static/old.png", "uploads/")
+    host.install("static/old.png", "uploads/", "yarn.lock", *(f"drafts/{n}" for n in range(3000)))
     host.start(f"""
 db = database('shop.db'); database('carts.db').close(); db.execute("ATTACH 'carts.db' AS carts")
 redis = socket.create_connection(('127.0.0.1', {redis}))
-write('drafts/2026/a'); write('uploads/a'); write('uploads/.store.lock', ''); write('logs/a')""")
+write('drafts/a'); write('README.md'); write('uploads/a'); write('uploads/.store.lock', ''); write('logs/a')""")
     ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
     flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
     data = (f"--database=sqlite:{host.home}/shop.db", f"--directory={host.home}/uploads")

@@ -9,6 +9,7 @@ use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{Loaded, RunOn};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_inspect::app::Hidden;
 use basic_agent_inspect::coverage::{self, Inspector};
 use basic_directories::Directories;
 use tokio::sync::watch;
@@ -63,6 +64,10 @@ impl Inspections {
             };
             inspector = returned;
             interval = (began.elapsed() * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            if outcome == Err(Hidden::NotRunning) {
+                // A standby may become the writer at any time.
+                interval = INTERVAL_MIN;
+            }
             let mut inspection = Inspection::default();
             inspection.at = Some(rfc3339(SystemTime::now()));
             match outcome {

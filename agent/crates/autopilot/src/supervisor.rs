@@ -35,8 +35,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 const STARTUP_WAIT: Duration = Duration::from_secs(30);
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a standby checks that nobody has started the app's unit.
-const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a standby checks that nobody has started the app.
+const STANDBY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const LAST_LINES: usize = 10;
 const LINE_CHARS_MAX: usize = 300;
 
@@ -252,26 +252,29 @@ impl Supervisor {
             request = tokio::select! {
                 request = queue.recv() => request,
                 () = self.keep_running(&mut process), if may_run => queue.recv().await,
-                () = self.keep_unit_stopped(), if !may_run => queue.recv().await,
+                () = self.keep_stopped(), if !may_run => queue.recv().await,
             };
         }
     }
 
-    /// A boot, a package upgrade or an operator may start the unit on a standby. Returns if there is none.
-    async fn keep_unit_stopped(&self) {
-        let Some(name) = self.unit() else {
-            return;
-        };
-        let unit = Unit::find(name).await;
+    /// A boot, a package upgrade or an operator may start the app on a standby. Only a unit can be stopped again.
+    async fn keep_stopped(&self) {
         loop {
-            if unit.is_active().await.unwrap_or(false) {
-                warn!(
-                    unit = name,
-                    "stopping the app's unit, which may run only on the writer"
-                );
-                unit.stop(self.config.stop_timeout).await;
+            if let Some(name) = self.unit() {
+                let unit = Unit::find(name).await;
+                if unit.is_active().await.unwrap_or(false) {
+                    warn!(
+                        unit = name,
+                        "stopping the app's unit, which may run only on the writer"
+                    );
+                    unit.stop(self.config.stop_timeout).await;
+                }
+            } else {
+                let runs = timeout(CONNECT_TIMEOUT, is_listening(&self.url)).await == Ok(true);
+                let error = runs.then(|| format!("another process listens at {}", self.url));
+                self.enter(ProcessState::Stopped, error);
             }
-            sleep(UNIT_CHECK_INTERVAL).await;
+            sleep(STANDBY_CHECK_INTERVAL).await;
         }
     }
 
@@ -415,6 +418,13 @@ impl Monitored for Supervisor {
             .next(format!(
                 "fix the cause, then run `basic-agent restart {node}`"
             )),
+            ProcessState::Stopped => {
+                let fact = format!("the app runs on {node}, although only the writer may run it");
+                let finding = Finding::warning(Code::AppMistaken, fact)
+                    .about(node)
+                    .cause(cause);
+                return vec![finding.next("stop it, and whatever starts it")];
+            }
             ProcessState::Waiting => {
                 not_running.next("store the file with `basic-agent config set`")
             }

@@ -35,6 +35,13 @@ pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Re
     check_config(loaded.config.clone(), is_strict, output)
 }
 
+/// Leaves out the database, whose server may be about to be taken over.
+pub(super) fn check_ports(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
+    let mut config = loaded.config.clone();
+    config.database.url = None;
+    check_config(config, true, output)
+}
+
 /// Checks the ports, the database and the app.
 pub(super) fn check_config(
     config: Config,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use basic_agent_autopilot::process::User;
 use basic_agent_config::Loaded;
 use basic_agent_inspect::process::Process;
 use basic_membership::replace::replace;
@@ -16,8 +17,9 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 use wildmatch::WildMatch;
 
+use crate::output::Output;
 use crate::settings::sqlite_file;
-use crate::{CliError, service};
+use crate::{CliError, preflight, service};
 
 const FILE_NAME: &str = "takeover.json";
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,11 +59,14 @@ impl Takeover {
             fs::remove_file(&path)?;
             fs::File::open(&loaded.config.node.data_dir)?.sync_all()
         };
-        match path.exists() {
-            true => finish()
-                .map_err(|error| CliError::Agent(Box::new(TakeoverError(path.clone(), error)))),
-            false => Ok(()),
+        if !path.exists() {
+            return Ok(());
         }
+        // Nothing would bring the app back if the agent then failed to start.
+        preflight::check_ports(loaded, &mut Output::stdio())?;
+        let user = loaded.application().user.as_deref().map(User::find);
+        let finished = user.transpose().and_then(|_| finish());
+        finished.map_err(|error| CliError::Agent(Box::new(TakeoverError(path.clone(), error))))
     }
 }
 

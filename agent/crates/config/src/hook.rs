@@ -9,7 +9,6 @@ use toml_edit::{Array, Value};
 use basic_agent_api_types::event_kind::Kind;
 
 use super::address::HostPort;
-use super::redact::redact;
 use super::schema::FlagShape;
 use super::suggestion::{self, Hint};
 use super::value::{Choice, Setting, ValueError};
@@ -162,32 +161,6 @@ impl Setting for CommandLine {
 
     fn to_toml(&self) -> Value {
         Value::from(self.0.iter().map(String::as_str).collect::<Array>())
-    }
-
-    /// Hides the values of options such as `--password`, and the passwords in URLs.
-    fn to_redacted_toml(&self) -> Value {
-        let is_secret = |name: &str| {
-            let name = name.to_ascii_lowercase();
-            let endings = ["pass", "passwd", "password", "secret", "token", "key"];
-            endings.iter().any(|ending| name.ends_with(ending))
-        };
-        let before = [""].into_iter().chain(self.0.iter().map(String::as_str));
-        let shown = self
-            .0
-            .iter()
-            .zip(before)
-            .map(|(word, before)| match word.split_once('=') {
-                _ if before.starts_with('-') && !before.contains('=') && is_secret(before) => {
-                    "***".to_owned()
-                }
-                Some((name, _)) if is_secret(name) => format!("{name}=***"),
-                _ if word.contains('@') => match word.split_once("://") {
-                    Some((scheme, rest)) => format!("{scheme}://{}", redact(rest)),
-                    None => redact(word),
-                },
-                _ => word.clone(),
-            });
-        Value::from(shown.collect::<Array>())
     }
 }
 

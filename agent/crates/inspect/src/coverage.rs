@@ -9,7 +9,7 @@ use basic_agent_config::{ApplicationConfig, Config, RunOn};
 
 use crate::app::{App, Hidden, Usage};
 use crate::files::Files;
-use crate::names;
+use crate::installation::Installation;
 use crate::roots::{Account, Roots};
 use crate::service::{Connection, Server, Service};
 use crate::sockets::{self, Address};
@@ -28,6 +28,8 @@ pub struct Inspector {
     config: Config,
     application: ApplicationConfig,
     known: Option<Known>,
+    /// A written file of each directory that was reported.
+    reported: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -44,6 +46,7 @@ impl Inspector {
             config: config.clone(),
             application: application.clone(),
             known: None,
+            reported: Vec::new(),
         }
     }
 
@@ -75,14 +78,24 @@ impl Inspector {
 
         let roots = Roots::of(app, account.as_ref(), usage);
         let covered = Covered::new(&self.config, &self.application);
-        let files = Files::search(app, usage, &roots, &|path| covered.contains(path));
+        let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
+            covered.contains(path)
+        });
+        // What the app wrote before its last start is still on this node alone.
+        self.reported
+            .retain(|path| path.exists() && !covered.contains(path));
+        files.written.extend(self.reported.drain(..));
+        let directories = written_directories(&files, &roots);
+        self.reported
+            .extend(directories.values().take(FINDINGS_MAX).map(PathBuf::from));
         let databases = files.databases.iter().map(|path| self.database(path));
         let connections = usage
             .connections
             .iter()
             .filter_map(|it| self.connection(it));
-        let directories = written_directories(&files, &roots);
-        let directories = directories.iter().map(|(path, file)| directory(path, file));
+        let directories = directories
+            .iter()
+            .map(|(path, file)| directory(path, file, covered.takes_for_code(file)));
         let lock = files
             .locks
             .first()
@@ -193,14 +206,27 @@ fn alone() -> Finding {
     .next("set [app] run_on = \"writer\"")
 }
 
-fn directory(path: &Path, example: &Path) -> Finding {
-    unreplicated(format!("the app's directory {}", path.display()))
+fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
+    // A huge directory stands for its files.
+    let path = path
+        .parent()
+        .filter(|_| path.ends_with("*"))
+        .unwrap_or(path);
+    let (kind, it) = if path.is_dir() {
+        ("directory", "it")
+    } else {
+        ("file", "its directory")
+    };
+    unreplicated(format!("the app's {kind} {}", path.display()))
         .subject(path.display())
         .evidence(format!(
             "{} has been written since the app started",
             example.display()
         ))
-        .next("add it to [app] directories on every node")
+        .next(match is_ignored {
+            true => "remove it from [app] ignore on every node".to_owned(),
+            false => format!("add {it} to [app] directories on every node"),
+        })
 }
 
 fn unreplicated(what: String) -> Finding {
@@ -217,15 +243,15 @@ fn with_dismissal(finding: Finding) -> Finding {
     finding.next(next)
 }
 
-/// Each written file's directory just below its root, with one such file.
+/// The entries of the roots that are or hold written files, each with one such file.
 fn written_directories<'a>(files: &'a Files, roots: &Roots) -> BTreeMap<&'a Path, &'a Path> {
     let mut directories = BTreeMap::new();
     for file in &files.written {
         let is_root = |path: &Path| roots.iter().any(|root| root.path == path);
-        let mut above = file.ancestors().skip(1);
-        let found = above.find(|path| is_root(path) || path.parent().is_some_and(is_root));
-        // A file directly in /tmp has no root.
-        if let Some(directory) = found.filter(|path| !names::is_shared(path)) {
+        let found = file
+            .ancestors()
+            .find(|path| path.parent().is_some_and(is_root));
+        if let Some(directory) = found {
             directories.entry(directory).or_insert(file.as_path());
         }
     }
@@ -235,6 +261,8 @@ fn written_directories<'a>(files: &'a Files, roots: &Roots) -> BTreeMap<&'a Path
 /// The paths that the settings replicate, or that are the agent's own.
 struct Covered {
     trees: Vec<PathBuf>,
+    /// Directories in those that are ignored only because they seemed to hold code.
+    code: Vec<PathBuf>,
     /// The device and inode of `[database] url`, which may have other paths.
     database: Option<(u64, u64)>,
 }
@@ -248,14 +276,27 @@ impl Covered {
             .chain(&config.proxy.access_log)
             .chain(&config.log_store.files)
             .chain(config.files.values().map(|file| &file.path));
+        let mut code = Installation::read(&config.node.data_dir)
+            .unwrap_or_default()
+            .code;
+        code.retain(|path| {
+            (application.ignore.iter()).any(|it| it.starts_with('/') && path.ends_with(&it[1..]))
+        });
         Self {
+            code,
             trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
             database: url.and_then(|url| identity(url.sqlite_path()?.as_ref())),
         }
     }
 
+    fn takes_for_code(&self, path: &Path) -> bool {
+        self.code
+            .iter()
+            .any(|directory| path.starts_with(directory))
+    }
+
     fn contains(&self, path: &Path) -> bool {
-        self.trees.iter().any(|tree| path.starts_with(tree))
+        self.trees.iter().any(|tree| path.starts_with(tree)) && !self.takes_for_code(path)
             || self.database.is_some() && identity(path) == self.database
     }
 }

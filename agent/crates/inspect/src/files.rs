@@ -11,7 +11,7 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::app::{App, Usage};
 use crate::names::{self, file_name};
-use crate::roots::Roots;
+use crate::roots::{Account, Roots};
 
 /// The limits of one search. It goes breadth first, so they cut off the deepest entries.
 const ENTRIES_MAX: usize = 20_000;
@@ -19,6 +19,8 @@ pub(crate) const DIRECTORY_ENTRIES_MAX: usize = 1000;
 const DEPTH_MAX: usize = 8;
 /// A lock file holds at most a process id and a host name, unlike a package manager's.
 const LOCK_BYTES_MAX: u64 = 128;
+/// So many changed files of a program's kind are the app's own work.
+const EDITS_MAX: usize = 3;
 
 /// The files of an app.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +40,7 @@ impl Files {
     /// Of the files for which `is_known` holds, only locks are listed, and none is opened. It must hold for every
     /// SQLite file that this process has open, because closing any descriptor of a file releases the process's locks.
     pub fn search(
-        app: &App,
+        (app, account): (&App, Option<&Account>),
         usage: &Usage,
         roots: &Roots,
         is_known: &dyn Fn(&Path) -> bool,
@@ -58,6 +60,7 @@ impl Files {
         }
         let (user, started) = (app.user(), app.main.start_time());
         files.locks.retain(|path| roots.contain(path));
+        let mut deployed = Vec::new();
         walk(roots, |path, metadata| {
             if metadata.uid() != user || usage.logs.contains(path) || usage.files.contains(path) {
                 return;
@@ -72,10 +75,16 @@ impl Files {
                     true => files.databases.insert(path.to_owned()),
                     false => files.idle_databases.insert(path.to_owned()),
                 };
-            } else if is_written && !is_deployed(path) {
+            } else if is_written && may_be_deployed(path) {
+                deployed.push(path.to_owned());
+            } else if is_written {
                 files.written.insert(path.to_owned());
             }
         });
+        // Root or a person who runs the app also edits it. A service's account changes much only in a deployment.
+        if account.is_some_and(|it| it.is_for_service) && deployed.len() <= EDITS_MAX {
+            files.written.extend(deployed);
+        }
         files
     }
 }
@@ -83,14 +92,23 @@ impl Files {
 /// Calls `visit` for each regular file. Links are not followed.
 fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
     let mut queue: VecDeque<_> = roots.iter().map(|root| (root.path.clone(), 0)).collect();
+    for path in &roots.databases {
+        if let Ok(metadata) = path.metadata() {
+            visit(path, &metadata);
+        }
+    }
     let (mut seen, mut count) = (HashSet::new(), 0);
     while let Some((directory, depth)) = queue.pop_front().filter(|_| count < ENTRIES_MAX) {
         if !seen.insert(directory.clone()) || names::is_disposable_directory(&directory) {
             continue;
         }
-        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        for entry in entries.take(DIRECTORY_ENTRIES_MAX) {
+        let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let is_shared = names::is_shared(&directory);
+        for entry in entries.by_ref().take(DIRECTORY_ENTRIES_MAX) {
             count += 1;
+            if is_shared && entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
             match entry.metadata() {
                 Ok(metadata) if metadata.is_file() => visit(&entry.path(), &metadata),
                 Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => {
@@ -99,6 +117,10 @@ fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
                 _ => {}
             }
         }
+        // A new file among the unread ones has changed the directory's own time.
+        if let (Some(_), Ok(metadata)) = (entries.next(), directory.metadata()) {
+            visit(&directory.join("*"), &metadata);
+        }
     }
 }
 
@@ -106,10 +128,11 @@ fn is_modified_after(metadata: &Metadata, time: Option<SystemTime>) -> bool {
     time.is_some_and(|time| metadata.modified().is_ok_and(|modified| modified >= time))
 }
 
-/// Whether a change is more likely a deployment's than the app's. Some apps store their data as code.
-fn is_deployed(path: &Path) -> bool {
-    (names::is_code(path) || names::is_configuration(path))
-        && !names::means_state(path.parent().map_or("", file_name))
+/// Whether a file is of a kind that comes with a program. Some apps store their data in such files.
+fn may_be_deployed(path: &Path) -> bool {
+    let mut above = path.ancestors().skip(1).take(2);
+    (names::is_code(path) || names::is_edited(path))
+        && !above.any(|it| names::means_state(file_name(it)))
 }
 
 /// Spares opening most files. A database consists of whole pages.

@@ -8,10 +8,12 @@
 //! - [`roots`], [`files`]: the directories that may be the app's, and what it has written there.
 //! - [`names`]: the conventions of file and program names on which those rest.
 //! - [`coverage`]: which of that state no setting covers.
+//! - [`installation`]: what the set-up has recorded about the app.
 
 pub mod app;
 pub mod coverage;
 pub mod files;
+pub mod installation;
 pub mod names;
 pub mod process;
 pub mod roots;

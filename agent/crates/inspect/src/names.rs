@@ -138,7 +138,9 @@ const CODE_EXTENSIONS: &[&str] = &[
     "c", "cgi", "cjs", "class", "css", "dll", "erb", "ex", "go", "h", "jar", "java", "js", "jsx",
     "lua", "mjs", "php", "pl", "pm", "py", "pyc", "rb", "rs", "ru", "sh", "so", "ts", "tsx", "war",
 ];
-const CONFIGURATION_EXTENSIONS: &[&str] = &["cfg", "conf", "env", "ini", "toml", "yaml", "yml"];
+const EDITED_EXTENSIONS: &[&str] = &[
+    "cfg", "conf", "env", "html", "ini", "md", "toml", "yaml", "yml",
+];
 const DISPOSABLE_EXTENSIONS: &[&str] = &["pid", "pyc", "rdb", "sock", "swp", "tmp"];
 const DATABASE_EXTENSIONS: &[&str] = &["db", "db3", "s3db", "sq3", "sqlite", "sqlite3"];
 
@@ -198,16 +200,29 @@ pub fn is_code(path: &Path) -> bool {
 }
 
 /// Whether it is named like a file that an operator edits.
-pub(crate) fn is_configuration(path: &Path) -> bool {
-    has_extension(path, CONFIGURATION_EXTENSIONS) || file_name(path).starts_with(".env")
+pub(crate) fn is_edited(path: &Path) -> bool {
+    has_extension(path, EDITED_EXTENSIONS) || file_name(path).starts_with(".env")
 }
 
 /// Whether it is named like a lock file.
 pub fn is_lock(path: &Path) -> bool {
     let last = file_name(path).rsplit('.').next().unwrap_or_default();
-    ["lock", "lck", "lockfile"]
+    let managers = [
+        "Cargo.",
+        "Gemfile.",
+        "Pipfile.",
+        "composer.",
+        "flake.",
+        "poetry.",
+        "uv.",
+        "yarn.",
+    ];
+    !managers
         .iter()
-        .any(|name| last.eq_ignore_ascii_case(name))
+        .any(|start| file_name(path).starts_with(start))
+        && ["lock", "lck", "lockfile"]
+            .iter()
+            .any(|name| last.eq_ignore_ascii_case(name))
 }
 
 /// Whether it is named like a database.

@@ -120,6 +120,26 @@ impl Process {
         ids.split_whitespace().nth(1)?.parse().ok()
     }
 
+    /// Its umask, in octal.
+    pub fn umask(&self) -> Option<String> {
+        let status = self.read("status");
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix("Umask:"))?;
+        Some(mask.trim().to_owned())
+    }
+
+    /// The service of a user's own systemd that it runs in.
+    pub fn user_unit(&self) -> Option<String> {
+        let groups = self.read("cgroup");
+        let (_, below) = groups.lines().find_map(|line| line.split_once("/user@"))?;
+        let unit = below
+            .split('/')
+            .skip(1)
+            .find(|name| name.ends_with(".service"));
+        unit.map(str::to_owned)
+    }
+
     /// The system's service unit that it runs in. A user's own units do not count.
     pub fn unit(&self) -> Option<String> {
         let groups = self.read("cgroup");

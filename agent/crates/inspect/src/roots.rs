@@ -1,5 +1,6 @@
 //! The directories in which an app may keep files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::process::Command;
 
 use crate::app::{App, Usage};
 use crate::names::{self, file_name};
+use crate::process::Process;
 
 /// Where packages and administrators put the directories of a service's account.
 const SERVICE_TREES: [&str; 7] = [
@@ -74,6 +76,14 @@ impl Account {
         })
     }
 
+    /// Whether it has no processes but the app's, and an agent's.
+    pub fn runs_only(&self, app: &App) -> bool {
+        let is_other = |it: &Process| {
+            it.name != "basic-agent" && !app.family.contains(it) && it.user() == Some(self.user)
+        };
+        self.user != 0 && !Process::all().iter().any(is_other)
+    }
+
     /// Whether a file is its own, or writable for its group.
     pub fn may_own(&self, file: &Metadata) -> bool {
         file.uid() == self.user || file.gid() == self.group && file.mode() & 0o020 != 0
@@ -82,13 +92,32 @@ impl Account {
 
 /// The roots that an app's processes point to.
 #[derive(Clone, Debug, Default)]
-pub struct Roots(Vec<Root>);
+pub struct Roots {
+    directories: Vec<Root>,
+    /// Files that may be the app's databases, wherever they are.
+    pub(crate) databases: BTreeSet<PathBuf>,
+    /// The working directory, if it is a home or another that may hold more than the app.
+    shared: Option<PathBuf>,
+}
 
 impl Roots {
     /// `account` is that of [`App::user`].
     pub fn of(app: &App, account: Option<&Account>, usage: &Usage) -> Self {
         let (mut roots, directory) = (Self::default(), app.main.directory().unwrap_or_default());
+        let is_usual = ["/home", "/root", "/opt", "/srv", "/var/www"]
+            .iter()
+            .any(|it| directory.starts_with(it));
+        roots.shared = Some(directory.clone()).filter(|it| is_usual && names::is_shared(it));
         let arguments = app.main.arguments();
+        let values = app.main.environment().into_iter().map(|(_, value)| value);
+        for value in values.chain(arguments.clone()) {
+            // As in `--db=sqlite:///srv/app.db?mode=rwc`.
+            let path = value
+                .split('?')
+                .next()
+                .and_then(|it| it.rsplit(['=', ':']).next());
+            roots.add_database(&directory.join(path.unwrap_or_default()));
+        }
         for (before, argument) in arguments.iter().zip(arguments.iter().skip(1)) {
             let (option, value) = argument.split_once('=').unwrap_or((before, argument));
             let is_for_data = option.starts_with('-') && names::means_state(option);
@@ -121,7 +150,13 @@ impl Roots {
         }
         if let Some(account) = account {
             let programs = program_names(app, usage);
-            roots.add_conventional(&programs, account);
+            let home = app
+                .main
+                .environment()
+                .into_iter()
+                .find(|(name, _)| name == "HOME");
+            let home = home.map_or_else(|| account.home.clone(), |(_, path)| path.into());
+            roots.add_conventional(&programs, account, &home);
             if account.is_for_service {
                 roots.add_owned(&programs, account);
             }
@@ -147,14 +182,26 @@ impl Roots {
         self.insert(&path, reason, is_for_data);
     }
 
+    /// Adds a file if it exists and is named like a database.
+    pub fn add_database(&mut self, path: &Path) {
+        let path = path
+            .canonicalize()
+            .ok()
+            .filter(|it| names::is_database(it) && it.is_file());
+        self.databases
+            .extend(path.filter(|it| !names::is_system(it)));
+    }
+
     fn insert(&mut self, path: &Path, reason: &str, is_for_data: bool) {
-        let path = path.canonicalize().ok();
-        let Some(path) = path.filter(|it| !names::is_shared(it) && !names::is_system(it)) else {
+        let path = path.canonicalize().ok().filter(|it| !names::is_system(it));
+        let Some(path) =
+            path.filter(|it| !names::is_shared(it) || Some(it) == self.shared.as_ref())
+        else {
             return;
         };
-        match self.0.iter_mut().find(|root| root.path == path) {
+        match self.directories.iter_mut().find(|root| root.path == path) {
             Some(root) => root.is_for_data |= is_for_data,
-            None => self.0.push(Root {
+            None => self.directories.push(Root {
                 path,
                 reason: reason.to_owned(),
                 is_for_data,
@@ -162,11 +209,12 @@ impl Roots {
         }
     }
 
-    fn add_conventional(&mut self, programs: &[String], account: &Account) {
+    fn add_conventional(&mut self, programs: &[String], account: &Account, home: &Path) {
         for name in programs {
             for path in [
-                account.home.join(format!(".{name}")),
-                account.home.join(".local/share").join(name),
+                home.join(format!(".{name}")),
+                home.join(".config").join(name),
+                home.join(".local/share").join(name),
                 Path::new("/var/lib").join(name),
             ] {
                 if path.metadata().is_ok_and(|it| it.uid() == account.user) {
@@ -195,7 +243,9 @@ impl Roots {
                     .iter()
                     .any(|root| path.starts_with(&root.path) || root.path.starts_with(path))
         };
-        if WEB_ACCOUNTS.contains(&&*account.name) && !(programs.is_empty() && self.0.is_empty()) {
+        if WEB_ACCOUNTS.contains(&&*account.name)
+            && !(programs.is_empty() && self.directories.is_empty())
+        {
             owned.retain(is_related);
         }
         let reason = format!("it belongs to the app's user, {}", account.name);
@@ -211,8 +261,17 @@ impl Roots {
 
     /// In the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = &Root> {
-        self.0.iter()
+        self.directories.iter()
     }
+}
+
+/// The entries of a directory that is not huge.
+pub fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .take(crate::files::DIRECTORY_ENTRIES_MAX)
+        .map(|entry| entry.path())
+        .collect()
 }
 
 /// The subdirectories, also linked ones, of a directory that is not huge.

@@ -11,6 +11,7 @@ use std::{fs, io};
 
 use basic_agent_config::Loaded;
 use basic_agent_control::rpc::{self, Rpc};
+use basic_agent_inspect::installation::Installation;
 use basic_agent_peer::Connector;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -19,8 +20,6 @@ use tokio::time::timeout;
 
 const METHOD: &str = "setup.choices.1";
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The file in the data directory that holds the [`Installation`].
-pub const INSTALLATION_FILE: &str = "installation.json";
 
 /// How a member is set up.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -39,19 +38,6 @@ pub struct Choices {
     pub digests: BTreeMap<PathBuf, String>,
     /// The [`identity`] of each replicated directory and database.
     pub identities: Vec<String>,
-}
-
-/// What `--detect` has found out about an app besides the settings.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Installation {
-    /// The account that serves requests.
-    pub user: Option<String>,
-    /// The paths in its command line and configuration, by their names there. Another host's may differ.
-    pub paths: BTreeMap<String, PathBuf>,
-    /// Its configuration files that are not replicated.
-    pub configuration: Vec<PathBuf>,
 }
 
 /// Serves this node's choices.
@@ -89,10 +75,7 @@ pub fn identity(path: &Path) -> Option<String> {
 fn read(loaded: &Loaded) -> io::Result<Choices> {
     let (config, application) = (&loaded.config, loaded.application());
     let content = |path: &Option<PathBuf>| path.as_ref().map(fs::read_to_string).transpose();
-    let installation: Installation = match fs::read(config.node.data_dir.join(INSTALLATION_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Installation::default(),
-        read => serde_json::from_slice(&read?)?,
-    };
+    let installation = Installation::read(&config.node.data_dir)?;
     let files = installation.configuration.iter();
     let database = crate::primary::settings(config, "").map(|primary| primary.data_dir);
     let data = application.directories.values().chain(&database);

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::Loaded;
 use basic_agent_inspect::coverage::Inspector;
+use basic_agent_inspect::installation::Installation;
 use basic_agent_inspect::process::Process;
-use basic_agent_inspect::roots::Account;
-use basic_agent_wiring::choices::INSTALLATION_FILE;
+use basic_agent_inspect::roots::{Account, entries};
 use basic_membership::replace::replace;
 
 use super::plan::Plan;
@@ -63,14 +63,27 @@ impl Chores {
         let has_data = !application.directories.is_empty() || sqlite_file(&node.loaded).is_some();
         let takeover = Takeover {
             processes: plan.processes.clone(),
-            // A member's files may be the only copy of something.
-            sets_aside: !is_first && has_data && !config.node.data_dir.exists(),
+            sets_aside: !is_first && has_data,
         };
         let app_units = application
             .unit
             .as_deref()
             .map(units::with_sockets)
             .unwrap_or_default();
+        for (app, server) in application
+            .unit
+            .iter()
+            .flat_map(|app| plan.server_units.iter().map(move |it| (app, it)))
+        {
+            if units::depends(app, "BindsTo,Requisite", server) {
+                let what =
+                    format!("{app} cannot run without {server}, whose server the agent would run");
+                return Err(refuse(
+                    what,
+                    "change BindsTo= or Requisite= to Requires= in the app's unit",
+                ));
+            }
+        }
         let mut this = Self {
             plan,
             undo,
@@ -79,7 +92,7 @@ impl Chores {
             is_first,
         };
         if request.checks {
-            verify::ports(&node.loaded, output)?;
+            preflight::check_ports(&node.loaded, output)?;
         }
         this.confirm(request, node, output)?;
 
@@ -160,14 +173,7 @@ impl Chores {
 
     fn write_files(&mut self, node: &NewNode) -> Result<()> {
         let (file, data_dir) = (&node.file, &self.plan.data_dir);
-        if file.exists() {
-            let old = file.with_added_extension("old");
-            fs::copy(file, &old).map_err(about(&old))?;
-            self.undo
-                .push(format!("cp {} {}", quoted(&old), quoted(file)))?;
-        } else {
-            self.undo.push(format!("rm -f {}", quoted(file)))?;
-        }
+        self.undo.preserve(file)?;
         if !data_dir.exists() {
             self.undo.push(format!("rm -rf {}", quoted(data_dir)))?;
             DirBuilder::new()
@@ -175,10 +181,14 @@ impl Chores {
                 .mode(0o700)
                 .create(data_dir)
                 .map_err(about(data_dir))?;
+        } else if entries(data_dir).is_empty() {
+            self.undo
+                .push(format!("find {} -mindepth 1 -delete", quoted(data_dir)))?;
         }
         let installation = serde_json::to_string(&self.plan.installation).unwrap_or_default();
-        let installation = (data_dir.join(INSTALLATION_FILE), installation);
+        let installation = (Installation::file_in(data_dir), installation);
         for (path, content) in self.plan.secrets.iter().chain([&installation]) {
+            self.undo.preserve(path)?;
             replace(path, content.as_bytes()).map_err(about(path))?;
         }
         self.create_directories(&node.loaded)
@@ -224,8 +234,17 @@ impl Chores {
         let Some(service) = service else {
             return Ok(self.leave_to_operator(output)?);
         };
+        let app = node.loaded.application().unit.as_deref();
+        let servers = self.plan.server_units.iter();
+        let servers = Vec::from_iter(servers.map(|unit| (unit, units::is_required(unit, app))));
         for unit in &self.app_units {
             units::disable(unit, &mut self.undo)?;
+        }
+        if let Some(main) = self.plan.in_unit.as_ref().filter(|main| main.is_alive()) {
+            return Err(DetectError::Failed(format!(
+                "{main} still runs after its unit has stopped"
+            ))
+            .into());
         }
         for process in self
             .is_first
@@ -236,8 +255,8 @@ impl Chores {
             crate::takeover::stop(&process)
                 .map_err(|error| DetectError::Failed(error.to_string()))?;
         }
-        for unit in &self.plan.server_units {
-            units::mask(unit, &mut self.undo)?;
+        for (unit, is_required) in servers {
+            units::mask(unit, is_required, &mut self.undo)?;
         }
         self.takeover
             .write(&self.plan.data_dir)
@@ -297,8 +316,9 @@ fn uninstall(node: &NewNode) -> Result<String> {
         ));
     }
     commands.push(format!(
-        "rm -f {}; systemctl daemon-reload",
-        service::DROP_IN
+        "rm -f {}; systemctl daemon-reload; systemctl reset-failed {} 2>/dev/null",
+        service::DROP_IN,
+        service::UNIT
     ));
     Ok(commands.join("\n"))
 }

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_inspect::app::{App, Usage};
 use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::{Roots, children, program_names};
+use basic_agent_inspect::roots::{Roots, children, entries as entries_of, program_names};
 use basic_sql::DatabaseUrl;
 
-use super::directories::entries as entries_of;
 use super::{launch, units};
 
 const FILES_MAX: usize = 32;
@@ -104,6 +103,7 @@ impl Configuration {
                 roots.add(&path, REASON, true);
             } else if let Some(parent) = path.parent().filter(|_| names::is_database(&path)) {
                 roots.add(parent, REASON, false);
+                roots.add_database(&path);
             }
         }
     }

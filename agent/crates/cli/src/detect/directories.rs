@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::children;
+use basic_agent_inspect::roots::{children, entries};
 use toml_edit::{Array, InlineTable};
 
 use super::observe::Observed;
@@ -93,7 +93,27 @@ pub(super) fn decide(
     } = chooser;
     // A later root may lie in what an earlier one took for code.
     local.retain(|path| !chosen.keys().any(|it| it.starts_with(path)));
-    local.extend(observed.files.locks.iter().chain([&request.file]).cloned());
+    plan.installation.code = local.iter().filter(|path| path.is_dir()).cloned().collect();
+    let locks = observed
+        .files
+        .locks
+        .iter()
+        .filter(|path| names::is_lock(path));
+    local.extend(locks.chain([&request.file]).cloned());
+    let has_pages = plan.get("app", "run_on") == Some("writer")
+        && plan.get("database", "data_dir").is_none()
+        && plan.get("database", "topology") != Some("per-node");
+    for other in observed
+        .files
+        .databases
+        .iter()
+        .filter(|it| !has_pages && Some(*it) != main.as_ref())
+    {
+        plan.note(format!(
+            "the SQLite file {} cannot be replicated with these settings",
+            other.display()
+        ));
+    }
 
     let (mut named, mut ignore) = (InlineTable::new(), BTreeSet::new());
     for (path, why) in &chosen {
@@ -132,11 +152,15 @@ pub(super) fn decide(
                 .logs
                 .iter()
                 .filter_map(pattern)
-                .map(|log| log + "*"),
+                .flat_map(|log| [format!("{log}.*"), log]),
         );
-        plan.installation
-            .configuration
-            .retain(|file| !file.starts_with(path) || local.contains(file));
+        let is_copied = |file: &mut PathBuf| file.starts_with(path) && !local.contains(file);
+        for file in Vec::from_iter(plan.installation.configuration.extract_if(.., is_copied)) {
+            plan.note(format!(
+                "{} will be the same on every host; if it must differ, add it to [app] ignore",
+                file.display()
+            ));
+        }
         for file in observed
             .usage
             .files
@@ -210,6 +234,26 @@ impl<'a> Chooser<'a> {
             }
             return Ok(());
         }
+        let Observed { app, account, .. } = self.observed;
+        if names::is_shared(root) && !account.as_ref().is_some_and(|it| it.runs_only(app)) {
+            let is_chosen = |file: &Path| self.chosen.keys().any(|it| file.starts_with(it));
+            let Some(file) = self
+                .state
+                .iter()
+                .find(|file| file.starts_with(root) && !is_chosen(file))
+            else {
+                return Ok(());
+            };
+            let what = format!(
+                "it is unknown whether the app has written {}, because others may use {} too",
+                file.display(),
+                root.display()
+            );
+            return Err(refuse(
+                what,
+                "name the app's directories with --directory DIR, or give --directory= for none",
+            ));
+        }
         self.search(root, 0);
         let entries = entries(root);
         let loose = entries
@@ -236,6 +280,7 @@ impl<'a> Chooser<'a> {
                 false => {
                     !self.state.contains(&**entry)
                         && (names::is_code(entry)
+                            || file_name(entry).starts_with('.')
                             || is_executable(entry)
                             || self.observed.configuration.files.contains(entry))
                 }
@@ -268,7 +313,7 @@ impl<'a> Chooser<'a> {
             } else if self.has_state(&child) {
                 Some("the app has written to it")
             } else {
-                (depth == 0 && !file_name(&child).starts_with('.'))
+                (depth == 0 && !names::is_shared(directory) && !file_name(&child).starts_with('.'))
                     .then_some("the app can write to it, and it holds no code")
             };
             match why {
@@ -287,6 +332,7 @@ impl<'a> Chooser<'a> {
 
     fn may_be_whole(&self, directory: &Path) -> bool {
         !self.data_dir.starts_with(directory)
+            && !names::is_shared(directory)
             && !self.programs.iter().any(|it| it.starts_with(directory))
     }
 
@@ -360,18 +406,13 @@ fn has_code(directory: &Path, depth: usize) -> bool {
     })
 }
 
-pub(super) fn entries(directory: &Path) -> Vec<PathBuf> {
-    const ENTRIES_MAX: usize = 1000;
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .take(ENTRIES_MAX)
-        .map(|entry| entry.path())
-        .collect()
-}
-
 /// Sockets and process ids mean nothing on another host.
 fn runtime_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
-    entries(directory).into_iter().filter(|path| {
+    const DIRECTORIES_MAX: usize = 50;
+    let below = children(directory)
+        .take(DIRECTORIES_MAX)
+        .flat_map(|it| entries(&it));
+    entries(directory).into_iter().chain(below).filter(|path| {
         path.extension().is_some_and(|it| it == "pid")
             || path.metadata().is_ok_and(|it| it.file_type().is_socket())
     })

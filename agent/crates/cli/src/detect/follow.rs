@@ -30,6 +30,12 @@ struct Paths(BTreeMap<PathBuf, PathBuf>);
 
 pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     let mut plan = Plan::new(request)?;
+    if request.value("node.witness") == Some("true") {
+        return Err(refuse(
+            "a witness has no app to detect",
+            "join without --detect",
+        ));
+    }
     copy_settings(&mut plan, choices)?;
     let client = request.client(plan.get("app", "url"))?;
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
@@ -49,6 +55,8 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
         .unwrap_or_default();
     let paths = Paths::new(&choices.installation.paths, &here);
     observed.iter().for_each(|observed| plan.describe(observed));
+    let code = choices.installation.code.iter();
+    plan.installation.code = code.map(|path| paths.translate(path)).collect();
     follow_launch(&mut plan, request, observed.as_ref(), unit)?;
     follow_directories(&mut plan, &paths)?;
     follow_database(&mut plan, request, observed.as_ref(), &paths)?;
@@ -153,10 +161,13 @@ fn follow_launch(
         plan.found("unit", name, AS_CLUSTER);
     } else {
         let directory = Path::new(app.get("working_dir").and_then(Item::as_str).unwrap_or("."));
-        let program = app["command"]
-            .get(0)
-            .and_then(Item::as_str)
-            .unwrap_or_default();
+        let word = |place: usize| {
+            app["command"]
+                .get(place)
+                .and_then(Item::as_str)
+                .unwrap_or_default()
+        };
+        let program = word(if word(2).starts_with("umask ") { 3 } else { 0 });
         if !directory.is_dir() {
             return missing(format!("the app's directory {}", directory.display()));
         } else if !is_executable(program) && !directory.join(program).is_file() {

@@ -14,6 +14,8 @@ use super::{Request, Result, refuse, units};
 
 /// The name of `[app] environment_file` in the data directory.
 pub(super) const ENVIRONMENT_FILE: &str = "app.env";
+/// That of the packaged unit.
+const SERVICE_UMASK: &str = "0027";
 /// Programs that start an app again when it is stopped.
 const SUPERVISORS: [&str; 7] = [
     "supervisord",
@@ -25,9 +27,7 @@ const SUPERVISORS: [&str; 7] = [
     "PM2",
 ];
 /// Programs whose units run more than the app.
-const SESSIONS: [&str; 9] = [
-    "sshd", "cron", "atd", "login", "tmux", "screen", "SCREEN", "sudo", "Runner.",
-];
+const SESSIONS: [&str; 6] = ["sshd", "cron", "atd", "login", "tmux", "Runner."];
 /// The beginnings of variables that belong to a login or a service manager.
 const SESSION_VARIABLES: [&str; 16] = [
     "BASIC_AGENT_",
@@ -66,12 +66,27 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     if let Some(unit) = request.unit(None).or(own_unit) {
         plan.set("app", "unit", &unit);
         plan.found("unit", &unit, "the app runs in it");
+        plan.in_unit = Some(main.clone());
+        // For jobs, which would otherwise run as root.
+        if let Some(account) = &observed.account {
+            plan.set("app", "user", &account.name);
+        }
         return Ok(());
     }
     if let Some(supervisor) = above(&SUPERVISORS) {
         let what = format!("{supervisor} would restart the app on the standbys");
         let next = "give the app a systemd unit of its own, or start it by hand; or let the agent stop all of that supervisor's programs with --app-unit UNIT";
         return Err(refuse(what, next));
+    }
+    if let Some(unit) = main
+        .user_unit()
+        .filter(|unit| Process::current().and_then(|it| it.user_unit()).as_ref() != Some(unit))
+    {
+        let what = format!("the agent cannot stop {unit}, which is a user's own unit");
+        return Err(refuse(
+            what,
+            "give the app a unit of the system, or disable that one and start the app by hand",
+        ));
     }
     if !request.has("app.command") {
         let is_daemon = names::WEB_SERVERS.contains(&&*main.name)
@@ -94,17 +109,41 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
             shown,
             "the app runs with it, in no systemd unit of its own",
         );
-        plan.set("app", "command", Array::from_iter(words));
+        // The umask decides who may read the app's new files.
+        let inherited = match request.is_service {
+            true => Some(SERVICE_UMASK.to_owned()),
+            false => Process::current().and_then(|own| own.umask()),
+        };
+        let umask = main
+            .umask()
+            .filter(|umask| Some(umask) != inherited.as_ref());
+        let prefix = umask.map(|umask| {
+            [
+                "sh".to_owned(),
+                "-c".to_owned(),
+                format!("umask {umask}; exec \"$0\" \"$@\""),
+            ]
+        });
+        plan.set(
+            "app",
+            "command",
+            Array::from_iter(prefix.into_iter().flatten().chain(words)),
+        );
     }
     if let Some(directory) = main.directory() {
         plan.set_path("app", "working_dir", &directory)?;
     }
-    let user = main.user().unwrap_or(0).to_string();
-    plan.set(
-        "app",
-        "user",
-        Account::find(&user).map_or(user, |account| account.name),
-    );
+    let user = main.user().unwrap_or(0);
+    match Account::find(&user.to_string()) {
+        Some(account) => plan.set("app", "user", account.name),
+        None if user == rustix::process::geteuid().as_raw() => {}
+        None => {
+            return Err(refuse(
+                format!("the app's user {user} has no account, so the agent cannot launch it"),
+                "create one with useradd --uid",
+            ));
+        }
+    }
     let lines = variables(main)
         .into_iter()
         .map(|(name, value)| format!("{name}={}\n", quoted(&value)));
@@ -113,12 +152,16 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     Ok(())
 }
 
-/// The service that a process runs in, unless that cannot be started again or also runs this command.
+/// The service that has launched a process, unless that cannot be started again or also runs this command.
 pub(super) fn unit_of(process: &Process) -> Option<String> {
     let own = Process::current().and_then(|own| own.unit());
-    process
-        .unit()
-        .filter(|unit| Some(unit) != own.as_ref() && units::property(unit, "Transient") == "no")
+    let unit = process.unit().filter(|unit| Some(unit) != own.as_ref())?;
+    // What cron or a login has left in the background stays in their unit.
+    let has_launched = match units::property(&unit, "MainPID").parse().ok()? {
+        0 => units::property(&unit, "Type") == "forking" && unit != "rc-local.service",
+        main => process.pid == main || process.ancestors().any(|it| it.pid == main),
+    };
+    (has_launched && units::property(&unit, "Transient") == "no").then_some(unit)
 }
 
 /// A process's command line, with an absolute path for the program. `None` if it has overwritten that.

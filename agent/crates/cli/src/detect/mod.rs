@@ -37,7 +37,6 @@ pub(super) use undo::Undo;
 
 use crate::CliError;
 use crate::output::Output;
-use crate::running::Agent;
 use crate::setup::{NewNode, flag};
 use client::Client;
 use observe::Observed;
@@ -78,14 +77,6 @@ pub(super) fn prepare(
     undo: Undo,
     output: &mut Output,
 ) -> Result<(NewNode, Chores), CliError> {
-    if !Agent::using(Some(&request.file)).is_empty() {
-        let what = format!("an agent is running with {}", request.file.display());
-        return Err(refuse(
-            what,
-            "edit that file, or stop the agent and start the app by itself",
-        )
-        .into());
-    }
     let plan = match &request.cluster {
         Some(choices) => follow::plan(&request, choices)?,
         None => first_node(&request)?,
@@ -143,7 +134,8 @@ fn decide_placement(
 ) {
     let mut connections = observed.iter().flat_map(|it| &it.usage.connections);
     let has_redis = connections.any(|it| it.is_local && it.service == Service::Redis);
-    let has_sqlite = observed.is_some_and(|it| !it.files.databases.is_empty());
+    let has_sqlite = observed
+        .is_some_and(|it| !it.files.databases.is_empty() || !it.files.idle_databases.is_empty());
     let (run_on, why) = match (request.value("app.run_on"), recipe.runs_on_all()) {
         (Some(given), _) => (given, "as given".to_owned()),
         (None, Some(name)) if !has_redis && !has_sqlite => {

@@ -53,7 +53,7 @@ impl Observed {
         let mut roots = Roots::of(&app, account.as_ref(), &usage);
         let configuration = Configuration::read(&app, &usage, &roots);
         configuration.add_roots(&mut roots);
-        let files = Files::search(&app, &usage, &roots, &|_| false);
+        let files = Files::search((&app, account.as_ref()), &usage, &roots, &|_| false);
         Ok(Self {
             app,
             account,

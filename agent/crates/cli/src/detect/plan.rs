@@ -3,8 +3,9 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf, absolute};
 
+use basic_agent_inspect::installation::Installation;
 use basic_agent_inspect::process::Process;
-use basic_agent_wiring::choices::Installation;
+use basic_sync::storage::RedbStorage;
 use toml_edit::{DocumentMut, Table, Value, table, value};
 
 use super::observe::Observed;
@@ -26,6 +27,8 @@ pub(super) struct Plan {
     pub(super) server_units: Vec<String>,
     /// Processes without a unit that the agent launches from now on, in the order in which they stop.
     pub(super) processes: Vec<Process>,
+    /// The app's main process, if stopping its unit should end that.
+    pub(super) in_unit: Option<Process>,
     /// It must still work after the takeover.
     pub(super) front_page_works: bool,
     found: Vec<Found>,
@@ -41,6 +44,16 @@ struct Found {
 impl Plan {
     pub(super) fn new(request: &Request) -> Result<Self> {
         let data_dir = Path::new(request.value("node.data_dir").unwrap_or(DATA_DIR_DEFAULT));
+        if RedbStorage::file_in(data_dir).exists() {
+            let what = format!(
+                "an agent has already run with {}, so this host's data may be a cluster's",
+                data_dir.display()
+            );
+            return Err(refuse(
+                what,
+                "edit its configuration, or leave out --detect. To start anew, move that directory away",
+            ));
+        }
         Ok(Self {
             settings: DocumentMut::new(),
             data_dir: absolute(data_dir).map_err(about(data_dir))?,
@@ -49,6 +62,7 @@ impl Plan {
             account: None,
             server_units: Vec::new(),
             processes: Vec::new(),
+            in_unit: None,
             front_page_works: false,
             found: Vec::new(),
             notes: Vec::new(),

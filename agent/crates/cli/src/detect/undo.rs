@@ -2,18 +2,17 @@
 //!
 //! Before each change, the shell command that reverts it is added to a script. A shell in a process group of its own
 //! waits for this process to close a pipe, and then runs the script unless it was deleted. So one mechanism covers an
-//! error, a lost terminal and SIGKILL. After a power cut, the next set-up finds the script and runs it first.
+//! error, a lost terminal and SIGKILL. After a power cut the script stays, and the operator decides.
 
 use std::fs::{self, File};
 use std::io::{self, PipeWriter};
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use basic_membership::replace::replace;
 
-use super::{DetectError, Result, about};
+use super::{Result, about, refuse};
 use crate::setup::quoted;
 use crate::{CliError, service};
 
@@ -26,7 +25,6 @@ read -r line
 [ -O "$0" ] || exit 0
 echo "undoing the set-up"
 cd / && . "$0"
-rm -f "$0"
 echo "the set-up is undone"
 "#;
 
@@ -40,7 +38,7 @@ pub(crate) struct Undo {
 }
 
 impl Undo {
-    /// Waits for another set-up to end, and undoes one that a power cut has interrupted.
+    /// Waits for another set-up to end. Refuses after one that a power cut has interrupted, whose node may be in use.
     pub(crate) fn open(configuration: &Path, is_service: bool) -> Result<Self, CliError> {
         let script = match is_service {
             true => PathBuf::from(SERVICE_SCRIPT),
@@ -51,12 +49,12 @@ impl Undo {
         let lock = locked
             .and_then(|lock| lock.lock().map(|()| lock))
             .map_err(about(directory))?;
-        if let Ok(found) = script.symlink_metadata() {
-            if found.uid() != rustix::process::geteuid().as_raw() {
-                let message = format!("{} is another user's; remove it", script.display());
-                return Err(DetectError::Failed(message).into());
-            }
-            drop(Self::guard(&script, &lock).map_err(about(&script))?);
+        if script.symlink_metadata().is_ok() {
+            let script = quoted(&script);
+            let next = format!(
+                "if that node works, delete {script}. Otherwise undo it with `sh {script}`, which deletes the agent's data"
+            );
+            return Err(refuse("an earlier set-up was interrupted", next).into());
         }
         Ok(Self::guard(&script, &lock).map_err(about(&script))?)
     }
@@ -68,7 +66,7 @@ impl Undo {
         Ok(Self {
             guardian: shell.stdin(reader).stdout(lock.try_clone()?).spawn()?,
             script: script.to_owned(),
-            commands: String::new(),
+            commands: format!("rm -f {}\n", quoted(script)),
             pipe: Some(writer),
         })
     }
@@ -77,6 +75,16 @@ impl Undo {
     pub(super) fn push(&mut self, command: String) -> Result<()> {
         self.commands = format!("{command}\n{}", self.commands);
         replace(&self.script, self.commands.as_bytes()).map_err(about(&self.script))
+    }
+
+    /// Prepares for a file to be replaced or created.
+    pub(super) fn preserve(&mut self, file: &Path) -> Result<()> {
+        if !file.exists() {
+            return self.push(format!("rm -f {}", quoted(file)));
+        }
+        let old = file.with_added_extension("old");
+        fs::copy(file, &old).map_err(about(&old))?;
+        self.push(format!("cp {} {}", quoted(&old), quoted(file)))
     }
 
     /// Runs a command that reads no input. It holds the pipe, so nothing is undone while it runs.
@@ -141,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_was_left_behind_runs_first() {
+    fn a_script_that_was_left_behind_is_not_run() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.toml");
         fs::write(&file, "").unwrap();
@@ -150,7 +158,7 @@ mod tests {
             format!("rm {}", quoted(&file)),
         )
         .unwrap();
-        let _undo = Undo::open(&file, false).unwrap();
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+        let error = Undo::open(&file, false).err().unwrap();
+        assert!(error.to_string().contains("a.toml.undo") && file.exists());
     }
 }

@@ -99,13 +99,22 @@ pub(super) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
     Ok(())
 }
 
+/// Whether another unit requires a server's. systemd unloads units that are stopped and disabled, so ask before that.
+pub(super) fn is_required(unit: &str, app: Option<&str>) -> bool {
+    app.is_some_and(|app| depends(app, "Requires", unit))
+        || (property(unit, "RequiredBy").split_whitespace())
+            .any(|other| !MYSQL_UNITS.contains(&other))
+}
+
+/// Whether a unit has another among its dependencies of some kinds.
+pub(super) fn depends(unit: &str, kinds: &str, other: &str) -> bool {
+    (property(unit, kinds).split_whitespace()).any(|name| property(name, "Id") == other)
+}
+
 /// Stops a unit, and keeps it from starting at all.
-pub(super) fn mask(unit: &str, undo: &mut Undo) -> Result<()> {
+pub(super) fn mask(unit: &str, is_required: bool, undo: &mut Undo) -> Result<()> {
     // A masked unit would be stopped without its own commands.
     stop(unit, undo)?;
-    let is_required = property(unit, "RequiredBy")
-        .split_whitespace()
-        .any(|other| !MYSQL_UNITS.contains(&other));
     if !is_required && !property(unit, "FragmentPath").starts_with("/etc") {
         undo.push(line(&["systemctl", "unmask", "--quiet", "--", unit]))?;
         return undo.run(&["systemctl", "mask", "--", unit]);

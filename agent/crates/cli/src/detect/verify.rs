@@ -16,12 +16,6 @@ use crate::{CliError, block_on, doctor, preflight, service};
 const TROUBLE_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) fn ports(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
-    let mut config = loaded.config.clone();
-    config.database.url = None;
-    preflight::check_config(config, true, output)
-}
-
 /// The server of topology `primary` still runs, which the usual check would refuse.
 pub(super) fn database(
     loaded: &Loaded,

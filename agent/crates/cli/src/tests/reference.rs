@@ -9,7 +9,17 @@ use crate::Cli;
 
 const MARKER: &str = "<!-- The rest of this page is generated; see contributing.md. -->\n";
 /// Described once, at the top of the page.
-const COMMON: [&str; 5] = ["api", "config", "json", "why", "by"];
+const COMMON: [&str; 9] = [
+    "api",
+    "config",
+    "json",
+    "why",
+    "by",
+    "token",
+    "token-file",
+    "tenant",
+    "ca-file",
+];
 
 #[test]
 fn the_command_reference_is_current() {

@@ -30,6 +30,18 @@ impl Reader {
         }
         self.application.working_dir = self.optional(&app::WORKING_DIR);
         self.application.environment_file = self.optional(&app::ENVIRONMENT_FILE);
+        // `--detect` copies a command together with its variables, and cannot tell which arguments are secrets.
+        if let (Some(_), [program, _, ..], None) = (
+            &self.application.environment_file,
+            launch.command.words(),
+            &self.application.unit,
+        ) {
+            let shown = self
+                .effective
+                .iter_mut()
+                .filter(|it| it.key.id() == app::COMMAND.id());
+            shown.for_each(|it| it.value = [program, "***"].into_iter().collect());
+        }
         self.application.user = self.optional(&app::USER).map(|user| user.0);
         self.application.run_on = self.required(&app::RUN_ON);
         self.application.directories = self.required(&app::DIRECTORIES).0;

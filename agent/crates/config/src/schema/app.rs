@@ -172,7 +172,7 @@ pub(crate) static ENVIRONMENT_FILE: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/app.env",
     },
-    "A file of this host whose NAME=value lines are added to the environment of the command and the jobs. It is read when the agent starts.",
+    "A file of this host whose NAME=value lines are added to the environment of the command and the jobs. It is read when the agent starts. With it, config show hides the command's arguments.",
 );
 
 pub(crate) static ENVIRONMENT: Key<FileId> = Key::new(
