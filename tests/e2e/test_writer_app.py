@@ -5,15 +5,16 @@ import random
 import shutil
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import datetime
+from pathlib import Path
 
 import pytest
 
 from history import SCHEMA, History
 from managed import freeze_agent, kill_agent, kill_host
 from nodes import ITEMS
-from support import BINARIES, run, wait
+from support import BINARIES, Process, request, run, wait
 from writer_app import (
     BALLAST,
     Journal,
@@ -115,6 +116,31 @@ def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
             wait_running_on(*sequence)
         hosts.wait_redundant()
         wait_running_on(*sequence)
+
+
+def test_a_worker_stops_while_its_voter_waits_for_the_disk(hosts, directory):
+    journal, (first, second, _) = Journal(directory), hosts
+    for host in hosts:
+        worker = journal.exclusive("worker", host, "sleep", "600")
+        host.settings["jobs.worker"] = {"command": worker}
+    hosts.start(*ITEMS)
+    wait(lambda: journal.is_running("worker"))
+    tasks = Path(f"/proc/{first.agent.child.pid}/task").iterdir()
+    [voter] = [task for task in tasks if (task / "comm").read_text() == "voter\n"]
+    tracer = Process(directory / "strace.log")
+    try:
+        hang = ("-e", "trace=fsync", "-e", "inject=fsync:delay_enter=300s")
+        tracer.start("strace", *hang, "-p", voter.name)
+        wait(lambda: "attached" in tracer.log.read_text())
+        # The voter has to store this change.
+        with second.network, suppress(TimeoutError):
+            request(second.api, "/v1/writer", {"node": second.name}, method="PUT", timeout=1)
+        wait(lambda: "fsync(" in tracer.log.read_text())
+        with hosts.isolating(first):
+            wait(lambda: len(journal.lines("worker")) > 1)
+            assert journal.lines("overlaps") == []
+    finally:
+        tracer.kill()
 
 
 def test_sqlite_survives_kills_of_its_writer(hosts):

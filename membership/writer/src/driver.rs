@@ -43,6 +43,8 @@ pub struct Voter {
     events: mpsc::SyncSender<Event>,
     inputs: watch::Sender<Inputs>,
     quorum: watch::Receiver<Quorum>,
+    /// When the input was read on which `quorum` rests.
+    observed: watch::Sender<Instant>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -72,14 +74,15 @@ impl Voter {
             events,
             inputs: watch::Sender::default(),
             quorum,
+            observed: watch::Sender::new(Instant::now()),
         };
         let this = voter.clone();
         let task = async move {
             let (alive, mut ended) = channel::channel::<()>(1);
-            let inputs = this.inputs.subscribe();
+            let (inputs, observed) = (this.inputs.subscribe(), this.observed.clone());
             let thread = std::thread::Builder::new().name("voter".to_owned());
-            if let Err(error) =
-                thread.spawn(move || run(register, save, &queue, &inputs, &publish, &alive))
+            if let Err(error) = thread
+                .spawn(move || run(register, save, &queue, &inputs, &publish, &observed, &alive))
             {
                 return tracing::error!(%error, "cannot start the voter thread");
             }
@@ -94,6 +97,11 @@ impl Voter {
     /// The record and its voters, as they change.
     pub fn quorum(&self) -> watch::Receiver<Quorum> {
         self.quorum.clone()
+    }
+
+    /// How old [`Voter::quorum`] is. It stops changing while the disk does not respond.
+    pub fn age(&self) -> Duration {
+        self.observed.borrow().elapsed()
     }
 
     /// Updates the other nodes.
@@ -187,6 +195,7 @@ fn run(
     events: &mpsc::Receiver<Event>,
     inputs: &watch::Receiver<Inputs>,
     quorum: &watch::Sender<Quorum>,
+    observed: &watch::Sender<Instant>,
     alive: &channel::Sender<()>,
 ) {
     let (mut subscribers, mut next_tick) = (BTreeMap::new(), Instant::now());
@@ -225,5 +234,6 @@ fn run(
         if *quorum.borrow() != current {
             quorum.send_replace(current);
         }
+        observed.send_replace(now);
     }
 }

@@ -48,6 +48,8 @@ pub struct Report<P> {
     pub health: Health,
     /// Its position, if that is known and includes every write that it has acknowledged.
     pub position: Option<P>,
+    /// It is known to have no data, so that a position is not to be expected.
+    pub is_empty: bool,
     /// The newest term whose writer has accepted all of its data, and whose writes it had then.
     /// Zero from the time its data is replaced until that holds again.
     pub data_term: u64,
@@ -312,7 +314,12 @@ impl<P: Position> Election<P> {
                     return None;
                 };
                 let is_due = now >= *vacant_since.get_or_insert(now) + delay;
-                let best = inputs.best(|report| (report.data_term, report.preferred));
+                // A node that still hears the writer proposes nothing.
+                let is_absent = !inputs.reports.contains_key(&record.writer.name);
+                let best = inputs.best(|report| {
+                    let would_propose = !(is_absent && report.sees_writer);
+                    (would_propose, report.data_term, report.preferred)
+                });
                 (is_due && best.as_ref() == Some(&inputs.quorum.node))
                     .then(|| take_over(&inputs.quorum.node))
             }
@@ -393,10 +400,25 @@ impl<P: Position> Inputs<'_, P> {
                 let is_out = report.id != Some(writer.id) || report.health == Health::Down;
                 (is_out || is_stuck).then_some(FAILOVER_DELAY)
             }
-            None if self.reports.values().any(|report| report.sees_writer) => None,
+            None if self.reports.values().any(|report| report.sees_writer) => {
+                self.has_majority_lost_writer().then_some(REPORT_DELAY)
+            }
             None if self.quorum.connected.contains(writer) => Some(REPORT_DELAY),
             None => Some(FAILOVER_DELAY),
         }
+    }
+
+    /// Whether most voters report that they do not hear the writer of this term.
+    fn has_majority_lost_writer(&self) -> bool {
+        let has_lost = |voter: &&Node| {
+            self.report(voter).is_some_and(|report| {
+                !report.sees_writer
+                    && report
+                        .version
+                        .is_some_and(|version| version.same_term(&self.record.version))
+            })
+        };
+        2 * self.quorum.voters.iter().filter(has_lost).count() > self.quorum.voters.len()
     }
 
     /// The node that could take over and has the most merit, and then the most data.
@@ -448,6 +470,22 @@ impl<P: Position> Inputs<'_, P> {
         report.data_term > 0 || self.record.version.revision == 0
     }
 
+    /// A group whose voters have lost their state continues from a copy of the record that may be out of date. A
+    /// holder that has returned under a new id may have written alone since, so the standbys cannot stand in for it.
+    fn undecided_holders(&self) -> impl Iterator<Item = String> {
+        let is_undecided = |holder: &&Node| {
+            let has_returned = |node: &Node| node.name == holder.name && node.id != holder.id;
+            let report = self.reports.get(&holder.name);
+            self.record.version.revision == 0
+                && self.quorum.connected.iter().any(has_returned)
+                && !report.is_some_and(|report| report.position.is_some() || report.is_empty)
+        };
+        self.record
+            .holders()
+            .filter(is_undecided)
+            .map(|holder| holder.name.clone())
+    }
+
     fn missing(&self) -> BTreeSet<String> {
         let quorum = self.quorum;
         let has_all = self.record.last_writer() == &quorum.node
@@ -456,6 +494,7 @@ impl<P: Position> Inputs<'_, P> {
             true => BTreeSet::new(),
             false => self.missing_holders(|_| true),
         };
+        missing.extend(self.undecided_holders());
         if !quorum.has_majority() {
             let absent = quorum.voters.difference(&quorum.connected);
             missing.extend(absent.map(|node| node.name.clone()));

@@ -26,6 +26,8 @@ struct Host {
     disk_is_full: bool,
     data: Data,
     data_term: u64,
+    /// Its database is still starting, or cannot be identified.
+    hides_data: bool,
     agent: Option<Agent>,
 }
 
@@ -64,6 +66,7 @@ impl World {
             disk_is_full: false,
             data: Data::new(),
             data_term: 1,
+            hides_data: false,
             agent: None,
         };
         let mut world = Self {
@@ -241,8 +244,16 @@ impl World {
         let report = Report {
             id: Some(quorum.node.id).filter(|_| quorum.failure.is_none()),
             version: record.map(|record| record.version),
-            health: Health::Ready,
-            position: Some(host.data.clone()),
+            health: if host.hides_data {
+                Health::Down
+            } else {
+                Health::Ready
+            },
+            position: Some(host.data.clone()).filter(|_| !host.hides_data),
+            is_empty: host.data.is_empty(),
+            sees_writer: record.is_some_and(|record| {
+                record.writer.name != host.name && agent.reports.contains_key(&record.writer.name)
+            }),
             data_term: host.data_term,
             size: host.data.len() as u64,
             preferred: true,
@@ -448,6 +459,52 @@ fn a_pair_recovers_when_its_only_voter_loses_its_data_directory() {
     world.start(0);
     world.run(50);
     assert!(world.run(30) && !world.lost && world.shape() == (1, 1));
+}
+
+#[test]
+fn a_stale_record_does_not_replace_a_writer_that_wrote_alone() {
+    for seed in seeds().take(8) {
+        let mut world = World::new(seed, 2);
+        world.hosts[1].agent = None;
+        world.run(50);
+        assert!(world.run(30) && world.shape() == (1, 0));
+        (world.hosts[0].agent, world.hosts[0].disk) = (None, None);
+        world.hosts[0].hides_data = true;
+        world.heal();
+        assert!(!world.run(100), "seed {seed}");
+        assert_eq!(
+            *world.agent(1).election.waiting_for(),
+            ["n0".to_owned()].into()
+        );
+        world.hosts[0].hides_data = false;
+        assert!(world.run(100) && !world.lost, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_pair_does_not_wait_for_a_voter_that_has_lost_its_data_too() {
+    let mut world = World::new(1, 2);
+    (world.hosts[0].agent, world.hosts[0].disk) = (None, None);
+    (world.hosts[0].data, world.hosts[0].hides_data) = (Data::new(), true);
+    world.start(0);
+    assert!(world.run(100) && !world.lost && world.writer() == 1);
+}
+
+#[test]
+fn a_writer_is_replaced_only_if_most_voters_have_lost_it() {
+    for (seed, cut_off) in seeds().zip([1, 2, 3].into_iter().cycle()).take(12) {
+        let mut world = World::new(seed, 5);
+        // The standbys first, so that the writer is left with nodes that are none.
+        let standbys = world.quorum().record.unwrap().standbys;
+        let mut others = Vec::from_iter(1..5);
+        others.sort_by_key(|at| !standbys.iter().any(|node| node.name == format!("n{at}")));
+        for at in others.into_iter().take(cut_off) {
+            world.cut.extend([(0, at), (at, 0)]);
+        }
+        world.run(150);
+        assert!(world.run(50) && !world.lost, "seed {seed}");
+        assert_eq!(world.writer() != 0, cut_off == 3, "seed {seed}");
+    }
 }
 
 #[test]

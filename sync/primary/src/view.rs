@@ -595,6 +595,7 @@ impl View {
                 report.data_term = if status.intact { position.term } else { 0 };
                 report.size = position.log.total();
             }
+            report.is_empty = status.contents.is_some_and(|it| it != Contents::Tables);
             (report.preferred, report.leaving) = (status.preferred, status.leaving);
             (report.sees_writer, report.waiting) = (status.sees_writer, status.waiting);
             report

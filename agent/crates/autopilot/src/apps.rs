@@ -11,7 +11,7 @@ use basic_agent_control::records::Batch;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::{Admission, Balancer, EndpointSnapshot};
 use basic_membership::{Cluster, Member};
-use basic_sql::Database;
+use basic_sql::{Database, Topology};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Mutex;
@@ -115,7 +115,15 @@ impl Apps {
     pub async fn stop_local(&self, limit: Duration) {
         let app = self.supervisor.status();
         if app.state == ProcessState::Running && !self.supervisor.follows_writer() {
-            self.await_idle(&app.node, limit).await;
+            // A database server's role moves only afterwards, and does not depend on the app.
+            let report = self.traffic.database.as_ref().map(Database::report);
+            match report.is_some_and(|report| report.mode == Topology::Primary) {
+                true => {
+                    self.await_idle(&app.node, limit, |it| it.idle || it.unused)
+                        .await
+                }
+                false => self.await_idle(&app.node, limit, |it| it.idle).await,
+            }
         }
         self.supervisor.stop().await;
     }
@@ -144,7 +152,7 @@ impl Apps {
                 .await?
                 .changed;
         if !in_place {
-            self.await_idle(node, limit).await;
+            self.await_idle(node, limit, |traffic| traffic.idle).await;
         }
         let launched = self
             .rpc
@@ -228,11 +236,8 @@ impl Apps {
         let _ = timeout(2 * CALL_TIMEOUT, unhealthy).await;
     }
 
-    async fn await_idle(&self, node: &str, limit: Duration) {
-        if !self
-            .await_proxies(node, limit, |traffic| traffic.idle)
-            .await
-        {
+    async fn await_idle(&self, node: &str, limit: Duration, is_idle: fn(&Traffic) -> bool) {
+        if !self.await_proxies(node, limit, is_idle).await {
             warn!(node, "stopping the app although it still has requests");
         }
     }
@@ -264,6 +269,9 @@ struct Traffic {
     serving: bool,
     /// It has no requests and will get none.
     idle: bool,
+    /// The same, if being the writer brings it no requests.
+    #[serde(default)]
+    unused: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -284,9 +292,11 @@ impl LocalTraffic {
             .iter()
             .find(|known| known.endpoint.id.as_str() == node);
         let handover_due = writer.as_deref() == Some(node) && endpoints.iter().any(accepts);
+        let unused = app.is_none_or(|app| !accepts(app) && app.in_flight == 0);
         Traffic {
             serving: app.is_some_and(|app| accepts(app) && app.ejected_for.is_none()),
-            idle: !handover_due && app.is_none_or(|app| !accepts(app) && app.in_flight == 0),
+            idle: !handover_due && unused,
+            unused,
         }
     }
 }

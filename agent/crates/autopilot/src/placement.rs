@@ -27,6 +27,8 @@ const HAS_STOPPED: &str = "placement.has-stopped";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 /// A former writer renews its lease for up to a second after a new term has begun without it.
 const SILENCE_MIN: Duration = LEASE.saturating_add(Duration::from_secs(1));
+/// The lease is not renewed from an older view of the voters. [`SILENCE_MIN`] allows for this.
+const QUORUM_AGE_MAX: Duration = Duration::from_millis(750);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long, a starting app's health checks count against the writer.
@@ -37,6 +39,7 @@ const STARTUP_MAX: Duration = Duration::from_secs(120);
 pub struct Placement {
     cluster: Cluster,
     rpc: Rpc,
+    voter: Voter,
     quorum: watch::Receiver<Quorum>,
     /// A term from before the agent started is over, even if the stored record says otherwise.
     stale: Option<Version>,
@@ -85,6 +88,7 @@ impl Placement {
             stopped: CancellationToken::new(),
             cluster,
             rpc,
+            voter: voter.clone(),
             quorum,
             stale,
             unsure_until,
@@ -136,7 +140,7 @@ impl Placement {
         let renewing = async {
             loop {
                 let running = *self.running.borrow();
-                if running.is_some_and(|term| leads(&self.quorum.borrow(), &term)) {
+                if running.is_some_and(|term| self.surely_leads(&term)) {
                     self.renew();
                 }
                 sleep(RENEWAL_INTERVAL).await;
@@ -201,6 +205,9 @@ impl Placement {
                 if let Some(pages) = &self.pages {
                     pages.app_permission_changes(false).await;
                 }
+                while !self.surely_leads(&term) {
+                    sleep(POLL_INTERVAL).await;
+                }
             };
             tokio::select! {
                 () = cleared => return term,
@@ -244,6 +251,10 @@ impl Placement {
             && running.is_none_or(|running| running > term)
     }
 
+    fn surely_leads(&self, term: &Version) -> bool {
+        self.voter.age() < QUORUM_AGE_MAX && leads(&self.quorum.borrow(), term)
+    }
+
     fn has_expired(&self) -> bool {
         self.lease.borrow().elapsed() >= LEASE
     }
@@ -267,8 +278,7 @@ impl Placement {
         // From here on other nodes are told to wait, so the checks must come afterwards.
         self.running.send_replace(Some(term));
         self.lease.send_replace(Instant::now());
-        let leads = leads(&self.quorum.borrow(), &term);
-        if leads
+        if self.surely_leads(&term)
             && self
                 .pages
                 .as_ref()

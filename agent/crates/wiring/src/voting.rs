@@ -38,7 +38,7 @@ pub fn open(
     }
     let path = config.node.data_dir.join(FILE_NAME);
     let unreadable = |error: io::Error| {
-        let advice = "if it is corrupt, move it away, and the node votes as a new one";
+        let advice = "if it is corrupt, move it away. The node then votes as a new one, and `basic-agent database status` shows whether the cluster waits for its data";
         io::Error::other(format!("cannot read {}: {error}; {advice}", path.display()))
     };
     let saved = match std::fs::read(&path) {
