@@ -70,6 +70,9 @@ def test_plan_and_doctor_recommend_primary_for_what_rows_do_not_carry(cluster):
     for command in commands:
         output = node.cli(command, code=None)
         assert advice in output and "cheap" in output
+    node.settings["database"]["require_majority"] = True
+    node.write_config()
+    assert advice not in node.cli("database plan", code=None)
 
 
 @pytest.mark.one_engine

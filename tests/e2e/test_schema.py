@@ -73,10 +73,17 @@ def test_a_tool_that_drops_the_agents_tables_keeps_its_migration(cluster):
 
 
 @pytest.mark.one_engine
-def test_the_writer_serves_alone_while_a_table_without_a_key_has_rows(cluster):
-    cluster.start("CREATE TABLE log_lines (line TEXT)", require_majority=True)
+def test_the_writer_serves_alone_while_an_unreplicated_table_has_rows(cluster, engine):
+    create = {
+        "sqlite": "VIRTUAL TABLE log_lines USING fts5(line)",
+        "postgres": "UNLOGGED TABLE log_lines (line TEXT)",
+    }
+    create = create.get(engine, "TABLE log_lines (line TEXT) ENGINE=MyISAM")
+    for node in cluster[1:]:
+        node.db.sql(f"CREATE {create}")
+    cluster.start(f"CREATE {create}", require_majority=True)
     writer, other, _ = cluster.roles()
-    writer.wait_problem("log_lines", "key", "exclude")
+    writer.wait_problem("log_lines", "not replicated", "exclude")
     assert "side effect" in writer.cli("database plan", code=None)
     writer.db.sql("INSERT INTO log_lines VALUES ('a')")
     other.register("ann").expect(200)

@@ -6,7 +6,7 @@
 //! one SQL transaction. `agent/docs/database-internals.md` has the reasons and the formats.
 //!
 //! From the inside out:
-//! - `value`, `vector`, `record`, `schema`, `history`, `object`, `fragment`: data and merge rules, without IO.
+//! - `value`, `vector`, `record`, `multiset`, `schema`, `history`, `object`, `fragment`: data and merge rules, without IO.
 //! - `engine`: everything that differs between database engines.
 //! - `dump`: whole copies made with the engines' own tools, for backups.
 //! - `replica`: capture, apply, conflicts and schema changes on one database. Blocking, no network.
@@ -23,6 +23,7 @@ mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod history;
+mod multiset;
 mod object;
 mod ownership;
 mod record;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Code, Error};
 use crate::history::History;
 use crate::object::Object;
-use crate::value::{Key, Value, hash};
+use crate::value::{Key, Row, Value, hash};
 use crate::vector::Dot;
 
 /// Starts the name of everything that the agent creates in a database.
@@ -497,6 +497,16 @@ impl Table {
         columns.unwrap_or_default()
     }
 
+    /// If such a table is replicated, its records have the keys of [`crate::multiset`].
+    pub(crate) fn is_keyless(&self) -> bool {
+        self.key.is_empty()
+    }
+
+    /// The row with these values of the stored columns.
+    pub(crate) fn row(&self, values: Vec<Value>) -> Row {
+        self.stored().map(|column| column.id).zip(values).collect()
+    }
+
     pub(crate) fn key_columns(&self) -> Vec<&Column> {
         self.named(&self.key)
     }
@@ -538,6 +548,11 @@ impl Table {
 
     /// Whether each row has the same key in `next`, where the key's columns may have new names.
     pub(crate) fn keeps_keys(&self, next: &Self) -> bool {
+        if self.is_keyless() && next.is_keyless() {
+            let is_same = |(old, new): (&Column, &Column)| old.id == new.id && !old.converts(new);
+            return self.stored().count() == next.stored().count()
+                && self.stored().zip(next.stored()).all(is_same);
+        }
         let renames = crate::history::possible_renames(self, next);
         let is_same = |(old, new): (&Column, &Column)| {
             old.family() == new.family()
@@ -576,6 +591,9 @@ impl Table {
         }
         if self.key != next.key {
             return Some("its key changed".to_owned());
+        }
+        if self.is_keyless() && !self.keeps_keys(next) {
+            return Some("it has no key, and its columns changed".to_owned());
         }
         let lost = self
             .parts

@@ -142,6 +142,11 @@ impl View {
         is_possible && (self.wants_record() || self.peers.values().any(Status::is_fenced))
     }
 
+    /// Whether this node was the writer until recently, so that its app may still finish old requests.
+    pub(super) fn is_deposed(&self) -> bool {
+        matches!(self.fencing.past, Past::Deposed { .. })
+    }
+
     pub(super) fn wants_record(&self) -> bool {
         self.nodes()
             .any(|(_, status)| status.vote.as_ref().is_some_and(|vote| vote.wanted))
@@ -217,8 +222,7 @@ impl View {
             Ordering::Equal => (is_current || is_fencing).then_some(Merge::Converge),
             Ordering::Less => (is_current && self.is_writer()).then_some(Merge::Arbitrate),
             Ordering::Greater => {
-                let is_deposed =
-                    matches!(self.fencing.past, Past::Deposed { .. }) && self.own.term > 0;
+                let is_deposed = self.is_deposed() && self.own.term > 0;
                 let is_writer =
                     record.writer.name == node && term == record.version.term && !is_fencing;
                 Some(Merge::Defer {

@@ -21,6 +21,9 @@ use crate::{ID_STRIDE, spool};
 pub struct Position {
     lineage: Option<Lineage>,
     vector: Vector,
+    /// Every agent of its cluster knows multisets.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    knows_multisets: bool,
 }
 
 /// What a link means for this node.
@@ -127,6 +130,7 @@ impl Database {
     /// The changes that a database at `remote` lacks; everything if it has another lineage.
     pub async fn export_for(&self, remote: &Position) -> Result<Transfer> {
         let is_related = self.position().ok_or_else(unready)?.shares_lineage(remote);
+        self.update(|view| view.own.multisets.is_known_to_link = remote.knows_multisets);
         let base = is_related.then(|| remote.vector.clone());
         let mut file = self.export(base.unwrap_or_default()).await?;
         file.rewind()?;
@@ -147,6 +151,7 @@ impl Database {
             let own = Position {
                 lineage: replica.head.lineage,
                 vector: replica.head.vector.clone(),
+                ..Position::default()
             };
             let theirs = Position {
                 lineage: delta.lineage(),
@@ -185,6 +190,7 @@ fn position(view: &super::View) -> Option<Position> {
     is_current.then(|| Position {
         lineage: view.own.lineage,
         vector: view.own.vector.clone(),
+        knows_multisets: view.own.multisets.is_known_to_members,
     })
 }
 

@@ -5,6 +5,7 @@ mod backup;
 mod bootstrap;
 mod fencing;
 mod hold;
+mod keyless;
 mod lifecycle;
 mod link;
 mod peers;

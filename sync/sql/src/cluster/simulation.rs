@@ -83,6 +83,11 @@ impl World {
         let open = |name| Connection::open(directory.path().join(format!("{name}.db"))).unwrap();
         let apps = Vec::from(NAMES.map(open));
         apps[0].execute_batch(SCHEMA).unwrap();
+        if require_majority {
+            apps[0]
+                .execute_batch("CREATE TABLE sales (kind INT)")
+                .unwrap();
+        }
         let mut world = Self {
             directory,
             require_majority,
@@ -271,8 +276,12 @@ impl World {
     fn buy(&mut self, at: usize) -> u32 {
         self.requests += 1;
         let id = self.requests;
+        let sale = match self.require_majority {
+            true => "INSERT INTO sales SELECT n % 3 FROM counter;",
+            false => "",
+        };
         let sql = format!(
-            "BEGIN; UPDATE counter SET n = n + 1; INSERT OR REPLACE INTO tickets SELECT {id}, n FROM counter; COMMIT"
+            "BEGIN; UPDATE counter SET n = n + 1; INSERT OR REPLACE INTO tickets SELECT {id}, n FROM counter; {sale} COMMIT"
         );
         self.apps[at].execute_batch(&sql).unwrap();
         id
@@ -306,6 +315,9 @@ impl World {
         let first = tickets(0);
         let is_right = |at| {
             tickets(at) == first
+                && (!self.require_majority
+                    || self.column(at, "SELECT kind FROM sales ORDER BY 1")
+                        == self.column(at, "SELECT number % 3 FROM tickets ORDER BY 1"))
                 && self.column(at, "SELECT n FROM counter") == [u32::try_from(first.len()).unwrap()]
         };
         (0..3).all(is_right) && self.acknowledged.iter().all(|id| first.contains(id))
@@ -432,8 +444,8 @@ fn a_deposed_writers_commits_merge_unless_one_of_them_collides() {
                 collides
             );
         }
-        let lost =
-            ["counter", "notes", "tickets"].map(|table| (table.to_owned(), Loss::Unacknowledged));
+        let lost = ["counter", "notes", "sales", "tickets"]
+            .map(|table| (table.to_owned(), Loss::Unacknowledged));
         assert_eq!(
             world.losses(),
             lost.into_iter().filter(|_| collides).collect()
@@ -456,5 +468,41 @@ fn a_request_that_commits_after_the_deposed_writer_has_caught_up_overrides_nothi
         world.buy(old);
         world.run(20, false);
         assert!(new != old && world.is_consistent(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_handover_waits_for_the_writers_id_counters() {
+    let mut world = World::new(1, true);
+    let old = world.writer().unwrap();
+    let create =
+        "CREATE TABLE orders (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO orders VALUES (1)";
+    world.apps[old].execute_batch(create).unwrap();
+    world.run(20, false);
+    let restart = "UPDATE sqlite_sequence SET seq = 9";
+    world.apps[old].execute_batch(restart).unwrap();
+    let (new, now) = ((old + 1) % 3, *world.clock.lock());
+    let database = &world.agents[old].as_ref().unwrap().database;
+    database
+        .update(|view| view.appoint(NAMES[new], now))
+        .unwrap();
+    world.run(30, false);
+    assert_eq!(world.writer(), Some(new));
+    assert_eq!(world.column(new, "SELECT seq FROM sqlite_sequence"), [9]);
+}
+
+#[test]
+fn a_write_to_a_table_without_a_key_on_another_node_is_merged_and_reported() {
+    let mut world = World::new(1, true);
+    let other = (world.writer().unwrap() + 1) % 3;
+    let sql = "INSERT INTO sales VALUES (7)";
+    world.apps[other].execute_batch(sql).unwrap();
+    world.run(10, false);
+    for at in 0..3 {
+        assert_eq!(world.column(at, "SELECT * FROM sales"), [7]);
+        let view = world.agents[at].as_ref().unwrap().database.view();
+        let mut problems = view.own.problems.iter();
+        let is_reported = problems.any(|problem| problem.message.ends_with(": sales"));
+        assert_eq!(is_reported, at == other);
     }
 }

@@ -12,25 +12,48 @@ const BURSTS_MIN: u32 = 3;
 /// ... until it has been left alone for this long.
 const MEMORY: Duration = Duration::from_secs(3600);
 
-/// By table, the number of bursts and the start of the last.
 #[derive(Default)]
-pub(super) struct StrayWrites(BTreeMap<String, (u32, Instant)>);
+pub(super) struct StrayWrites {
+    /// By table, the number of bursts and the start of the last.
+    bursts: BTreeMap<String, (u32, Instant)>,
+    /// The last write to each table without a key. One is enough to lose a row.
+    keyless: BTreeMap<String, Instant>,
+}
 
 impl StrayWrites {
     pub(super) fn note(&mut self, tables: BTreeSet<String>, now: Instant) {
-        self.0.retain(|_, (_, last)| now < *last + MEMORY);
+        self.bursts.retain(|_, (_, last)| now < *last + MEMORY);
         for table in tables {
-            let (bursts, last) = self.0.entry(table).or_insert((1, now));
+            let (bursts, last) = self.bursts.entry(table).or_insert((1, now));
             if now >= *last + BURST {
                 (*bursts, *last) = (bursts.saturating_add(1), now);
             }
         }
     }
 
+    pub(super) fn note_keyless(&mut self, tables: BTreeSet<String>, now: Instant) {
+        self.keyless.retain(|_, last| now < *last + MEMORY);
+        self.keyless
+            .extend(tables.into_iter().map(|table| (table, now)));
+    }
+
+    pub(super) fn keyless_problem(&self, now: Instant) -> Option<Error> {
+        let tables = self
+            .keyless
+            .iter()
+            .filter(|(_, last)| now < **last + MEMORY);
+        let tables = Vec::from_iter(tables.map(|(table, _)| table.as_str()).take(20)).join(", ");
+        let message = format!(
+            "it is not the writer, but rows were written there to a table without a key, where concurrent changes to equal rows count only once: {tables}"
+        );
+        let next = "write through the proxy or on the writer, give the table a key, or add it to [database] exclude";
+        (!tables.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
+    }
+
     pub(super) fn problem(&self, now: Instant) -> Option<Error> {
         let is_reported =
             |(bursts, last): &(u32, Instant)| *bursts >= BURSTS_MIN && now < *last + MEMORY;
-        let tables = self.0.iter().filter(|(_, seen)| is_reported(seen));
+        let tables = self.bursts.iter().filter(|(_, seen)| is_reported(seen));
         let tables = Vec::from_iter(tables.map(|(table, _)| table.as_str()).take(20)).join(", ");
         let message = format!(
             "it is not the writer, but its app keeps changing {tables}, so work may run twice and updates may be lost"

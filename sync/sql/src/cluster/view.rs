@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::fencing::{Fencing, Vote};
+use super::keyless::Multisets;
 use super::writer::{Claim, Election};
 use crate::Config;
 use crate::error::Error;
@@ -109,7 +110,7 @@ pub(super) struct Status {
     pub(super) standby: bool,
     /// SQLite only: its proxy has a write request in flight.
     pub(super) writing: bool,
-    /// Former or draining writers at which its proxy still has requests.
+    /// Former or draining writers at which its proxy still has requests, and itself while it owes its ids.
     pub(super) writing_to: BTreeSet<String>,
     /// Nodes that lack a write whose response it has released.
     pub(super) lagging: BTreeSet<String>,
@@ -128,6 +129,7 @@ pub(super) struct Status {
     /// The epochs of its tables, while a peer is paused and may be waiting for one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) epochs: BTreeMap<String, Epoch>,
+    pub(super) multisets: Multisets,
 }
 
 /// A node returns to rotation in two steps, so that it cannot chase a moving target forever:
@@ -158,6 +160,8 @@ pub(super) struct View {
     /// It was the writer when its agent stopped, and has not drained its outbox since. Nobody has
     /// acknowledged what is in there, while a successor may have acknowledged rival rows.
     pub(super) was_writer: bool,
+    /// It has been the open writer since it last recorded its id counters. A handover waits for that.
+    pub(super) owes_ids: bool,
     /// The members whose agents are known to run without a database.
     pub(super) unconfigured: BTreeSet<String>,
     /// This proxy's write requests, by the node that serves them.
@@ -227,6 +231,7 @@ impl View {
             fencing: Fencing::default(),
             isolation: None,
             was_writer: false,
+            owes_ids: false,
             unconfigured: BTreeSet::new(),
             in_flight,
             captured: 0,

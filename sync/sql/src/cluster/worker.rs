@@ -13,6 +13,7 @@ use tracing::{debug, info, warn};
 
 use super::Database;
 use super::bootstrap::Course;
+use super::keyless::Multisets;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
 use super::schedule::Schedule;
 use super::stray::StrayWrites;
@@ -467,6 +468,7 @@ impl Worker {
         problems.extend(self.database.view().vote_problem());
         problems.extend(self.ids.problem.clone());
         problems.extend(self.strays.problem(now));
+        problems.extend(self.strays.keyless_problem(now));
         problems.extend(self.journal.problems());
         if let Some(Session {
             replica,
@@ -488,6 +490,8 @@ impl Worker {
                 status.epochs.clone_from(&head.epochs);
             }
             status.unreplicated.clone_from(unreplicated);
+            status.multisets.is_known_to_members = head.knows_multisets;
+            status.multisets.waiting = replica.waiting_multisets();
             status.lacks_objects = replica.lacks_objects();
             status.size = size.filter(|_| head.lineage.is_none());
             status.tables = replica.catalog.replicable().count();
@@ -520,6 +524,11 @@ impl Worker {
             unreplicated: status.unreplicated.clone(),
             lacks_objects: status.lacks_objects,
             epochs: status.epochs.clone(),
+            multisets: Multisets {
+                is_known: true,
+                is_known_to_link: own.multisets.is_known_to_link,
+                ..status.multisets.clone()
+            },
             ..own.clone()
         };
         let changed = {

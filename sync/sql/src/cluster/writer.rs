@@ -102,6 +102,20 @@ impl View {
         let requests = self.in_flight.iter();
         let former = requests.filter(|(node, count)| **count > 0 && open.as_ref() != Some(node));
         self.own.writing_to = former.map(|(node, _)| node.clone()).collect();
+        if self.owes_ids && open.as_ref() != Some(&self.config.node) {
+            self.own.writing_to.insert(self.config.node.clone());
+        }
+    }
+
+    /// Whether this node no longer takes writes, and the last requests to it have ended.
+    pub(super) fn has_stopped_writing(&self) -> bool {
+        let node = &self.config.node;
+        !self.own.open
+            && self.in_flight.get(node).is_none_or(|count| *count == 0)
+            && !self
+                .peers
+                .values()
+                .any(|peer| peer.writing_to.contains(node))
     }
 
     /// Makes `node` the writer on an operator's word.
@@ -153,6 +167,7 @@ impl View {
             self.fencing.election.resign();
             self.election.after_failure = link.as_ref().is_none_or(|link| link.forced);
         }
+        self.own.multisets.is_known_to_link &= link.is_some();
         self.link = link;
     }
 

@@ -33,6 +33,16 @@ impl Dialect {
         self == Self::Sqlite
     }
 
+    /// Reading an id counter takes a `SHOW CREATE TABLE`, and advancing it takes DDL.
+    pub(crate) fn has_slow_counters(self) -> bool {
+        self == Self::Mysql
+    }
+
+    /// The triggers of a table without a key log rowids, which VACUUM and dumps may change.
+    pub(crate) fn logs_rowids(self) -> bool {
+        self == Self::Sqlite
+    }
+
     /// A file without a server. It has one writer at a time, and its storage is only page numbers.
     pub(crate) fn is_embedded(self) -> bool {
         self == Self::Sqlite

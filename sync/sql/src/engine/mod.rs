@@ -2,6 +2,7 @@
 
 mod behaviour;
 mod dialect;
+mod keyless;
 mod mysql;
 mod postgres;
 mod sqlite;
@@ -154,6 +155,9 @@ pub(crate) trait Engine: Send {
     }
     /// Creates the capture triggers.
     fn triggers(&self, table: &Table) -> Vec<String>;
+    /// The stored values of each row that the triggers of a table without a key have logged; `None` if
+    /// one can no longer be read.
+    fn logged_rows(&mut self, table: &Table, logged: &[Value]) -> Result<Option<Vec<Vec<Value>>>>;
     /// Completes the capture of a table that has its triggers, after a change to the table. Idempotent.
     fn complete_capture(&self, _local: &Local) -> Vec<String> {
         Vec::new()
@@ -207,6 +211,11 @@ pub(crate) trait Engine: Send {
     fn advance_ids(&mut self, table: &Table, column: &Column, id: u64) -> Result<Option<String>>;
     /// The value of the column's counter, or zero.
     fn last_id(&mut self, table: &Table, column: &Column) -> Result<u64>;
+    /// The same for many columns.
+    fn last_ids(&mut self, columns: &[(&Table, &Column)]) -> Result<Vec<u64>> {
+        let last = |(table, column): &(&Table, &Column)| self.last_id(table, column);
+        columns.iter().map(last).collect()
+    }
 
     /// Creates a sequence if it is missing, and gives it its options. It continues at `restart`, if given.
     fn define_sequence(&self, _sequence: &Sequence, _restart: Option<i64>) -> Vec<String> {

@@ -61,6 +61,11 @@ impl Replica {
     }
 
     pub(super) fn merge_delta(&mut self, delta: &mut Delta, merge: Merge) -> Result<()> {
+        let expected = delta.header.keyless_tables();
+        self.expecting(expected, |this| this.merge_expected(delta, merge))
+    }
+
+    fn merge_expected(&mut self, delta: &mut Delta, merge: Merge) -> Result<()> {
         let (theirs, is_joining) = (delta.header.head.clone(), self.head.lineage.is_none());
         self.follow_sequences(&theirs.counters)?;
         let Migration {
@@ -77,6 +82,8 @@ impl Replica {
             }
             if delta.header.is_foreign {
                 this.note_unlinked_objects(&delta.header.objects);
+            } else if is_joining {
+                this.head.knows_multisets = theirs.knows_multisets;
             }
             if migrates {
                 this.head.migrating = Some(theirs.vector.clone());
@@ -297,8 +304,10 @@ impl Replica {
         work: &mut Work,
     ) -> Result<()> {
         let (mut deletes, mut updates, mut inserts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut copies = Vec::new();
         for (number, (pair, shadow)) in edits.iter().enumerate() {
             match (&pair.row, shadow.record.visible()) {
+                (Some(row), None) if table.is_keyless() => copies.push(row),
                 (Some(_), None) => deletes.push(pair.key()),
                 (None, Some(wanted)) => inserts.push((number, wanted.row())),
                 (Some(row), Some(wanted)) if !shadow.record.matches(Some(row)) => {
@@ -314,6 +323,7 @@ impl Replica {
                 _ => {}
             }
         }
+        let must_refill = !self.delete_copies(table, copies, work)?;
         self.delete_rows(table, Some(deletes))?;
         let mut rejected = self.put_rows(table, updates, true)?;
         self.delete_rows(
@@ -367,7 +377,11 @@ impl Replica {
             .map(|(pair, shadow)| (&pair.shadow.record, shadow))
             .collect();
         self.note_references(table, &changes, work)?;
-        self.store(table, &changes)
+        self.store(table, &changes)?;
+        if must_refill {
+            self.refill_multiset(table, work)?;
+        }
+        Ok(())
     }
 }
 

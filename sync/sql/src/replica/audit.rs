@@ -39,6 +39,8 @@ pub(super) enum Trust {
 struct Cursor {
     in_table: bool,
     after: Option<Key>,
+    /// In a table without a key, how many more rows the scan skips before it compares them all.
+    skipped: Option<u64>,
 }
 
 /// The background scan, which takes tables in turn.
@@ -114,9 +116,13 @@ impl Replica {
                     .cursors
                     .remove(&table.id())
                     .unwrap_or_default();
-                if this.next_page(table, &mut cursor, SCAN_ROWS, |this, pairs| {
-                    this.audit_pairs(table, pairs, Trust::Replace)
-                })? {
+                let continues = match table.is_keyless() {
+                    true => this.scan_multiset(table, &mut cursor)?,
+                    false => this.next_page(table, &mut cursor, SCAN_ROWS, |this, pairs| {
+                        this.audit_pairs(table, pairs, Trust::Replace)
+                    })?,
+                };
+                if continues {
                     this.upkeep.scan.cursors.insert(table.id(), cursor);
                 }
             }
@@ -124,13 +130,37 @@ impl Replica {
         })
     }
 
+    /// A table without a key has no pages. It is compared whole, as often as it would be page by page.
+    fn scan_multiset(&mut self, table: &Table, cursor: &mut Cursor) -> Result<bool> {
+        let rows = (cursor.skipped).map_or_else(|| self.shadow().count(table), Ok)?;
+        cursor.skipped = rows.checked_sub(SCAN_ROWS as u64);
+        if cursor.skipped.is_none() {
+            self.backfill(table, Trust::Replace)?;
+        }
+        Ok(cursor.skipped.is_some())
+    }
+
     /// Compares a whole table. The outbox must have been drained in this snapshot.
     pub(super) fn backfill(&mut self, table: &Table, trust: Trust) -> Result<()> {
         self.upkeep.scan.cursors.remove(&table.id());
+        if table.is_keyless() {
+            return self.backfill_multiset(table, trust);
+        }
         let mut cursor = Cursor::default();
         while self.next_page(table, &mut cursor, PAGE_ROWS, |this, pairs| {
             this.audit_pairs(table, pairs, trust)
         })? {}
+        Ok(())
+    }
+
+    fn backfill_multiset(&mut self, table: &Table, trust: Trust) -> Result<()> {
+        // Without a snapshot, a concurrent write would look like drift.
+        if trust == Trust::All || self.open.mode == Some(Mode::Apply) {
+            self.recapture_multiset(table, now_micros())?;
+        } else if self.multiset_difference(table)?.is_some() {
+            self.check_fingerprint()?;
+            return Err(drift(&table.label()));
+        }
         Ok(())
     }
 
@@ -232,23 +262,29 @@ impl Replica {
             if table.id() != audit.table {
                 (audit.table, cursor) = (table.id(), Cursor::default());
             }
-            let more = self.next_page(&table, &mut cursor, PAGE_ROWS, |this, pairs| {
-                for (pair, columns) in pairs
-                    .iter()
-                    .filter_map(|pair| Some((pair, pair.drift(&table)?)))
-                {
-                    let detail = match pair.row {
-                        None => "the row is missing".to_owned(),
-                        Some(_) if columns.is_empty() => "the row exists only here".to_owned(),
-                        Some(_) => format!("differs in {}", columns.join(", ")),
-                    };
-                    audit.note(Difference {
-                        key: table.key_json(pair.key()),
-                        ..Difference::new(&this.config.node, &table.label(), detail)
-                    });
-                }
-                Ok(())
-            })?;
+            if table.is_keyless()
+                && let Some(detail) = self.multiset_difference(&table)?
+            {
+                audit.note(Difference::new(&self.config.node, &table.label(), detail));
+            }
+            let more = !table.is_keyless()
+                && self.next_page(&table, &mut cursor, PAGE_ROWS, |this, pairs| {
+                    for (pair, columns) in pairs
+                        .iter()
+                        .filter_map(|pair| Some((pair, pair.drift(&table)?)))
+                    {
+                        let detail = match pair.row {
+                            None => "the row is missing".to_owned(),
+                            Some(_) if columns.is_empty() => "the row exists only here".to_owned(),
+                            Some(_) => format!("differs in {}", columns.join(", ")),
+                        };
+                        audit.note(Difference {
+                            key: table.key_json(pair.key()),
+                            ..Difference::new(&this.config.node, &table.label(), detail)
+                        });
+                    }
+                    Ok(())
+                })?;
             if more {
                 audit.cursor = cursor;
             } else {

@@ -8,7 +8,7 @@
 //! or on how the entries were divided into drains.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replica;
 use super::rows::Pair;
@@ -62,7 +62,7 @@ impl Change {
     }
 
     /// Adds the key's next entry.
-    fn add(&mut self, event: u64, micros: u64) {
+    pub(super) fn add(&mut self, event: u64, micros: u64) {
         self.micros = micros.max(self.micros.saturating_add(1));
         self.inserted |= event == Event::INSERT;
         self.deleted |= event == Event::DELETE;
@@ -93,11 +93,16 @@ impl Replica {
         self.db
             .stream(&sql, &[], &mut |entry| entries.push(&columns::<5>(entry)?))?;
         self.upkeep.drained += entries.count;
+        self.open.logs = Default::default();
         let (mut entries, mut suspicious) = (entries.pages()?, false);
         let (mut changes, mut bytes) = (BTreeMap::<u64, BTreeMap<Key, Change>>::new(), 0);
+        let mut drained = BTreeSet::new();
         while let Some(page) = entries.page::<[Value; 5]>()? {
+            self.capture_logs(&page)?;
             for [_, table, text, event, micros] in &page {
-                let Some(table) = self.schema.table(table.number()?) else {
+                let table = self.schema.table(table.number()?);
+                drained.extend(table.map(|table| table.id()));
+                let Some(table) = table.filter(|table| !table.is_keyless()) else {
                     continue;
                 };
                 let key = parse_key(text.bytes())
@@ -120,7 +125,8 @@ impl Replica {
             }
         }
         suspicious |= self.capture_tables(changes)?;
-        self.capture_counters()?;
+        suspicious |= self.finish_logs()?;
+        self.capture_counters(&drained)?;
         if suspicious {
             self.check_fingerprint()
         } else {
@@ -155,6 +161,11 @@ impl Replica {
         table: &Table,
         changes: &BTreeMap<Key, Change>,
     ) -> Result<bool> {
+        if table.is_keyless() {
+            let micros = changes.values().map(|change| change.micros).max();
+            let captured = self.recapture_once(table, micros.unwrap_or(0));
+            return captured.map(|_| false);
+        }
         let keys: Vec<_> = changes.keys().cloned().collect();
         let mut suspicious = false;
         let captured = self.in_portions(

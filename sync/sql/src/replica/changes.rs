@@ -119,6 +119,9 @@ impl Delta {
 pub(crate) fn read_table(db: &mut dyn Engine, dialect: Dialect, label: &str) -> Result<Table> {
     let schema: Schema = read_state(db, dialect, "schema")?.0;
     let table = schema.get(label).and_then(|entry| entry.replicated());
+    if table.is_some_and(Table::is_keyless) {
+        return Err(Error::new(Code::NotFound, "it has no key to name its rows by").table(label));
+    }
     table.cloned().ok_or_else(|| {
         Error::new(Code::NotFound, "it does not exist or is not replicated").table(label)
     })

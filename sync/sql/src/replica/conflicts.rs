@@ -8,15 +8,16 @@ use std::mem;
 use std::ops::Range;
 use std::slice::from_ref;
 
+use super::keyless::Deletions;
 use super::merge::collision;
-use super::shadow::{Shadow, project};
+use super::shadow::{STAGED, Shadow, project};
 use super::{Replica, grouped};
 use crate::engine::{Sql, joined};
 use crate::error::{Code, Error, Result};
 use crate::fragment;
 use crate::record::{Instance, Reason, Record};
 use crate::schema::{Column, Table, table_id};
-use crate::spool::Spool;
+use crate::spool::{PAGE_ROWS, Spool};
 use crate::value::{Key, Value};
 use crate::vector::Vector;
 
@@ -41,6 +42,8 @@ pub(super) struct Work {
     references: Spool,
     /// Why the last row was staged.
     pub(super) violation: Option<Error>,
+    /// `None` once it is too late to refill a table.
+    pub(super) deletions: Option<Deletions>,
 }
 
 impl Work {
@@ -57,7 +60,16 @@ impl Replica {
             staged: self.spool(),
             references: self.spool(),
             violation: None,
+            deletions: Some(Deletions::default()),
         }
+    }
+
+    /// Stages the records of a table that has just been emptied.
+    pub(super) fn stage_records(&mut self, table: &Table, work: &mut Work) -> Result<()> {
+        let (id, staged) = (table.id(), format!("AND state = {STAGED}"));
+        self.shadow().stage_table(id)?;
+        self.shadow()
+            .records(id, None, &staged, |record| work.stage(table, &record.key))
     }
 
     pub(super) fn note_references(
@@ -95,6 +107,7 @@ impl Replica {
 
     /// Inserts or withholds the staged rows, then withholds orphans, generation by generation.
     pub(super) fn settle(&mut self, work: &mut Work) -> Result<()> {
+        work.deletions = None;
         for one_by_one in [false, true] {
             let mut staged = mem::replace(&mut work.staged, self.spool()).pages()?;
             while let Some(page) = staged.page::<(u64, Key)>()? {
@@ -190,7 +203,7 @@ impl Replica {
         instance: &Instance,
     ) -> Result<Vec<(Key, Vec<u32>)>> {
         let mut rivals = Vec::new();
-        for unique in &table.uniques {
+        for unique in table.uniques.iter().filter(|_| !table.is_keyless()) {
             let mut sql = self.dialect.select(table, &table.key_columns());
             sql.list(&unique.terms, " AND ", |sql, term| {
                 self.substitute(sql.push(&format!("({term}) = ")), table, term, instance)
@@ -313,13 +326,17 @@ impl Replica {
                 dialect.quote(&t.name)
             )
         });
-        let mut sql = dialect.select(child, &child.key_columns());
+        let selected = match child.is_keyless() {
+            true => child.stored().collect(),
+            false => child.key_columns(),
+        };
+        let mut sql = dialect.select(child, &selected);
         sql.any_of(&columns, &values).push(&format!(
             " AND NOT EXISTS (SELECT 1 FROM {} p WHERE {matches})",
             dialect.table(&parent)
         ));
         let mut orphans = self.spooled(&sql)?;
-        while let Some(keys) = orphans.page::<Key>()? {
+        while let Some(mut keys) = orphans.page::<Key>()? {
             if fail {
                 return Err(Error::new(
                     Code::Constraint,
@@ -327,7 +344,14 @@ impl Replica {
                 )
                 .table(&child.label()));
             }
-            self.withhold(child, &keys, Reason::Orphan, work)?;
+            if child.is_keyless() {
+                for values in BTreeSet::from_iter(mem::take(&mut keys)) {
+                    keys.extend(self.keys_of_copies(child, &child.row(values))?);
+                }
+            }
+            for keys in keys.chunks(PAGE_ROWS) {
+                self.withhold(child, keys, Reason::Orphan, work)?;
+            }
         }
         Ok(())
     }

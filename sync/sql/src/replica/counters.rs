@@ -3,20 +3,14 @@
 //! No trigger sees these, so they are polled. They are part of the head, and so of every delta.
 //! A counter merges to the furthest position, unless it was set back: then the latest reset wins.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{Merge, Replica, now_micros};
-use crate::ID_STRIDE;
 use crate::engine::Mode;
 use crate::error::Result;
-use crate::schema::{Column, Kind, Reading, Sequence, Table};
-
-/// The stride moves an id counter by less than this.
-const JUMP_MIN: u64 = 2 * ID_STRIDE as u64;
+use crate::schema::{Reading, Sequence};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -69,13 +63,20 @@ impl Position {
     fn of_number(old: Option<Self>, value: i64) -> Self {
         Self::after(old, Reading { value, used: true }, false)
     }
-
-    fn id(self) -> u64 {
-        u64::try_from(self.reading.value).unwrap_or(0)
-    }
 }
 
 impl Counters {
+    /// The last recorded id of a column, or zero.
+    pub(super) fn id(&self, name: &str) -> u64 {
+        let value = self.ids.get(name).map(|position| position.reading.value);
+        value.and_then(|value| value.try_into().ok()).unwrap_or(0)
+    }
+
+    pub(super) fn set_id(&mut self, name: &str, id: i64) {
+        let position = Position::of_number(self.ids.get(name).copied(), id);
+        self.ids.insert(name.to_owned(), position);
+    }
+
     pub(super) fn only_pragmas(&self) -> Self {
         Self {
             pragmas: self.pragmas.clone(),
@@ -106,8 +107,8 @@ impl Counters {
 }
 
 impl Replica {
-    /// Records the pragmas and sequences that have changed.
-    pub(super) fn capture_counters(&mut self) -> Result<()> {
+    /// Records the pragmas and sequences that have changed. `drained` has the ids of the tables that were written.
+    pub(super) fn capture_counters(&mut self, drained: &BTreeSet<u64>) -> Result<()> {
         if self.head.lineage.is_none() {
             return Ok(());
         }
@@ -116,6 +117,7 @@ impl Replica {
         if self.open.mode == Some(Mode::Apply) {
             return Ok(());
         }
+        self.capture_hidden_ids(drained)?;
         self.capture_sequences()
     }
 
@@ -182,120 +184,18 @@ impl Replica {
                 .insert((*name).to_owned(), position);
         }
         let own = &mut self.head.counters;
+        let mut moved = BTreeSet::new();
         for (label, theirs) in &theirs.sequences {
             own.sequences
                 .insert(label.clone(), merged(own.sequences.get(label), theirs));
         }
         for (name, theirs) in &theirs.ids {
-            own.ids.insert(
-                name.clone(),
-                own.ids.get(name).map_or(*theirs, |own| *own.max(theirs)),
-            );
-        }
-        Ok(())
-    }
-
-    /// Records the id counters that have moved without a row, table after table for about `budget`.
-    /// Only the writer does this, because the others' counters follow its own.
-    pub(crate) fn capture_ids(&mut self, budget: Duration) -> Result<()> {
-        let (columns, deadline) = (self.id_columns(), Instant::now() + budget);
-        for _ in columns.iter().take_while(|_| Instant::now() < deadline) {
-            self.upkeep.scan.id_turn = (self.upkeep.scan.id_turn + 1) % columns.len();
-            let (name, table, column) = &columns[self.upkeep.scan.id_turn];
-            let (last, old) = (
-                self.db.last_id(table, column)?,
-                self.head.counters.ids.get(name).copied(),
-            );
-            let (recorded, mut highest) = (old.map_or(0, Position::id), 0);
-            // The rows do not show a number that is part of a text, as in 'A-' || nextval(...).
-            let is_hidden =
-                column.sequence.is_some() && column.kind != Kind::Int && last > recorded;
-            if !is_hidden && last.abs_diff(recorded) <= JUMP_MIN {
-                continue;
-            }
-            if last > recorded && table.generated_key() == Some(column) {
-                self.shadow()
-                    .records(table.id(), None, "ORDER BY id DESC LIMIT 1", |record| {
-                        highest = record.key.first().and_then(|id| id.unsigned()).unwrap_or(0);
-                        Ok(())
-                    })?;
-            }
-            if let Ok(value) = i64::try_from(last)
-                && (is_hidden || last < recorded || last.saturating_sub(highest) > JUMP_MIN)
-            {
-                self.transaction(Mode::Capture, |this| {
-                    this.head
-                        .counters
-                        .ids
-                        .insert(name.clone(), Position::of_number(old, value));
-                    this.dot();
-                    Ok(())
-                })?;
+            if Some(theirs) > own.ids.get(name) {
+                own.ids.insert(name.clone(), *theirs);
+                moved.insert(name);
             }
         }
-        Ok(())
-    }
-
-    /// Advances the id counters that are more than `tolerance` behind the writer's.
-    pub(crate) fn follow_ids(&mut self, tolerance: u64) -> Result<()> {
-        for (name, table, column) in self.id_columns() {
-            if let Some(id) = self
-                .head
-                .counters
-                .ids
-                .get(&name)
-                .map(|position| position.id())
-                && self.db.last_id(&table, &column)?.saturating_add(tolerance) < id
-            {
-                let statement = self.db.advance_ids(&table, &column, id)?;
-                self.ddl(statement.as_slice())?;
-            }
-        }
-        Ok(())
-    }
-
-    /// The highest id that each column is known to have generated.
-    pub(super) fn last_ids(&mut self) -> Result<BTreeMap<String, u64>> {
-        let mut ids = BTreeMap::new();
-        for (name, table, column) in self.id_columns() {
-            let recorded = self.head.counters.ids.get(&name).map_or(0, |it| it.id());
-            ids.insert(name, self.db.last_id(&table, &column)?.max(recorded));
-        }
-        Ok(ids)
-    }
-
-    /// Keeps every node from generating ids up to those of [`Replica::last_ids`] again.
-    pub(crate) fn restore_ids(&mut self, ids: &BTreeMap<String, u64>) -> Result<()> {
-        self.transaction(Mode::Capture, |this| {
-            for (name, id) in ids {
-                let old = this.head.counters.ids.get(name).copied();
-                if let Ok(value) = i64::try_from(*id)
-                    && *id > old.map_or(0, Position::id)
-                {
-                    let new = Position::of_number(old, value);
-                    this.head.counters.ids.insert(name.clone(), new);
-                    this.dot();
-                }
-            }
-            Ok(())
-        })?;
-        self.follow_ids(0)
-    }
-
-    /// The columns with generated ids, each with its name in [`Counters::ids`] and its table.
-    fn id_columns(&self) -> Vec<(String, Arc<Table>, Column)> {
-        let of_table = |table: &Arc<Table>| {
-            let columns = table.stored().filter(|column| column.auto);
-            let named = |column: &Column| {
-                (
-                    format!("{}.{}", table.label(), column.name),
-                    table.clone(),
-                    column.clone(),
-                )
-            };
-            columns.map(named).collect::<Vec<_>>()
-        };
-        self.schema.tables.values().flat_map(of_table).collect()
+        self.follow_moved_ids(&moved)
     }
 
     fn capture_pragmas(&mut self) -> Result<()> {

@@ -8,7 +8,7 @@ use super::{Replica, now_micros};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::history::{Change, Rename, possible_renames};
-use crate::schema::{Column, Entry, Epoch, Local, Table};
+use crate::schema::{Column, Entry, Epoch, Local, Table, table_id};
 use crate::value::Value;
 
 /// A schema that never stops changing is followed after this many quiet periods.
@@ -32,6 +32,7 @@ pub(crate) struct Policy {
     pub(crate) only: Option<BTreeSet<String>>,
     /// Date new rows by their capture, so that they lose a unique key to any row inserted meanwhile.
     pub(crate) postdates_inserts: bool,
+    pub(crate) keyless: super::KeylessPolicy,
 }
 
 /// What another node needs to know of the writer's tables.
@@ -66,7 +67,7 @@ impl Replica {
         {
             return Err(Error::new(Code::SchemaChanged, reason).table(&label));
         }
-        let mut replaced = BTreeMap::new();
+        let (mut replaced, unshared) = (BTreeMap::new(), self.unshared_multisets()?);
         for (label, entry) in self
             .schema
             .entries
@@ -89,7 +90,10 @@ impl Replica {
                     return Err(Error::new(Code::SchemaChanged, message).table(label));
                 }
                 (Some(old), Some(new)) if new.skip.is_some() || !old.keeps_keys(new) => {
-                    self.epoch_for_new_key(label, entry)?
+                    match unshared.contains(label) {
+                        true => entry.epoch.next(now_micros()),
+                        false => self.epoch_for_new_key(label, entry)?,
+                    }
                 }
                 (None, Some(new)) if new.skip.is_none() && self.writer_has_rows(label, entry) => {
                     self.epoch_for_new_key(label, entry)?
@@ -263,6 +267,29 @@ impl Replica {
         })
     }
 
+    /// The changed tables that had no key, and in which no other node has written. Migrations often
+    /// create a table first, and add its key or more columns afterwards.
+    fn unshared_multisets(&mut self) -> Result<BTreeSet<String>> {
+        let is_changed = |(old, entry): &(&Table, &Entry)| {
+            old.is_keyless()
+                && self.catalog.table(&old.label()) != Some(old)
+                && !self.writer_has_rows(&old.label(), entry)
+        };
+        let changed = self.replicated_entries().filter(is_changed);
+        let (mut labels, origin) = (BTreeSet::new(), self.origin);
+        for label in Vec::from_iter(changed.map(|(old, _)| old.label())) {
+            let clauses = format!("AND origin <> {origin} LIMIT 1");
+            let mut is_shared = false;
+            self.shadow()
+                .records(table_id(&label), None, &clauses, |_| {
+                    is_shared = true;
+                    Ok(())
+                })?;
+            labels.extend((!is_shared).then_some(label));
+        }
+        Ok(labels)
+    }
+
     /// A new epoch discards concurrent writes, so only the writer's may win.
     fn epoch_for_new_key(&self, label: &str, entry: &Entry) -> Result<Epoch> {
         match &self.policy.writer {
@@ -271,7 +298,10 @@ impl Replica {
                 Ok(entry.epoch.next(u64::MAX))
             }
             Some(_) => {
-                let message = "its key has changed on a node other than the writer";
+                let message = match entry.replicated().is_some_and(Table::is_keyless) {
+                    true => "it had no key, and has changed on a node other than the writer",
+                    false => "its key has changed on a node other than the writer",
+                };
                 let next = "run the migration on the writer too, or run `basic-agent database schema apply --from NODE`";
                 Err(Error::new(Code::SchemaChanged, message)
                     .table(label)

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use wildmatch::WildMatch;
 
 use super::audit::{Audit, drift};
+use super::keyless::{Expected, can_be_multiset};
 use super::{Outcome, Replica, now_micros};
 use crate::error::{Code, Error, Result};
 use crate::schema::{Catalog, Column, Entry, Local, Skip, Table};
@@ -25,6 +26,10 @@ pub(super) struct Inspection {
     pub(super) scratch: BTreeMap<String, Instant>,
     /// From the first to the last of the recent times that DDL found a table locked.
     pub(super) ddl_blocked: Option<Range<Instant>>,
+    /// See [`Replica::expecting`].
+    pub(super) expected: Expected,
+    /// Since the outbox was last empty, neither a VACUUM nor the agent can have given a rowid to another row.
+    pub(super) rowids_are_stable: bool,
 }
 
 impl Replica {
@@ -51,13 +56,13 @@ impl Replica {
         }
     }
 
-    /// Inspects if that may be necessary: a request can create a table and write to it.
+    /// Inspects if that may be necessary: a request can create a table and write to it, or restart a sequence.
     pub(crate) fn inspect_quickly(&mut self) -> Result<()> {
         if self.db.may_have_run_ddl()? {
-            self.inspect()
-        } else {
-            Ok(())
+            self.inspect()?;
+            self.capture_jumps()?;
         }
+        Ok(())
     }
 
     /// Makes this database's version of every changed table the cluster's.
@@ -88,6 +93,11 @@ impl Replica {
     pub(crate) fn problems(&self) -> Vec<Error> {
         let problem = |(label, local): (&String, &Local)| match &local.table.skip {
             Some(Skip::Excluded) => None,
+            Some(reason) if can_be_multiset(&local.table) && !self.config.shared => {
+                let error = Error::new(Code::Unsupported, format!("not replicated: {reason}"));
+                let next = "set [database] require_majority = true, which replicates it once all agents and linked clusters are upgraded; or give it a key, or add it to [database] exclude on all nodes";
+                Some(error.table(label).next(next))
+            }
             Some(reason) => Some(
                 Error::new(Code::Unsupported, format!("not replicated: {reason}")).table(label),
             ),
@@ -103,7 +113,8 @@ impl Replica {
             .filter(|local| local.table.skip.is_none());
         let gaps = replicated.flat_map(|local| local.gaps.iter().cloned());
         let problems = self.catalog.tables.iter().filter_map(problem);
-        problems.chain(gaps).chain(self.object_problems()).collect()
+        let problems = problems.chain(gaps).chain(self.unfenced_multisets());
+        problems.chain(self.object_problems()).collect()
     }
 
     pub(super) fn excludes(&self, label: &str) -> bool {
@@ -132,7 +143,9 @@ impl Replica {
         for (label, sequence) in &mut catalog.sequences {
             sequence.take_if(|_| self.excludes(label));
         }
+        self.admit_multisets(&mut catalog);
         catalog.note_unseen_cascades();
+        self.inspection.rowids_are_stable = false;
         let rows_are_intact = self
             .db
             .rules_out_rebuild(&self.inspection.fingerprint, &fingerprint);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Outcome, Replica, now_micros};
+use super::{KeylessPolicy, Outcome, Replica, now_micros};
 use crate::error::{Error, Result};
 use crate::schema::{Local, PREFIX};
 use crate::value::Value;
@@ -72,6 +72,17 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
         return Err(error.next("check the path; the agent creates the file when it starts"));
     }
     let mut replica = Replica::open(config)?;
+    let Config {
+        require_majority,
+        id_stride,
+        writes_anywhere,
+        ..
+    } = *replica.config;
+    replica.policy.keyless = KeylessPolicy {
+        is_fenced: (require_majority || !id_stride) && !writes_anywhere && !shared,
+        members_know: Some(true),
+        awaits_link: false,
+    };
     replica.read_catalog()?;
     let tables: Vec<_> = replica.catalog.replicable().cloned().collect();
     let (mut statements, mut problems) = (replica.db.install(), replica.problems());
@@ -108,7 +119,8 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
 
 /// Recommends the engine's own replication for a schema with parts that rows do not carry.
 fn advice(replica: &Replica) -> Option<Error> {
-    let tables = replica.problems().into_iter();
+    let problems = replica.problems().into_iter();
+    let tables = problems.filter(|problem| problem.code != crate::Code::Advice);
     let tables = tables.filter_map(|problem| Some(format!("table {}", problem.table?)));
     let missed: Vec<_> = tables
         .chain(

@@ -26,6 +26,7 @@ impl Replica {
     pub(crate) fn found(&mut self, priority: u64) -> Result<Outcome> {
         self.install()?;
         self.note_upgraded()?;
+        self.note_members()?;
         self.publish(&BTreeMap::new())?;
         let rows = self.db.query(
             &format!("SELECT seq FROM {} LIMIT 1", self.dialect.own("shadow")),
@@ -38,17 +39,23 @@ impl Replica {
                 priority,
                 populated: (!rows.is_empty()).then_some(now),
             });
-            this.capture_counters()?;
-            Ok(Outcome {
-                tables: this.catalog.replicable().map(Table::label).collect(),
-                saved: None,
-            })
+            this.capture_counters(&BTreeSet::new())
+        })?;
+        self.capture_jumps()?;
+        Ok(Outcome {
+            tables: self.catalog.replicable().map(Table::label).collect(),
+            saved: None,
         })
     }
 
     /// Copies the cluster's schema and rows. Local rows that the cluster does not have block this,
     /// and nothing is changed, unless `adopt` allows saving and deleting them.
-    pub(crate) fn join(&mut self, mut delta: Delta, adopt: bool) -> Result<Outcome> {
+    pub(crate) fn join(&mut self, delta: Delta, adopt: bool) -> Result<Outcome> {
+        let expected = delta.header.keyless_tables();
+        self.expecting(expected, |this| this.join_expected(delta, adopt))
+    }
+
+    fn join_expected(&mut self, mut delta: Delta, adopt: bool) -> Result<Outcome> {
         self.read_catalog()?;
         let tables = self.foreign_tables(&mut delta)?;
         if !adopt {
@@ -114,7 +121,8 @@ impl Replica {
     /// Fails where [`Replica::join`] would need `adopt`.
     pub(crate) fn check_join(&mut self, delta: &mut Delta) -> Result<()> {
         self.inspect()?;
-        refuse(&self.foreign_tables(delta)?)
+        let expected = delta.header.keyless_tables();
+        refuse(&self.expecting(expected, |this| this.foreign_tables(delta))?)
     }
 
     /// The tables that have a row which the delta does not have.
@@ -140,6 +148,10 @@ impl Replica {
                 _ => drop(foreign.insert(label)),
             }
         }
+        let mut censuses = BTreeMap::new();
+        for (id, (table, _)) in unmatched.iter().filter(|(_, it)| it.0.is_keyless()) {
+            censuses.insert(*id, self.census(table)?);
+        }
         while !unmatched.is_empty()
             && let Some(page) = delta.page()?
         {
@@ -147,6 +159,12 @@ impl Replica {
                 let Some((table, count)) = unmatched.get_mut(&id) else {
                     continue;
                 };
+                if let Some(census) = censuses.get_mut(&id) {
+                    let rows = records.iter().filter_map(|(_, record)| record.visible());
+                    let equal = rows.filter_map(|row| census.take(&row.row())).count();
+                    *count = count.saturating_sub(equal as u64);
+                    continue;
+                }
                 let count_equal = |this: &mut Self, records: &[(_, crate::record::Record)]| {
                     let keys: Vec<_> = records
                         .iter()

@@ -11,7 +11,6 @@ use super::conflicts::Work;
 use super::delta::Header;
 use super::merge::collision;
 use super::objects::Pass;
-use super::shadow::STAGED;
 use super::{Merge, Replica};
 use crate::engine::{Mode, Phase};
 use crate::error::{Code, Error, Result};
@@ -136,6 +135,8 @@ impl Replica {
             _ => present,
         };
         match local {
+            // Nothing tells which of its rows are the peer's.
+            Some(_) if target.is_keyless() && recorded.is_none() => {}
             // A joining table that does not fit has been checked to be empty.
             Some(local) if self.head.lineage.is_none() => {
                 let fits = local.skip.is_none() && local.obstacle(target).is_none();
@@ -189,7 +190,11 @@ impl Replica {
         }
         let obstacle = base
             .obstacle(&target)
-            .or_else(|| local.skip.clone().map(String::from));
+            .or_else(|| local.skip.clone().map(String::from))
+            .or_else(|| {
+                let has_other_keys = table.is_keyless() && !table.keeps_keys(&target);
+                has_other_keys.then(|| "it has no key, and other columns".to_owned())
+            });
         step.target = Some(target);
         obstacle.map_or(Ok(()), Err)
     }
@@ -381,15 +386,7 @@ impl Replica {
             let id = table_id(&step.label);
             match (step.rows, &step.target) {
                 (Rows::Keep, _) => {}
-                (Rows::Refill, Some(table)) => {
-                    self.shadow().stage_table(id)?;
-                    self.shadow().records(
-                        id,
-                        None,
-                        &format!("AND state = {STAGED}"),
-                        |record| work.stage(table, &record.key),
-                    )?;
-                }
+                (Rows::Refill, Some(table)) => self.stage_records(table, work)?,
                 _ => self.forget_table(id)?,
             }
         }

@@ -14,9 +14,11 @@ mod counters;
 mod ddl;
 mod delta;
 mod follow;
+mod ids;
 mod inspect;
 mod install;
 mod join;
+mod keyless;
 mod merge;
 mod migrate;
 mod node_local;
@@ -54,6 +56,7 @@ pub use clashes::Clash;
 pub(crate) use delta::{Delta, Digests, export};
 pub(crate) use follow::{Policy, WriterTables};
 pub use install::{Plan, plan, uninstall};
+pub(crate) use keyless::KeylessPolicy;
 pub(crate) use merge::Merge;
 pub(crate) use overwritten::Journal;
 pub use overwritten::{Loss, Overwritten};
@@ -103,6 +106,7 @@ struct Transaction {
     /// Set once it has made a change.
     dot: Option<Dot>,
     written: recent::Written,
+    logs: keyless::Logs,
 }
 
 /// The head as the database has it.
@@ -151,6 +155,9 @@ pub(crate) struct Head {
     counters: counters::Counters,
     /// Every agent of the cluster knows histories, objects and the bytes of legacy character sets.
     is_upgraded: bool,
+    /// Every agent of the cluster knew multisets when all were last connected.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) knows_multisets: bool,
 }
 
 /// Identifies a history. Databases of different lineages never merge: the lower rank must rejoin.
@@ -264,6 +271,7 @@ impl Replica {
         );
         match self.db.select_one(&sql, &[]) {
             Ok([revision, event]) if revision == self.stored.revision.into() => {
+                self.inspection.rowids_are_stable |= event == Value::Null;
                 Ok(event != Value::Null)
             }
             Err(error) if error.code != Code::Other => Err(error),
@@ -301,6 +309,7 @@ impl Replica {
         self.head = self.stored.head.clone();
         *self.recent.lock() = Recent::default();
         (self.inspection.is_current, self.upkeep.conflict_count) = (false, None);
+        self.inspection.rowids_are_stable = false;
         self.schema.index();
         Ok(())
     }

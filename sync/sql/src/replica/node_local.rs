@@ -7,7 +7,7 @@ use super::Replica;
 use super::delta::Header;
 use crate::engine::Mode;
 use crate::error::{Code, Result};
-use crate::schema::{Entry, Skip};
+use crate::schema::{Entry, Skip, Table};
 
 /// An older copy of an unreplicated table is never dropped, because the peer may be being wiped.
 const SCRATCH_AGE_MAX: Duration = Duration::from_secs(3600);
@@ -62,6 +62,13 @@ impl Replica {
             );
         }
         for (label, theirs) in &header.schema {
+            // Without an entry, the next inspection could replicate a table that the peer does not.
+            if theirs.table.as_ref().is_some_and(Table::is_keyless)
+                && !self.schema.entries.contains_key(label)
+                && self.catalog.table(label).is_some()
+            {
+                followed.push(label);
+            }
             let is_seen = self
                 .schema
                 .entries
@@ -115,7 +122,7 @@ impl Replica {
             .filter_map(|entry| entry.table.as_ref())
         {
             // A copy must not turn out replicable, as that of a partitioned table would.
-            let stays_local = table.key.is_empty()
+            let stays_local = (table.is_keyless() && table.skip.is_some())
                 || table.options.contains("ENGINE=MyISAM")
                 || matches!(table.skip, Some(Skip::ColumnType(_)));
             if (stays_local || self.excludes(&table.label()))

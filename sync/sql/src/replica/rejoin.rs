@@ -93,6 +93,8 @@ impl Replica {
             this.head.unchecked = tables.collect();
             this.store_known_records(&mut delta)
         })?;
+        // The schema decides which tables without a key are replicated.
+        self.inspection.fingerprint.clear();
         if self.size()?.0 * 2 < recorded
             || self.catalog.replicable().count() * 2 < self.schema.tables.len()
         {
@@ -107,6 +109,11 @@ impl Replica {
         let (mut rows, none) = (0, Record::default());
         while let Some(page) = delta.page()? {
             for (table, records) in self.schema.by_table(page) {
+                let is_news = |(dot, _): &(_, _)| !self.head.vector.contains(*dot);
+                if table.is_keyless() && records.iter().any(is_news) {
+                    let message = "it has no key, and has changed on another node meanwhile";
+                    return Err(Error::new(Code::DifferentRows, message).table(&table.label()));
+                }
                 let known = records
                     .into_iter()
                     .filter(|(dot, _)| self.head.vector.contains(*dot));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::capture::Change;
 use super::conflicts::OnConflict;
-use super::rows::row_json;
+use super::rows::{key_of, row_json};
 use super::shadow::{CONFLICTS, record_id, table_of};
 use super::{Outcome, Replica, now_micros};
 use crate::engine::Mode;
@@ -158,11 +158,10 @@ impl Replica {
                     },
                 );
             }
-            let new: Key = table
-                .key_columns()
-                .iter()
-                .filter_map(|column| row.get(&column.id).cloned())
-                .collect();
+            let new = match table.is_keyless() {
+                true => this.key_of_new_copy(&table, &row)?,
+                false => key_of(&table, &row),
+            };
             let collided = new == key && instance.withheld == Some(Reason::Id);
             if collided || this.lock_pairs(&table, from_ref(&new))?[0].row.is_some() {
                 return Err(refused("the key was also given to another row".to_owned()));

@@ -23,6 +23,14 @@ impl Replica {
             .cloned()
             .collect();
         for table in &tables {
+            let is_new = self.schema.recorded(&table.label()).is_none();
+            if table.is_keyless() && is_new && !self.starts_multisets() {
+                let message = "it has no key, and this cluster does not replicate such tables";
+                let next = "upgrade all agents, and set [database] require_majority = true";
+                return Err(Error::new(Code::Unsupported, message)
+                    .table(&table.label())
+                    .next(next));
+            }
             let columns = Table {
                 parts: Vec::new(),
                 ..table.clone()

@@ -82,7 +82,7 @@ pub(super) fn chunks(rows: &[Vec<Value>]) -> Vec<Range<usize>> {
     chunks
 }
 
-fn key_of(table: &Table, row: &Row) -> Key {
+pub(super) fn key_of(table: &Table, row: &Row) -> Key {
     let columns = table.key_columns().into_iter();
     columns
         .filter_map(|column| row.get(&column.id).cloned())
@@ -154,12 +154,21 @@ impl Replica {
             .collect()
     }
 
-    /// One pair for each of these distinct keys.
+    /// One pair for each of these distinct keys. A table without a key is assumed to agree with its records.
     pub(super) fn pairs(&mut self, table: &Table, keys: &[Key]) -> Result<Vec<Pair>> {
-        let (mut rows, id) = (self.rows(table, keys)?, table.id());
+        let (mut rows, id) = (BTreeMap::new(), table.id());
+        if !table.is_keyless() {
+            rows = self.rows(table, keys)?;
+        }
         let mut shadows = self
             .shadow()
             .get(keys.iter().map(|key| record_id(id, key)))?;
+        if table.is_keyless() {
+            let present = shadows.iter().filter(|(_, shadow)| !shadow.staged);
+            rows.extend(
+                present.filter_map(|(key, it)| Some((key.clone(), it.record.visible()?.row()))),
+            );
+        }
         let unknown = |key: &Key| Shadow {
             dot: Dot::default(),
             record: Record::new(key.clone()),
@@ -273,7 +282,7 @@ impl Replica {
             && let Some(lenient) = self.db.insert_leniently(sql, error)
         {
             result = lenient;
-            if result.is_ok() {
+            if result.is_ok() && !table.is_keyless() {
                 self.check_stored(table, rows)?;
             }
         }

@@ -203,6 +203,17 @@ impl ShadowTable<'_> {
         self.db.scalar(&sql.text, &sql.params)?.number()
     }
 
+    /// The highest id with this prefix whose record is no tombstone.
+    pub(super) fn last_live(&mut self, prefix: &[u8]) -> Result<Option<Vec<u8>>> {
+        let shadow = self.dialect.own("shadow");
+        let mut sql = self.dialect.sql(format!(
+            "SELECT id FROM {shadow} WHERE state <> {TOMBSTONE} AND "
+        ));
+        range(&mut sql, "id", prefix, &[]).push(" ORDER BY id DESC LIMIT 1");
+        let id = self.db.scalar(&sql.text, &sql.params)?;
+        Ok((id != Value::Null).then(|| id.bytes().to_vec()))
+    }
+
     /// Marks every row of a table that has just been emptied as staged.
     pub(super) fn stage_table(&mut self, table: u64) -> Result<()> {
         let mut sql = self.dialect.sql(format!(

@@ -21,10 +21,14 @@ pub(crate) struct Upkeep {
     pub(super) scan: super::audit::Scan,
     /// By table, the highest id that arrived already withheld or deleted.
     pub(super) uninserted: BTreeMap<u64, u64>,
+    /// By `table.column`, the counter when it was last checked for a jump.
+    pub(super) checked_ids: BTreeMap<String, u64>,
     /// Outbox entries deleted since the last VACUUM.
     pub(super) drained: u64,
     /// The tables that they were about, until the worker takes them.
     pub(crate) drained_tables: BTreeSet<String>,
+    /// The same for the tables without a key.
+    pub(crate) written_multisets: BTreeSet<String>,
     /// The number of withheld rows, unless it has changed since it was counted.
     pub(super) conflict_count: Option<u64>,
 }
@@ -151,16 +155,11 @@ impl Replica {
 
     /// Jumps over the ids that a failed writer may have used for commits that have not arrived.
     pub(crate) fn skip_ids(&mut self, offset: u32) -> Result<()> {
-        let is_wide = |column: &Column| !is_small(column);
-        for table in self
-            .schema
-            .tables
-            .clone()
-            .values()
-            .filter(|table| table.generated_key().is_some_and(is_wide))
-        {
-            let last = self.last_id(table)?;
-            self.reserve_ids(table, last.saturating_add(ID_GAP * u64::from(offset)))?;
+        for id in self.id_columns().iter().filter(|id| !is_small(&id.column)) {
+            let last = self.db.last_id(&id.table, &id.column)?;
+            let skipped = last.saturating_add(ID_GAP * u64::from(offset));
+            let statement = self.db.advance_ids(&id.table, &id.column, skipped)?;
+            self.ddl(statement.as_slice())?;
         }
         Ok(())
     }

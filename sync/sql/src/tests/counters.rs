@@ -92,3 +92,42 @@ pub(super) fn id_counters_follow_their_options_and_jumps(server: &Server) {
         assert_eq!(nodes[0].query("SELECT id FROM u ORDER BY 1"), "500 501");
     }
 }
+
+pub(super) fn a_sequence_inside_a_default_moves_with_the_rows(server: &Server) {
+    let mut nodes = server.cluster(
+        "CREATE SEQUENCE a; CREATE SEQUENCE b;
+        CREATE TABLE t (id AUTO, code TEXT DEFAULT 'A-' || nextval('a'), debit BIGINT DEFAULT -nextval('b'));
+        INSERT INTO t DEFAULT VALUES",
+    );
+    for at in [2, 1] {
+        nodes[at].sql("INSERT INTO t DEFAULT VALUES");
+        settle(&mut nodes);
+    }
+    let rows = nodes[0].query("SELECT code, debit FROM t ORDER BY id");
+    assert_eq!(rows, "A-1,-1 A-2,-2 A-3,-3");
+}
+
+pub(super) fn a_new_writer_reuses_no_id(server: &Server) {
+    let mut nodes = server.cluster("CREATE TABLE t (id AUTO, n INT); INSERT INTO t (n) VALUES (0)");
+    let insert = "INSERT INTO t (n) VALUES (1)";
+    let next_id = |nodes: &mut [Node], at: usize| {
+        converge(nodes);
+        nodes[at].replica.avoid_withheld_ids().unwrap();
+        nodes[at].replica.follow_ids(0).unwrap();
+        nodes[at].sql(insert);
+        nodes[at].query("SELECT MAX(id) FROM t")
+    };
+    nodes[0].sql(&format!("{insert}; DELETE FROM t WHERE n = 1"));
+    assert_eq!(next_id(&mut nodes, 1), "3");
+    nodes[1].sql(&format!("BEGIN; {insert}; ROLLBACK"));
+    nodes[1].replica.hand_over_ids(false).unwrap();
+    // SQLite rolls its counter back too.
+    assert_eq!(next_id(&mut nodes, 2), server.pick("5", "5", "4"));
+    nodes[2].sql(server.pick(
+        "ALTER TABLE t AUTO_INCREMENT = 7000",
+        "ALTER SEQUENCE t_id_seq RESTART WITH 7000",
+        "UPDATE sqlite_sequence SET seq = 6999",
+    ));
+    nodes[2].replica.inspect_quickly().unwrap();
+    assert_eq!(next_id(&mut nodes, 0), "7000");
+}

@@ -11,11 +11,17 @@ use tempfile::TempDir;
 
 use crate::engine::{self, Dialect, Engine, joined};
 use crate::error::Result;
-use crate::replica::{Audit, Delta, Replica, export};
+use crate::replica::{Audit, Delta, KeylessPolicy, Replica, export};
 use crate::schema::Table;
 use crate::value::Value;
 use crate::vector::Vector;
 use crate::{Config, Conflict};
+
+pub(super) const FENCED: KeylessPolicy = KeylessPolicy {
+    is_fenced: true,
+    members_know: Some(true),
+    awaits_link: false,
+};
 
 pub(super) struct Server {
     pub(super) dialect: Dialect,
@@ -187,7 +193,15 @@ impl Server {
     /// A database that has run `sql`, and two empty ones that have joined it.
     #[track_caller]
     pub(super) fn cluster(&self, sql: &str) -> [Node; 3] {
+        self.cluster_with(sql, KeylessPolicy::default())
+    }
+
+    #[track_caller]
+    fn cluster_with(&self, sql: &str, keyless: KeylessPolicy) -> [Node; 3] {
         let mut nodes = [self.node(sql), self.node(""), self.node("")];
+        for node in &mut nodes {
+            node.replica.policy.keyless = keyless;
+        }
         nodes[0].replica.found(0).unwrap();
         for index in 1..3 {
             let copy = nodes[index - 1].delta(&Vector::default());
@@ -200,12 +214,13 @@ impl Server {
     /// Like [`Server::cluster`], but they follow migrations. The first is the writer.
     #[track_caller]
     pub(super) fn following(&self, sql: &str) -> [Node; 3] {
-        let mut nodes = self.cluster(sql);
-        for (index, node) in nodes.iter_mut().enumerate() {
-            node.replica.policy.follows = true;
-            node.replica.policy.writer = (index > 0).then(Default::default);
-        }
-        nodes
+        follow_migrations(self.cluster(sql))
+    }
+
+    /// Like [`Server::following`], but they replicate tables without a key.
+    #[track_caller]
+    pub(super) fn fenced(&self, sql: &str) -> [Node; 3] {
+        follow_migrations(self.cluster_with(sql, FENCED))
     }
 
     /// The application's schema according to the engine's own tool, in sorted lines.
@@ -276,6 +291,14 @@ impl Drop for Server {
             process.wait().unwrap();
         }
     }
+}
+
+fn follow_migrations(mut nodes: [Node; 3]) -> [Node; 3] {
+    for (index, node) in nodes.iter_mut().enumerate() {
+        node.replica.policy.follows = true;
+        node.replica.policy.writer = (index > 0).then(Default::default);
+    }
+    nodes
 }
 
 fn output(program: &str, arguments: &[&str]) -> String {

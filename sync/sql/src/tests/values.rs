@@ -104,7 +104,7 @@ const SQLITE: &[[&str; 3]] = &[
     ["", "1", "'1'"],
 ];
 
-fn prelude(server: &Server) -> &'static str {
+pub(super) fn prelude(server: &Server) -> &'static str {
     server.pick(
         "",
         "CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('z', 'it''s');",
@@ -120,12 +120,16 @@ fn key_types(server: &Server) -> Vec<[&'static str; 3]> {
     .concat()
 }
 
-pub(super) fn every_ordinary_type_arrives_exactly(server: &Server) {
-    let types = [
+pub(super) fn all_types(server: &Server) -> Vec<[&'static str; 3]> {
+    [
         &key_types(server)[..],
         server.pick(MYSQL_NOT_KEYS, POSTGRES_NOT_KEYS, &[]),
     ]
-    .concat();
+    .concat()
+}
+
+pub(super) fn every_ordinary_type_arrives_exactly(server: &Server) {
+    let types = all_types(server);
     let columns = |infix, at: usize| {
         joined(types.iter().enumerate(), ", ", |(n, one)| {
             format!("c{n} {infix} {}", one[at])

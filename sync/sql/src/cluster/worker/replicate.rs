@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{Ids, Worker};
 use crate::cluster::lifecycle::{Event, Failure, GRACE, Stage, pauses};
@@ -37,6 +38,7 @@ impl Policy {
         };
         self.writer = view.own.writer().filter(|_| !view.is_writer()).map(tables);
         (self.follows, self.quiet_period) = (!view.pauses_on_migrations, QUIET_PERIOD);
+        self.keyless = view.keyless_policy();
     }
 }
 
@@ -49,6 +51,7 @@ impl Worker {
             self.pull()?;
         }
         self.capture()?;
+        self.hand_over_ids()?;
         let view = self.database.view();
         let (heard_all, may_end_isolation) = (view.has_heard_all(), view.may_end_isolation());
         drop(view);
@@ -73,11 +76,63 @@ impl Worker {
         }))
     }
 
+    /// No trigger reports an id counter's moves, so the writer reads them all before its successor opens.
+    fn hand_over_ids(&mut self) -> Result<()> {
+        let view = self.database.view();
+        let (is_open, owes, has_stopped) =
+            (view.own.open, view.owes_ids, view.has_stopped_writing());
+        drop(view);
+        if is_open && !owes {
+            self.database.update(|view| view.owes_ids = true);
+        } else if owes && has_stopped {
+            let (are_apart, replica) = (!self.ids.may_collide, self.replica()?);
+            replica.inspect()?;
+            replica.capture()?;
+            replica.hand_over_ids(are_apart)?;
+            self.publish();
+            self.database.update(|view| view.owes_ids = false);
+        }
+        Ok(())
+    }
+
     /// No trigger reports a write to a table that is not replicated.
     fn check_unreplicated(&mut self) -> Result<()> {
         if !self.database.0.config.shared {
             let session = self.session()?;
             session.unreplicated = session.replica.unreplicated_tables()?;
+        }
+        Ok(())
+    }
+
+    /// Replicates the tables without a key that date from before the cluster could.
+    fn start_multisets(&mut self) -> Result<()> {
+        if !self.replica()?.starts_multisets() || self.session()?.unreplicated.is_empty() {
+            return Ok(());
+        }
+        self.publish();
+        let labels = self.database.view().multisets_to_start();
+        if labels.is_empty() {
+            return Ok(());
+        }
+        info!(tables = ?labels, "starting to replicate tables without a key");
+        self.replica()?.start_multisets(labels)?;
+        self.replica()?.inspect()?;
+        self.check_unreplicated()
+    }
+
+    /// Reports the tables that this node's app should have left to the writer.
+    fn note_stray_writes(&mut self, was_writer: bool, now: Instant) -> Result<()> {
+        let upkeep = &mut self.replica()?.upkeep;
+        let (tables, keyless) = (
+            take(&mut upkeep.drained_tables),
+            take(&mut upkeep.written_multisets),
+        );
+        let view = self.database.view();
+        if view.own.writer().is_some() && !view.is_writer() && !view.config.writes_anywhere {
+            self.strays.note(tables, now);
+            if !was_writer && !view.is_deposed() {
+                self.strays.note_keyless(keyless, now);
+            }
         }
         Ok(())
     }
@@ -110,19 +165,14 @@ impl Worker {
         if let Some(began) = self.schedule.inspection.start(self.now()) {
             self.replica()?.inspect()?;
             self.check_unreplicated()?;
+            self.start_multisets()?;
             self.schedule.inspection.finish(began, self.now());
         }
         if changed {
             let entries = self.replica()?.capture()?;
             self.schedule.note_drain(entries, self.now());
-            let (tables, view) = (
-                std::mem::take(&mut self.replica()?.upkeep.drained_tables),
-                self.database.view(),
-            );
-            if view.own.writer().is_some() && !view.is_writer() && !view.config.writes_anywhere {
-                self.strays.note(tables, now);
-            }
         }
+        self.note_stray_writes(was_writer, now)?;
         if was_writer {
             self.replica()?.policy.postdates_inserts = false;
             self.database.update(|view| view.was_writer = false);
@@ -256,7 +306,11 @@ impl Worker {
         if !taking_over {
             return Ok(());
         }
-        if let Err(error) = self.replica()?.follow_ids(0) {
+        let replica = self.replica()?;
+        if let Err(error) = replica
+            .avoid_withheld_ids()
+            .and_then(|()| replica.follow_ids(0))
+        {
             warn!(%error, "could not advance the id counters to the former writer's");
         }
         if after_failure
@@ -305,6 +359,7 @@ impl Worker {
         if is_upgraded {
             replica.note_upgraded()?;
         }
+        replica.note_members()?;
         replica.retry_objects()?;
         replica.scan(SCAN_BUDGET)?;
         replica.avoid_withheld_ids()?;

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod driver;
+mod keyless;
 mod literals;
 mod objects;
 
@@ -20,6 +21,7 @@ use crate::value::Value;
 const SQL: Dialect = Dialect::Mysql;
 /// Set on the agent's connections, so that triggers can recognise them.
 const GUARD: &str = "@basic_agent_applying";
+const NOW_MICROS: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
 
 pub(super) struct Mysql {
     conn: Conn,
@@ -149,19 +151,25 @@ impl Engine for Mysql {
             "INSERT"
         };
         let log = |row, event| {
+            if table.is_keyless() {
+                return keyless::log(table, row, event);
+            }
             format!(
-                "{verb} INTO _basic_agent_outbox (tbl, row_key, event, micros) VALUES ({}, {}, {event}, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)));",
+                "{verb} INTO _basic_agent_outbox (tbl, row_key, event, micros) VALUES ({}, {}, {event}, {NOW_MICROS});",
                 table.id(),
                 key(row)
             )
         };
         let (insert, delete) = (log("NEW", Event::INSERT), log("OLD", Event::DELETE));
-        let update = format!(
-            "IF {} = {} THEN {} ELSE {delete} {insert} END IF;",
-            key("OLD"),
-            key("NEW"),
-            log("NEW", Event::UPDATE)
-        );
+        let update = match table.is_keyless() {
+            true => format!("{delete} {insert}"),
+            false => format!(
+                "IF {} = {} THEN {} ELSE {delete} {insert} END IF;",
+                key("OLD"),
+                key("NEW"),
+                log("NEW", Event::UPDATE)
+            ),
+        };
         let create = |(event, body)| {
             format!(
                 "CREATE TRIGGER {} AFTER {event} ON {} FOR EACH ROW IF {GUARD} IS NULL THEN {body} END IF",
@@ -174,6 +182,10 @@ impl Engine for Mysql {
             .into_iter()
             .chain(triggers)
             .collect()
+    }
+
+    fn logged_rows(&mut self, table: &Table, logged: &[Value]) -> Result<Option<Vec<Vec<Value>>>> {
+        Ok(keyless::logged_rows(table, logged))
     }
 
     fn complete_capture(&self, local: &Local) -> Vec<String> {

@@ -2,6 +2,7 @@
 
 mod ddl;
 mod driver;
+mod keyless;
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -208,25 +209,29 @@ impl Engine for Postgres {
                 }
             })
         };
-        let log = |row, event| {
+        let entry = |logged: &str, event| {
             format!(
-                "INSERT INTO _basic_agent.outbox VALUES ({}, {}, {event}, date_part('epoch', clock_timestamp()) * 1000000);",
-                table.id(),
-                key(row)
+                "INSERT INTO _basic_agent.outbox VALUES ({}, {logged}, {event}, date_part('epoch', clock_timestamp()) * 1000000);",
+                table.id()
             )
         };
+        let log = |row, event| entry(&key(row), event);
         let (insert, delete) = (log("NEW", Event::INSERT), log("OLD", Event::DELETE));
-        let body = ddl::literal(&format!(
-            "BEGIN IF TG_OP = 'INSERT' THEN {insert} ELSIF TG_OP = 'DELETE' THEN {delete} ELSIF {} = {} THEN {} ELSE {delete} {insert} END IF; RETURN NULL; END",
-            key("OLD"),
-            key("NEW"),
-            log("NEW", Event::UPDATE)
-        ));
-        let formats = if columns.iter().any(|column| column.kind == Kind::Text) {
-            FORMATS.join(" ")
-        } else {
-            String::new()
-        };
+        let body = ddl::literal(&match table.is_keyless() {
+            true => keyless::capture(entry),
+            false => format!(
+                "BEGIN IF TG_OP = 'INSERT' THEN {insert} ELSIF TG_OP = 'DELETE' THEN {delete} ELSIF {} = {} THEN {} ELSE {delete} {insert} END IF; RETURN NULL; END",
+                key("OLD"),
+                key("NEW"),
+                log("NEW", Event::UPDATE)
+            ),
+        });
+        let formats =
+            if table.is_keyless() || columns.iter().any(|column| column.kind == Kind::Text) {
+                FORMATS.join(" ")
+            } else {
+                String::new()
+            };
         let function = capture_function(table);
         let mut statements = vec![
             format!("DROP FUNCTION IF EXISTS {function} CASCADE"),
@@ -243,6 +248,10 @@ impl Engine for Postgres {
         }));
         statements.extend(replica_trigger(table));
         vec![statements.join(";\n")]
+    }
+
+    fn logged_rows(&mut self, table: &Table, logged: &[Value]) -> Result<Option<Vec<Vec<Value>>>> {
+        keyless::logged_rows(self, table, logged)
     }
 
     fn complete_capture(&self, local: &Local) -> Vec<String> {
@@ -344,17 +353,22 @@ impl Engine for Postgres {
         self.query(&sql, &[id.into()]).map(|_| None)
     }
 
-    fn last_id(&mut self, _: &Table, column: &Column) -> Result<u64> {
-        let Some(name) = ddl::sequence(column) else {
-            return Ok(0);
-        };
-        Ok(self
-            .scalar(
-                &format!("SELECT last_value - (NOT is_called)::int FROM {name}"),
-                &[],
-            )?
-            .unsigned()
-            .unwrap_or(0))
+    fn last_id(&mut self, table: &Table, column: &Column) -> Result<u64> {
+        Ok(self.last_ids(&[(table, column)])?.pop().unwrap_or(0))
+    }
+
+    fn last_ids(&mut self, columns: &[(&Table, &Column)]) -> Result<Vec<u64>> {
+        let mut ids = Vec::new();
+        // The server's stack limits the size of a statement.
+        for columns in columns.chunks(500) {
+            let counters = joined(columns, ",", |(_, column)| match ddl::sequence(column) {
+                Some(name) => format!("(SELECT last_value - (NOT is_called)::int FROM {name})"),
+                None => "0".to_owned(),
+            });
+            let row = self.query(&format!("SELECT {counters}"), &[])?.concat();
+            ids.extend(row.iter().map(|id| id.unsigned().unwrap_or(0)));
+        }
+        Ok(ids)
     }
 
     fn define_sequence(&self, sequence: &Sequence, restart: Option<i64>) -> Vec<String> {

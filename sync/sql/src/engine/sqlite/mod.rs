@@ -2,6 +2,7 @@
 
 mod catalog;
 mod driver;
+mod keyless;
 
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
@@ -15,6 +16,9 @@ use crate::schema::{Catalog, Column, Part, PartKind, Table};
 use crate::value::Value;
 
 const SQL: Dialect = Dialect::Sqlite;
+/// The clock has milliseconds. The random part keeps apart the inserts of cloned databases.
+const NOW_MICROS: &str =
+    "CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER) - abs(random() % 900)";
 
 pub(super) struct Sqlite {
     conn: Connection,
@@ -92,6 +96,9 @@ impl Engine for Sqlite {
     }
 
     fn triggers(&self, table: &Table) -> Vec<String> {
+        if table.is_keyless() {
+            return keyless::triggers(table);
+        }
         let key = |row| {
             joined(table.key_columns(), " || ',' || ", |column| {
                 let value = SQL.read(row, column);
@@ -100,10 +107,9 @@ impl Engine for Sqlite {
                 )
             })
         };
-        // The clock has milliseconds. The random part keeps apart the inserts of cloned databases.
         let log = |row, event| {
             format!(
-                "INSERT INTO _basic_agent_outbox (tbl, row_key, event, micros) SELECT {}, {}, {event}, CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER) - abs(random() % 900)",
+                "INSERT INTO _basic_agent_outbox (tbl, row_key, event, micros) SELECT {}, {}, {event}, {NOW_MICROS}",
                 table.id(),
                 key(row)
             )
@@ -125,6 +131,10 @@ impl Engine for Sqlite {
         [("insert", insert), ("update", update), ("delete", delete)]
             .map(create)
             .into()
+    }
+
+    fn logged_rows(&mut self, table: &Table, logged: &[Value]) -> Result<Option<Vec<Vec<Value>>>> {
+        keyless::logged_rows(self, table, logged)
     }
 
     fn create(&self, table: &Table) -> Vec<String> {

@@ -1,0 +1,67 @@
+//! When a cluster may replicate tables without a key, and which node starts to. No IO.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::view::{Status, View};
+use crate::replica::KeylessPolicy;
+
+/// What a status says about multisets. Agents of older versions say nothing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Multisets {
+    pub(super) is_known: bool,
+    /// As of the last time that all members were connected.
+    pub(super) is_known_to_members: bool,
+    /// The linked cluster has told this node that its members know them.
+    pub(super) is_known_to_link: bool,
+    /// The tables that are not replicated only because they have no key.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) waiting: BTreeSet<String>,
+}
+
+impl View {
+    pub(super) fn keyless_policy(&self) -> KeylessPolicy {
+        // A peer that is starting has not filled in its status yet.
+        let is_older = |peer: &Status| peer.lineage.is_some() && !peer.multisets.is_known;
+        let knows = |node| (self.peers.get(node)).is_some_and(|peer| peer.multisets.is_known);
+        let mut statuses = self.nodes().map(|(_, status)| status);
+        // The status has no vote until the writer record is loaded.
+        let is_required = self.config.require_majority && !self.config.writes_anywhere;
+        KeylessPolicy {
+            is_fenced: is_required || self.wants_record() || self.record().is_some(),
+            members_know: match self.peers.values().any(is_older) {
+                true => Some(false),
+                false => self.membership.others.keys().all(knows).then_some(true),
+            },
+            awaits_link: self.link.is_some()
+                && !statuses.any(|status| status.multisets.is_known_to_link),
+        }
+    }
+
+    /// The waiting tables whose rows this node makes the cluster's. The writer does that, unless only
+    /// one other node has rows in the table.
+    pub(super) fn multisets_to_start(&self) -> BTreeSet<String> {
+        let is_ready = |node| self.peers.get(node).is_some_and(Status::is_ready);
+        let members = self.membership.others.iter();
+        let mut present = members.filter(|(_, member)| !member.left);
+        if self.own.standby || !present.all(|(node, _)| is_ready(node)) {
+            return BTreeSet::new();
+        }
+        let starts = |label: &&String| {
+            let has_rows = |status: &Status| status.unreplicated.get(*label) == Some(&true);
+            // This node's table may be the plain copy of a partitioned one, for example.
+            let has_other_cause = |peer: &Status| {
+                peer.unreplicated.contains_key(*label) && !peer.multisets.waiting.contains(*label)
+            };
+            let is_source = match self.peers.values().any(has_rows) {
+                true => self.own.open && has_rows(&self.own),
+                false => self.own.open || has_rows(&self.own),
+            };
+            is_source && !self.peers.values().any(has_other_cause)
+        };
+        let waiting = self.own.multisets.waiting.iter();
+        waiting.filter(starts).cloned().collect()
+    }
+}
