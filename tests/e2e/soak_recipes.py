@@ -30,7 +30,7 @@ from recipes import (
     verify,
     wait_job,
 )
-from support import BINARIES, repeating, run, wait
+from support import BINARIES, repeating, request, run, wait
 from writer_app import writer_hosts
 
 GITEA_SETTINGS = f"""
@@ -247,6 +247,7 @@ def test_basic_server(hosts):
 
     hosts.start()
     hosts.wait_redundant()
+    second.network(request)(second.proxy, "/migrate", method="POST").expect(200)
     second.register("ann").expect(200)
     third.login("ann").expect(200)
     wait_uploads(first.name)
@@ -256,5 +257,6 @@ def test_basic_server(hosts):
         wait_job(successor, "mail")
         third.register("bob").expect(200)
     first.login("bob").expect(200)
+    assert first.db.column("SELECT category_id FROM resumes_backup ORDER BY 1") == [1, 1, 2, 3]
     wait_uploads(first.name, successor.name)
     verify(hosts)

@@ -6,10 +6,11 @@ import signal
 import socket
 from urllib.parse import urlsplit
 
+import pymysql
 import pytest
 
 from nodes import account
-from support import SCRIPTS, free_ports, parallel, run, wait
+from support import SCRIPTS, free_ports, parallel, request, run, wait
 
 
 def test_register_then_log_in_elsewhere(cluster):
@@ -34,7 +35,47 @@ def test_racing_registrations_succeed_once(cluster):
     assert cluster[0].conflicts() == []
 
 
-@pytest.mark.engines("mariadb", "postgres")
+@pytest.mark.engines("mariadb")
+def test_migrations_and_accounts_survive_the_writer(engine, directory):
+    def script(*arguments, code=0):
+        return run(SCRIPTS / "cluster", *arguments, "--dir", directory, code=code)
+
+    def port(name, node):
+        return urlsplit(env[f"{name}_{node}"]).port
+
+    def rows(node, query):
+        address = {"host": "127.0.0.1", "port": port("DATABASE", node)}
+        with pymysql.connect(**address, user="root", database="app") as db, db.cursor() as cursor:
+            cursor.execute(query)
+            return list(cursor.fetchall())
+
+    try:
+        script("up", "--base-port", free_ports(40), "--database", engine)
+        env = dict(word.split("=", 1) for word in shlex.split(script("env")))
+        request(port("PROXY", 2), "/migrate", method="POST").expect(200)
+        account(port("PROXY", 2), "register", "ann").expect(200)
+
+        def redundant():
+            status = request(port("API", 1), "/v1/database").json()
+            assert len(status["failover"]["standbys"]) == 2
+            return int(status["writer"][-1])
+
+        writer = wait(redundant)
+        for process in ("DATABASE_PID", "PID", "APP_PID"):
+            os.kill(int(env[f"{process}_{writer}"]), signal.SIGKILL)
+        other = writer % 3 + 1
+        wait(lambda: account(port("PROXY", other), "register", "bob").expect(200))
+        assert account(port("PROXY", other), "login", "ann").expect(200).json()["user"]["id"] == 1
+        assert rows(other, "SELECT id FROM categories ORDER BY 1") == [(1,), (2,), (3,)]
+        backup = rows(other, "SELECT * FROM resumes_backup ORDER BY 1")
+        assert backup == [(1, "Developer"), (1, "Developer"), (2, "Designer"), (3, None)]
+        assert "database" in script("restart", writer)
+        wait(lambda: account(port("APP", writer), "login", "bob").expect(200))
+    finally:
+        script("down", "--kill", code=None)
+
+
+@pytest.mark.engines("postgres")
 def test_cluster_script_runs_a_server_per_node(engine, directory):
     def script(*arguments, code=0):
         return run(SCRIPTS / "cluster", *arguments, "--dir", directory, code=code)
@@ -53,8 +94,7 @@ def test_cluster_script_runs_a_server_per_node(engine, directory):
         account(port("PROXY_1"), "register", "ann").expect(200)
         for app in ("APP_1", "APP_2"):
             wait(lambda app=app: account(port(app), "login", "ann").expect(200))
-        crash = signal.SIGQUIT if engine == "postgres" else signal.SIGKILL
-        os.kill(int(env["DATABASE_PID_2"]), crash)
+        os.kill(int(env["DATABASE_PID_2"]), signal.SIGQUIT)
         wait(lambda: "database started" in script("restart", 2))
         account(port("APP_2"), "login", "ann").expect(200)
     finally:

@@ -83,7 +83,7 @@ impl Engine {
         )
     }
 
-    /// Appends the database settings to a node's `agent.toml`.
+    /// Appends the database settings of the manual's Basic Server recipe to a node's `agent.toml`.
     ///
     /// # Errors
     /// When the file cannot be written.
@@ -93,7 +93,7 @@ impl Engine {
         };
         writeln!(
             File::options().append(true).open(node.config_file())?,
-            "\n[database]\nurl = {url}\nrequire_majority = true\n\n\
+            "\n[database]\nurl = {url}\nrequire_majority = true\nid_stride = false\n\n\
              # Logging in is a POST that writes nothing, so any node may serve it.\n\
              [routes.\"/api/v1/auth/login\"]\naccess = \"read\""
         )

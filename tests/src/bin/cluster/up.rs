@@ -236,6 +236,10 @@ async fn announce(directory: &Path, took: Duration) -> Result<(), Failure> {
                 "  curl http://{proxy}/api/v1/auth/{action} --json '{user}'"
             ));
         }
+        output::line(format!(
+            "  curl -X POST http://{}/migrate    # run the server's migration scripts",
+            first.proxy()
+        ));
     }
     if state.processes(&first).services.is_some() {
         output::line(format!(

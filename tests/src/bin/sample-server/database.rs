@@ -16,6 +16,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(crate) struct Database {
     url: String,
+    generated_key: &'static str,
     connection: Arc<Mutex<Option<Connection>>>,
 }
 
@@ -26,8 +27,14 @@ impl Database {
         let connection = wait_until("the database", START_TIMEOUT, attempt).await?;
         Ok(Self {
             url: url.to_owned(),
+            generated_key: generated_key(&connection),
             connection: Arc::new(Mutex::new((url == IN_MEMORY).then_some(connection))),
         })
+    }
+
+    /// The engine's definition of a key column with generated ids.
+    pub(crate) fn generated_key(&self) -> &'static str {
+        self.generated_key
     }
 
     /// Runs in its own task, because a cancelled request would otherwise leave an unread result on
@@ -60,13 +67,17 @@ impl Database {
     }
 }
 
-async fn migrate(url: &str) -> anyhow::Result<Connection> {
-    let mut connection = Connection::open(url).await?;
-    let id = match connection {
+fn generated_key(connection: &Connection) -> &'static str {
+    match connection {
         Connection::Sqlite(_) => "INTEGER PRIMARY KEY AUTOINCREMENT",
         Connection::Mysql(_) => "BIGINT PRIMARY KEY AUTO_INCREMENT",
         Connection::Postgres(_) => "BIGSERIAL PRIMARY KEY",
-    };
+    }
+}
+
+async fn migrate(url: &str) -> anyhow::Result<Connection> {
+    let mut connection = Connection::open(url).await?;
+    let id = generated_key(&connection);
     let create = format!(
         "CREATE TABLE IF NOT EXISTS users (id {id}, username VARCHAR(255) NOT NULL UNIQUE, \
          email TEXT NOT NULL, phone TEXT NOT NULL, password_hash TEXT NOT NULL, \

@@ -4,6 +4,7 @@
 //! and the JobFirst-compatible cluster status. `/whoami`, `/echo` and `/count` let a test see which
 //! requests reached it. Faults are injected per request with headers (see `switches`), or for the
 //! whole process through `/control/health`. Users are stored in SQLite, MariaDB or PostgreSQL.
+//! `POST /migrate` runs migration scripts like Basic Server's.
 //!
 //! It is unaware of agents and does no replication, gossip or load balancing. That makes it a fair
 //! test of the claim that a server can be clustered unchanged.
@@ -14,6 +15,7 @@ mod connection;
 mod counts;
 mod database;
 mod health;
+mod migrations;
 mod routes;
 mod switches;
 

@@ -13,6 +13,7 @@ use crate::bodies;
 use crate::counts::{self, Counts};
 use crate::database::Database;
 use crate::health::{self, Health};
+use crate::migrations;
 use crate::switches;
 
 /// The handlers' shared state. Each mutable part has its own lock.
@@ -40,6 +41,7 @@ pub(crate) fn router(address: SocketAddr, counts: Counts, database: Database) ->
         .route("/api/v1/cluster/status", get(standalone))
         .route("/api/v1/cluster/nodes", get(standalone))
         // Routes for tests.
+        .route("/migrate", post(migrations::migrate))
         .route("/whoami", get(whoami))
         .route("/echo", any(bodies::echo))
         .route("/bytes/{length}", get(bodies::bytes))
