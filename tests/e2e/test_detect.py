@@ -271,7 +271,8 @@ def test_unreplicated_state_is_reported_until_it_is_dismissed(host, redis):
     host.start(f"""
 db = database('shop.db'); database('carts.db').close(); db.execute("ATTACH 'carts.db' AS carts")
 redis = socket.create_connection(('127.0.0.1', {redis}))
-write('drafts/a'); write('README.md'); write('uploads/a'); write('uploads/.store.lock', ''); write('logs/a')""")
+write('drafts/a'); write('README.md'); write('uploads/a')
+write('uploads/.store.lock', ''); write('logs/a')""")
     ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
     flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
     data = (f"--database=sqlite:{host.home}/shop.db", f"--directory={host.home}/uploads")
