@@ -109,7 +109,10 @@ def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
                 with db.directory.with_suffix(".hba").open("a") as rules:
                     rules.write("host replication all all scram-sha-256\n")
                 db.sql("SELECT pg_reload_conf()")
-        output = first.detect("init")
+            if host is first:
+                # A URL without a user names the database, and the agent still gets its account.
+                given = [f"--database={db.url.replace('root@', '')}"] * (engine != "postgres")
+        output = first.detect("init", *given)
         database = first.settings()["database"]
         assert database["topology"] == "primary" and "basic_agent@" in database["url"]
         assert Path(database["password_file"]).read_text() not in output

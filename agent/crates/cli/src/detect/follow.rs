@@ -61,16 +61,7 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     follow_directories(&mut plan, &paths)?;
     follow_database(&mut plan, request, observed.as_ref(), &paths)?;
     check_data_is_own(&plan, request, choices)?;
-    let run_on = plan.get("app", "run_on").unwrap_or("all").to_owned();
-    plan.found(
-        "runs on",
-        if run_on == "all" {
-            "all nodes"
-        } else {
-            "the writer only"
-        },
-        AS_CLUSTER,
-    );
+    plan.found_placement(AS_CLUSTER);
     for (file, digest) in &choices.digests {
         let own = paths.translate(file);
         if choices::digest(&own).as_ref() != Some(digest) {
@@ -269,6 +260,13 @@ fn follow_database(
         };
     }
     if used.server.is_none() {
+        if given.is_some_and(|given| given.user.is_empty()) {
+            let what = format!("no database server runs at {}", used.address);
+            return Err(refuse(
+                what,
+                "start it, or leave out --database to take the cluster's address",
+            ));
+        }
         let data_dir = request
             .value("database.data_dir")
             .or(plan.get("database", "data_dir"));

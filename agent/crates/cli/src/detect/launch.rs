@@ -89,46 +89,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         ));
     }
     if !request.has("app.command") {
-        let is_daemon = names::WEB_SERVERS.contains(&&*main.name)
-            || main
-                .arguments()
-                .iter()
-                .any(|word| word.starts_with("--daemon"));
-        let words = command_of(main).filter(|_| !is_daemon).ok_or_else(|| {
-            let what = format!("the command that runs the app in the foreground is unknown: {main} is a daemon, or has replaced its command line");
-            refuse(what, "give it after `--`, or the app's systemd unit with --app-unit")
-        })?;
-        // The arguments may hold secrets.
-        let shown = format!(
-            "{} with {}",
-            words[0],
-            crate::output::counted(words.len() - 1, "argument")
-        );
-        plan.found(
-            "command",
-            shown,
-            "the app runs with it, in no systemd unit of its own",
-        );
-        // The umask decides who may read the app's new files.
-        let inherited = match request.is_service {
-            true => Some(SERVICE_UMASK.to_owned()),
-            false => Process::current().and_then(|own| own.umask()),
-        };
-        let umask = main
-            .umask()
-            .filter(|umask| Some(umask) != inherited.as_ref());
-        let prefix = umask.map(|umask| {
-            [
-                "sh".to_owned(),
-                "-c".to_owned(),
-                format!("umask {umask}; exec \"$0\" \"$@\""),
-            ]
-        });
-        plan.set(
-            "app",
-            "command",
-            Array::from_iter(prefix.into_iter().flatten().chain(words)),
-        );
+        decide_command(plan, request, main)?;
     }
     if let Some(directory) = main.directory() {
         plan.set_path("app", "working_dir", &directory)?;
@@ -149,6 +110,50 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         .map(|(name, value)| format!("{name}={}\n", quoted(&value)));
     plan.keep_secret("app", "environment_file", ENVIRONMENT_FILE, lines.collect())?;
     plan.processes.push(main.clone());
+    Ok(())
+}
+
+fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<()> {
+    let is_daemon = names::WEB_SERVERS.contains(&&*main.name)
+        || main
+            .arguments()
+            .iter()
+            .any(|word| word.starts_with("--daemon"));
+    let words = command_of(main).filter(|_| !is_daemon).ok_or_else(|| {
+            let what = format!("the command that runs the app in the foreground is unknown: {main} is a daemon, or has replaced its command line");
+            refuse(what, "give it after `--`, or the app's systemd unit with --app-unit")
+        })?;
+    // The arguments may hold secrets.
+    let shown = format!(
+        "{} with {}",
+        words[0],
+        crate::output::counted(words.len() - 1, "argument")
+    );
+    plan.found(
+        "command",
+        shown,
+        "the app runs with it, in no systemd unit of its own",
+    );
+    // The umask decides who may read the app's new files.
+    let inherited = match request.is_service {
+        true => Some(SERVICE_UMASK.to_owned()),
+        false => Process::current().and_then(|own| own.umask()),
+    };
+    let umask = main
+        .umask()
+        .filter(|umask| Some(umask) != inherited.as_ref());
+    let prefix = umask.map(|umask| {
+        [
+            "sh".to_owned(),
+            "-c".to_owned(),
+            format!("umask {umask}; exec \"$0\" \"$@\""),
+        ]
+    });
+    plan.set(
+        "app",
+        "command",
+        Array::from_iter(prefix.into_iter().flatten().chain(words)),
+    );
     Ok(())
 }
 

@@ -3,11 +3,12 @@
 //! Nothing changes until the [`Plan`] is confirmed, and what changes afterwards is undone unless the set-up succeeds.
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
-//! - `health`, `launch`, `database`, `directories`, `recipe`: each decides its settings. `server` talks to a database server.
+//! - `health`, `launch`, `database`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
 //! - `follow`: for `join`, fits the cluster's settings to this host instead.
 //! - `plan`: what was decided, and why.
 //! - `chores`, `units`, `verify`, `undo`: carry it out.
 
+mod account;
 mod chores;
 mod client;
 mod configuration;
@@ -31,6 +32,7 @@ use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
 use basic_agent_inspect::app::Hidden;
 use basic_agent_inspect::service::Service;
 use basic_agent_wiring::choices::Choices;
+use basic_sql::DatabaseUrl;
 
 pub(super) use chores::Chores;
 pub(super) use undo::Undo;
@@ -82,7 +84,15 @@ pub(super) fn prepare(
         None => first_node(&request)?,
     };
     let mut flags = request.flags.clone();
-    flags.retain(|flag| (&*flag.flag, &*flag.value) != ("--database", NO_DATABASE));
+    // A URL without a user only says which database is meant. The plan has it with the agent's account.
+    let is_completed = |value: &str| {
+        let url = value.parse::<DatabaseUrl>().ok();
+        let lacks_user = url.is_some_and(|url| url.endpoint().is_some_and(|it| it.user.is_empty()));
+        lacks_user && plan.get("database", "url").is_some()
+    };
+    flags.retain(|it| {
+        it.flag != "--database" || it.value != NO_DATABASE && !is_completed(&it.value)
+    });
     let node = NewNode::plan_from(
         request.file.clone(),
         Some(&plan.settings.to_string()),
@@ -147,15 +157,7 @@ fn decide_placement(
         ),
     };
     plan.set("app", "run_on", run_on);
-    plan.found(
-        "runs on",
-        if run_on == "all" {
-            "all nodes"
-        } else {
-            "the writer only"
-        },
-        why,
-    );
+    plan.found_placement(why);
 }
 
 fn not_inspected(url: &str, hidden: &Hidden) -> DetectError {

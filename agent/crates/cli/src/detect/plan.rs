@@ -8,8 +8,8 @@ use basic_agent_inspect::process::Process;
 use basic_sync::storage::RedbStorage;
 use toml_edit::{DocumentMut, Table, Value, table, value};
 
+use super::account::NewAccount;
 use super::observe::Observed;
-use super::server::NewAccount;
 use super::{Request, Result, about, refuse};
 use crate::output::{Output, shown};
 use crate::setup::DATA_DIR_DEFAULT;
@@ -107,6 +107,14 @@ impl Plan {
     pub(super) fn found(&mut self, topic: &'static str, what: impl Display, why: impl Display) {
         let (what, why) = (what.to_string(), why.to_string());
         self.found.push(Found { topic, what, why });
+    }
+
+    /// Shows `[app] run_on`.
+    pub(super) fn found_placement(&mut self, why: impl Display) {
+        match self.get("app", "run_on") {
+            Some("writer") => self.found("runs on", "the writer only", why),
+            _ => self.found("runs on", "all nodes", why),
+        }
     }
 
     pub(super) fn note(&mut self, note: impl Into<String>) {

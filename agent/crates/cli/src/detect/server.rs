@@ -1,9 +1,8 @@
 //! A PostgreSQL, MySQL or MariaDB server on this host: its settings, its units, and an account on it for the agent.
 
-use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use basic_agent_autopilot::process::is_executable;
 use basic_agent_inspect::names::file_name;
@@ -13,10 +12,10 @@ use basic_agent_inspect::sockets::Address;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 
+use super::account::{NewAccount, run};
 use super::configuration::Configuration;
 use super::database::Used;
 use super::plan::Plan;
-use super::undo::{self, Undo};
 use super::{DetectError, Result, launch, refuse, units};
 
 /// The name of `[database] password_file` in the data directory.
@@ -40,16 +39,6 @@ pub(super) struct LocalServer {
     used: Address,
     /// A command that runs statements as an administrator, once one is known.
     client: Option<Vec<String>>,
-}
-
-/// An administrator's account to create for the agent.
-pub(super) struct NewAccount {
-    pub(super) name: String,
-    password: String,
-    is_postgres: bool,
-    client: Vec<String>,
-    /// The arguments with which `psql` logs in as a standby would, if the server is to have standbys.
-    standby_client: Option<Vec<String>>,
 }
 
 impl LocalServer {
@@ -303,7 +292,14 @@ impl LocalServer {
     /// The first of the programs that is beside the server, or else in the search path.
     fn program(&self, names: &[&str]) -> String {
         let own = self.server.process.program().unwrap_or_default();
+        // Any user can run a program under a server's name, and root must not execute that user's files.
+        let owners = [0, rustix::process::geteuid().as_raw()];
+        let is_trusted = |path: &Path| {
+            path.symlink_metadata()
+                .is_ok_and(|it| owners.contains(&it.uid()))
+        };
         let beside = names.iter().map(|name| own.with_file_name(name));
+        let beside = beside.filter(|path| path.ancestors().all(is_trusted));
         let mut candidates = beside
             .chain(names.iter().map(PathBuf::from))
             .map(|it| it.display().to_string());
@@ -366,49 +362,6 @@ impl LocalServer {
     }
 }
 
-impl NewAccount {
-    pub(super) fn create(&self, undo: &mut Undo) -> Result<()> {
-        let Self { name, password, .. } = self;
-        let (create, drop) = match self.is_postgres {
-            true => (
-                format!(
-                    "SET log_statement = none; SET log_min_error_statement = panic; CREATE ROLE {name} SUPERUSER LOGIN PASSWORD '{password}'"
-                ),
-                format!("DROP ROLE IF EXISTS {name}"),
-            ),
-            false => (
-                format!(
-                    "CREATE USER {name}@'127.0.0.1' IDENTIFIED BY '{password}'; GRANT ALL ON *.* TO {name}@'127.0.0.1' WITH GRANT OPTION"
-                ),
-                format!("DROP USER IF EXISTS {name}@'127.0.0.1'"),
-            ),
-        };
-        // The server may just have been started again.
-        let dropping = format!(
-            "{} | {}",
-            undo::line(&["echo", &drop]),
-            undo::line(&self.client)
-        );
-        undo.push(format!(
-            "for attempt in $(seq 30); do {dropping} && break; sleep 1; done"
-        ))?;
-        run(&self.client, None, &create).map_err(|error| {
-            DetectError::Failed(format!(
-                "cannot create the account {name}: {}",
-                error.replace(password, "***")
-            ))
-        })?;
-        let as_standby = self
-            .standby_client
-            .as_ref()
-            .map(|client| run(client, Some(password), "IDENTIFY_SYSTEM"));
-        as_standby.transpose().map(|_| ()).map_err(|error| {
-            let next = "allow `host replication all 127.0.0.1/32 scram-sha-256` in pg_hba.conf, and reload the server";
-            refuse(format!("standbys could not copy the database: {error}"), next)
-        })
-    }
-}
-
 fn without_own_options(words: Vec<String>, is_postgres: bool) -> Vec<String> {
     let own: &[&str] = if is_postgres {
         &OWN_POSTGRES_OPTIONS
@@ -424,32 +377,6 @@ fn without_own_options(words: Vec<String>, is_postgres: bool) -> Vec<String> {
         }
     }
     kept
-}
-
-/// The statements go to standard input, where other users cannot see a password.
-fn run(client: &[String], password: Option<&str>, statements: &str) -> Result<String, String> {
-    let mut command = Command::new("timeout");
-    command.arg("30").args(client).current_dir("/");
-    command.envs(password.map(|password| ("PGPASSWORD", password)));
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| error.to_string())?;
-    // If it has already exited, its error is reported.
-    let _ = child
-        .stdin
-        .take()
-        .map(|mut input| writeln!(input, "{statements};"));
-    let output = child
-        .wait_with_output()
-        .map_err(|error| error.to_string())?;
-    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
 }
 
 #[cfg(test)]
