@@ -183,10 +183,9 @@ impl DatabaseUrl {
     }
 }
 
-impl FromStr for DatabaseUrl {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self> {
+impl DatabaseUrl {
+    /// Parses a URL that may lack a user: it locates a database, and may not suffice to log in.
+    pub fn parse_location(text: &str) -> Result<Self> {
         let text = text.trim();
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         let url = match (
@@ -222,6 +221,15 @@ impl FromStr for DatabaseUrl {
         if url.name.is_empty() || url.name.ends_with(":memory:") {
             return Err(invalid("names no database"));
         }
+        Ok(url)
+    }
+}
+
+impl FromStr for DatabaseUrl {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let url = Self::parse_location(text)?;
         if url.user.is_empty() && url.dialect != Dialect::Sqlite {
             return Err(invalid("names no user"));
         }

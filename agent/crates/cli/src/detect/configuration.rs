@@ -137,7 +137,7 @@ impl Configuration {
                             scheme.split(['+', '2']).next().unwrap_or(scheme)
                         )
                     });
-            let url: DatabaseUrl = plain.as_ref().unwrap_or(value).parse().ok()?;
+            let url = DatabaseUrl::parse_location(plain.as_ref().unwrap_or(value)).ok()?;
             url.endpoint().is_some().then_some(url)
         };
         self.entries.iter().filter_map(url).collect()

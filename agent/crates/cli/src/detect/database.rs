@@ -128,7 +128,7 @@ fn decide_given(
     observed: Option<&Observed>,
 ) -> Result<()> {
     // The settings report an invalid URL, without its password.
-    let Ok(url) = given.parse::<DatabaseUrl>() else {
+    let Ok(url) = DatabaseUrl::parse_location(given) else {
         return Ok(());
     };
     let Some(endpoint) = url.endpoint() else {

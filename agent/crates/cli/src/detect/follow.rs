@@ -215,7 +215,7 @@ fn follow_database(
         .to_owned();
     let url = plan
         .get("database", "url")
-        .and_then(|url| url.parse::<DatabaseUrl>().ok());
+        .and_then(|url| DatabaseUrl::parse_location(url).ok());
     let Some(url) = url.filter(|_| topology != "shared") else {
         return Ok(());
     };
@@ -232,7 +232,7 @@ fn follow_database(
     };
     let given = request
         .value("database.url")
-        .and_then(|url| url.parse::<DatabaseUrl>().ok());
+        .and_then(|url| DatabaseUrl::parse_location(url).ok());
     let given = given.as_ref().and_then(DatabaseUrl::endpoint);
     let usual = Used::of(
         given.unwrap_or(endpoint),

@@ -86,7 +86,7 @@ pub(super) fn prepare(
     let mut flags = request.flags.clone();
     // A URL without a user only says which database is meant. The plan has it with the agent's account.
     let is_completed = |value: &str| {
-        let url = value.parse::<DatabaseUrl>().ok();
+        let url = DatabaseUrl::parse_location(value).ok();
         let lacks_user = url.is_some_and(|url| url.endpoint().is_some_and(|it| it.user.is_empty()));
         lacks_user && plan.get("database", "url").is_some()
     };
