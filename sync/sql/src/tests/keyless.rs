@@ -43,7 +43,11 @@ pub(super) fn rows_of_every_type_are_logged_and_deleted_exactly(server: &Server)
             ["double", "-1.2345678901234567e-300", "0"],
             ["varchar(3)", "'a'", "'A '"],
         ][..],
-        &[["numeric", "1.0", "1.00"], ["citext", "'a'", "'A'"]],
+        &[
+            ["numeric", "1.0", "1.00"],
+            ["citext", "'a'", "'A'"],
+            ["xml", r#"'<?xml version="1.0"?><a/>'"#, "'<a/>'"],
+        ],
         &[["text collate nocase", "'a'", "'A'"], ["", "1", "1.0"]],
     ));
     let each = |sql: &dyn Fn(usize, [&str; 3]) -> String| {
@@ -99,6 +103,15 @@ pub(super) fn a_write_does_not_compare_the_table(server: &Server) {
     pull(&mut nodes, 1, 0).unwrap();
     let lines = nodes[1].query("SELECT line FROM log ORDER BY 1");
     assert_eq!(lines, "a a a b c");
+    if server.dialect == Dialect::Sqlite {
+        for line in ["x", "y"] {
+            nodes[0].sql(&format!(
+                "REPLACE INTO log (rowid, line) VALUES (-1, '{line}')"
+            ));
+            converge(&mut nodes);
+        }
+        assert_eq!(nodes[1].query("SELECT line FROM log WHERE line > 'w'"), "y");
+    }
 }
 
 pub(super) fn migrations_of_a_table_without_a_key_follow(server: &Server) {

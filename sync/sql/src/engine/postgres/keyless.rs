@@ -32,10 +32,20 @@ pub(super) fn logged_rows(
     }
     // Without its schema, a table named `line` or `date` would mean the built-in type.
     let namespace = SQL.quote(table.namespace.as_deref().unwrap_or("public"));
-    sql.push(&format!("]::{namespace}.{}[]) t", SQL.quote(&table.name)));
+    let name = format!("{namespace}.{}", SQL.quote(&table.name));
+    sql.push(&format!("]::{name}[]) t"));
+    // A record literal lacks the declaration of an XML value, so it does not tell what is stored.
+    sql.push(
+        " WHERE NOT EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid \
+        WHERE 'xml'::regtype IN (atttypid, typbasetype) AND attrelid = ",
+    );
+    sql.bind(name.as_str()).push("::text::regclass)");
     db.batch("SAVEPOINT logged")?;
     match db.query(&sql.text, &sql.params) {
-        Ok(rows) => db.batch("RELEASE logged").map(|()| Some(rows)),
+        Ok(rows) => {
+            db.batch("RELEASE logged")?;
+            Ok((rows.len() == logged.len()).then_some(rows))
+        }
         Err(error) if error.code == Code::Connection => Err(error),
         // The rows were logged before the table changed.
         Err(_) => (db.batch("ROLLBACK TO logged; RELEASE logged")).map(|()| None),

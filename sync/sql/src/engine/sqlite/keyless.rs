@@ -21,8 +21,9 @@ pub(super) fn triggers(table: &Table) -> Vec<String> {
         )
     };
     // REPLACE deletes without a trigger: through a unique key, or through a rowid that the statement gives.
+    // Before the insert, -1 stands for a generated rowid, so a given -1 shows only afterwards.
     let inserted = match table.uniques.is_empty() {
-        true => "NEW._rowid_",
+        true => "nullif(NEW._rowid_, -1)",
         false => "NULL",
     };
     let has_rowid = "WHEN NEW._rowid_ <> -1 ";
