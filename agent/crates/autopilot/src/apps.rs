@@ -120,7 +120,7 @@ impl Apps {
             match report.is_some_and(|report| report.mode == Topology::Primary) {
                 true => {
                     self.await_idle(&app.node, limit, |it| it.idle || it.unused)
-                        .await
+                        .await;
                 }
                 false => self.await_idle(&app.node, limit, |it| it.idle).await,
             }

@@ -246,14 +246,12 @@ impl Chores {
             ))
             .into());
         }
-        for process in self
-            .is_first
-            .then(|| self.takeover.processes.split_off(0))
-            .unwrap_or_default()
-        {
-            self.undo.push(relaunch(&process))?;
-            crate::takeover::stop(&process)
-                .map_err(|error| DetectError::Failed(error.to_string()))?;
+        if self.is_first {
+            for process in std::mem::take(&mut self.takeover.processes) {
+                self.undo.push(relaunch(&process))?;
+                crate::takeover::stop(&process)
+                    .map_err(|error| DetectError::Failed(error.to_string()))?;
+            }
         }
         for (unit, is_required) in servers {
             units::mask(unit, is_required, &mut self.undo)?;

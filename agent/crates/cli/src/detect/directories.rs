@@ -319,7 +319,7 @@ impl<'a> Chooser<'a> {
             match why {
                 Some(why) => drop(self.chosen.insert(child, why.to_owned())),
                 None if depth < DEPTH_MAX || self.has_state(&child) => {
-                    self.search(&child, depth + 1)
+                    self.search(&child, depth + 1);
                 }
                 None => {}
             }

@@ -44,7 +44,7 @@ pub(super) fn database(
                     return Err(failed(problem).into());
                 }
                 _ if problem.is_warning() => {
-                    output.remark(format_args!("warning: {problem}; {}", problem.next))
+                    output.remark(format_args!("warning: {problem}; {}", problem.next));
                 }
                 _ => {}
             }
