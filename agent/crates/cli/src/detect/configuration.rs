@@ -84,7 +84,7 @@ impl Configuration {
             let text = fs::read(file).unwrap_or_default();
             entries.extend(
                 String::from_utf8_lossy(&text)
-                    .lines()
+                    .split(['\r', '\n'])
                     .filter_map(parse_line),
             );
         }
