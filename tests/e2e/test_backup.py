@@ -209,7 +209,7 @@ def test_the_whole_database_returns(cluster, engine, topology):
 @pytest.mark.parametrize("mode", ["--merge", "--as-new"])
 def test_any_restore_fills_only_a_database_without_tables_completely(cluster, mode):
     node, backup = cluster[0], cluster.directory / "all.backup"
-    cluster.start(*ITEMS, *UNREPLICATED, nodes=1)
+    cluster.start(*ITEMS, *UNREPLICATED, nodes=1, exclude=["roles"])
     node.cli("backup --output", backup)
     node.db.sql("DELETE FROM roles")
     assert len(json.loads(node.cli("restore --json", mode, backup))["omitted"]) == 1
