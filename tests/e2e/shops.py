@@ -81,7 +81,10 @@ class Host:
         wait(lambda: request(self.api, "/readyz").expect(200))
 
     def findings(self):
-        return request(self.api, "/v1/status").json()["findings"]
+        """Without those that describe the machine that runs the test."""
+        ignored = ("stalled", "disk-nearly-full", "file-limit")
+        findings = request(self.api, "/v1/status").json()["findings"]
+        return [each for each in findings if each["code"] not in ignored]
 
     def inspection(self):
         return request(self.api, "/v1/inspection").json()

@@ -292,12 +292,13 @@ write('uploads/.store.lock', ''); write('logs/a')""")
     findings = wait(lambda: host.inspection()["findings"] or False)
     assert [finding["subject"] for finding in findings] == list(advice)
     assert all(advice[finding["subject"]] in finding["next"] for finding in findings)
-    assert "4 things need attention" in host.cli("status")
+    status = host.cli("status")
+    assert all(finding["fact"] in status for finding in findings)
     assert "basic_agent_app_unreplicated 4" in request(host.api, "/metrics").text
 
     dismiss = f'[app]\ndismiss = ["{host.home}", "127.0.0.1:{redis}", "locks"]'
     host.config.write_text(host.config.read_text().replace("[app]", dismiss))
     host.cli("reload")
     status = host.cli("status")
-    assert "all is well" in status and "4 dismissed" in status
+    assert "not replicated" not in status and "4 dismissed" in status
     assert "not replicated" not in host.cli("doctor")

@@ -41,6 +41,7 @@ def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
         host.drop_database()
         app = journal.exclusive("app", host, server, f"--port={host.app_port}")
         host.settings["app"].update(command=app, user="nobody", stop_timeout="30s")
+        host.settings["app"]["dismiss"] = [str(journal.path)]
         # Unless it may stop, only SIGKILL ends the worker.
         worker = journal.script("trap '[ -e stubborn ] || exit' TERM; while :; do sleep 0.2; done")
         host.settings["jobs.worker"] = {"command": journal.exclusive("worker", host, *worker)}
