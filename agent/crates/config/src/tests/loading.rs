@@ -275,14 +275,15 @@ fn keys_variables_and_flags_are_each_unique() {
 
 #[test]
 fn every_key_of_the_schema_is_in_force_once_it_is_set() {
-    let loaded = Given::nothing().file(EVERY_KEY).load().unwrap();
+    // A unit excludes a command, and an environment file hides its arguments from `show`.
+    let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]";
+    let files = [EVERY_KEY, detected].map(|file| Given::nothing().file(file).load().unwrap());
     for key in KEYS {
-        let origin = loaded.origins.of(key.id().table, key.id().name);
-        assert!(
-            matches!(origin, Some(Origin::File { .. })),
-            "{}: {origin:?}",
-            key.id()
-        );
+        let is_set = files.iter().any(|loaded| {
+            let origin = loaded.origins.of(key.id().table, key.id().name);
+            matches!(origin, Some(Origin::File { .. }))
+        });
+        assert!(is_set, "{}", key.id());
     }
 }
 
