@@ -229,7 +229,7 @@ impl World {
                 }
                 continue;
             };
-            if self.rng.random_bool(0.3) {
+            if self.rng.random_bool(0.3) && !self.hosts[at].hides_data {
                 self.hosts[at].data.extend(report.position.iter().flatten());
             }
             if self.rng.random_bool(0.7) {
