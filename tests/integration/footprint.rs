@@ -7,9 +7,11 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use basic_tests::harness::cluster::Cluster;
+use basic_tests::harness::http::Client;
 use basic_tests::harness::process::{ProcessId, Usage};
+use basic_tests::harness::wait::wait_until;
 
-use crate::support::agent;
+use crate::support::{LIMIT, agent};
 
 /// The limit on an idle agent's heap and stacks. It excludes code, which is several times larger in
 /// a debug build.
@@ -23,6 +25,21 @@ async fn three_nodes_are_soon_ready_and_small_at_rest() {
     let cluster = Cluster::up("footprint", 3).await.unwrap();
     let ready = start.elapsed();
     eprintln!("three nodes ready after {:.2} s", ready.as_secs_f64());
+
+    // The first inspection of the app belongs to the start. Later ones are spaced by their cost.
+    let client = Client::default();
+    for node in 1..=3 {
+        let url = cluster.api(node, "/v1/inspection");
+        wait_until("the first inspection", LIMIT, || async {
+            let response = client.get(&url).await.map_err(|error| error.to_string())?;
+            match response.json()["at"].is_string() {
+                true => Ok(()),
+                false => Err(response.text()),
+            }
+        })
+        .await
+        .unwrap();
+    }
 
     let agents: [ProcessId; 3] = [
         agent(&cluster, 1).await,
