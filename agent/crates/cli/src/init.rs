@@ -130,15 +130,7 @@ impl SetupArgs {
             cluster,
         };
         let (node, chores) = detect::prepare(request, undo, output)?;
-        let service = self
-            .service
-            .then(|| Service::plan(&node.loaded))
-            .transpose()?;
-        Ok(Prepared {
-            node,
-            service,
-            chores: Some(chores),
-        })
+        self.prepared(node, Some(chores))
     }
 
     /// Checks what the flags name, and plans the service if one is wanted. Changes nothing.
@@ -153,6 +145,10 @@ impl SetupArgs {
         if !self.no_check && (is_strict || has(&["--app-url", "--proxy-listen"])) {
             preflight::check(&node.loaded, is_strict, output)?;
         }
+        self.prepared(node, None)
+    }
+
+    fn prepared(&self, node: NewNode, chores: Option<Chores>) -> Result<Prepared, CliError> {
         let service = self
             .service
             .then(|| Service::plan(&node.loaded))
@@ -160,7 +156,7 @@ impl SetupArgs {
         Ok(Prepared {
             node,
             service,
-            chores: None,
+            chores,
         })
     }
 
