@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 
 use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Membership};
 use basic_writer::Voter;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 pub use admin::{examine, shell, uninstall};
@@ -128,6 +128,8 @@ struct Shared {
     launcher: Launcher,
     voter: Voter,
     store: Arc<pages::Store>,
+    /// A response waits for a capture of the SQLite files.
+    capture_wanted: Notify,
     view: watch::Sender<View>,
     /// Projections of the view, which notify only when they change.
     status: watch::Sender<Status>,
@@ -148,6 +150,7 @@ impl Primary {
         Self(Arc::new(Shared {
             view: watch::Sender::new(View::new(config.clone(), quorum, Instant::now())),
             store: Arc::new(pages::Store::new(config.clone())),
+            capture_wanted: Notify::new(),
             config,
             connect,
             launcher,
@@ -216,7 +219,8 @@ impl Primary {
     /// Sets the SQLite files in the app's directories, each as a directory's name, a slash and a path.
     pub fn set_sqlite_files(&self, mut names: Vec<String>) {
         names.retain(|name| !pages::is_own_file(name));
-        self.update(|view| view.found_files = names);
+        self.update(|view| view.found_files = Arc::new(names));
+        self.0.capture_wanted.notify_one();
     }
 
     /// Updates what is known about the cluster. Only `others` and `accepting` matter.

@@ -201,7 +201,7 @@ pub(crate) struct View {
     /// The app or a job that the agent has launched for the writer still runs.
     pub(crate) app_runs: bool,
     /// The names of the SQLite files in the app's directories.
-    pub(crate) found_files: Vec<String>,
+    pub(crate) found_files: Arc<Vec<String>>,
     /// Since the agent started, a writer has been open, ...
     has_routed: bool,
     /// ... and this node has been that writer or a current standby.
@@ -266,7 +266,7 @@ impl View {
             stopping: false,
             requests: Requests::default(),
             app_runs: false,
-            found_files: Vec::new(),
+            found_files: Arc::default(),
             has_routed: false,
             is_placed: false,
         }

@@ -1,6 +1,7 @@
 //! A standby's SQLite file. Pages are appended to its WAL under SQLite's exclusive lock, so the file
 //! is a whole database after any crash, and also for a program that looks at it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown};
@@ -38,8 +39,10 @@ pub(super) struct Fingerprint([Option<(u64, u64, i64, i64)>; 2]);
 
 pub(super) struct Copy {
     path: PathBuf,
-    /// `None` while the database has no log.
-    appender: Option<Appender>,
+    /// `None` while the database has no log. The database itself does not stay open, because closing it later would
+    /// drop the locks of this process's connections.
+    log: Option<(File, Appender)>,
+    is_synced: bool,
     /// As the agent left it.
     fingerprint: Fingerprint,
     digest: Digest,
@@ -57,7 +60,8 @@ enum Target {
     Log {
         /// It holds the lock.
         database: File,
-        log: Option<(File, Appender)>,
+        /// The end of the log, once this update has appended to it.
+        appender: Option<Appender>,
         /// The last frame carries the commit, so each page waits for the next.
         pending: Option<(u32, Vec<u8>)>,
     },
@@ -72,9 +76,12 @@ pub(super) fn hash(page: &[u8]) -> Hash {
 
 impl Fingerprint {
     pub(super) fn of(path: &Path) -> Self {
-        let path = resolved(path);
+        Self::of_resolved(&resolved(path))
+    }
+
+    fn of_resolved(path: &Path) -> Self {
         Self(["", "-wal"].map(|suffix| {
-            let file = sibling(&path, suffix)
+            let file = sibling(path, suffix)
                 .metadata()
                 .ok()
                 .filter(|file| file.len() > 0)?;
@@ -91,7 +98,8 @@ impl Copy {
     pub(super) fn new(path: &Path, digest: Digest) -> Self {
         Self {
             path: resolved(path),
-            appender: None,
+            log: None,
+            is_synced: true,
             fingerprint: Fingerprint::default(),
             digest,
         }
@@ -99,14 +107,21 @@ impl Copy {
 
     /// Whether another program may have changed it, so that only a comparison can update it.
     pub(super) fn is_modified_externally(&self) -> bool {
-        self.fingerprint != Fingerprint::of(&self.path)
+        self.fingerprint != Fingerprint::of_resolved(&self.path)
+    }
+
+    /// Makes the updates so far durable.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        if let Some((log, _)) = self.log.as_ref().filter(|_| !self.is_synced) {
+            log.sync_data()?;
+        }
+        self.is_synced = true;
+        Ok(())
     }
 
     /// Begins an update with the pages that have changed since the last.
     pub(super) fn extend(&mut self, page_size: usize) -> io::Result<Update<'_>> {
-        if self
-            .appender
-            .is_some_and(|appender| appender.frames >= FRAMES_MAX)
+        if (self.log.as_ref()).is_some_and(|(_, appender)| appender.frames >= FRAMES_MAX)
             && !self.is_modified_externally()
         {
             self.checkpoint()?;
@@ -117,7 +132,7 @@ impl Copy {
         }
         let target = Target::Log {
             database,
-            log: None,
+            appender: None,
             pending: None,
         };
         Ok(self.begin(page_size, target))
@@ -163,7 +178,7 @@ impl Copy {
         }
         let target = Target::Log {
             database,
-            log: None,
+            appender: None,
             pending: None,
         };
         Ok((self.begin(page_size, target), hashes))
@@ -178,8 +193,8 @@ impl Copy {
         }
     }
 
-    fn save_stray_write(&self) -> io::Result<()> {
-        if saved_copies(&self.path).len() >= SAVED_MAX {
+    fn save_stray_write(&mut self) -> io::Result<()> {
+        if saved_copies([self.path.clone()]).len() >= SAVED_MAX {
             return Err(io::Error::other(format!(
                 "another program has written to it on this standby, and it has {SAVED_MAX} saved copies already; stop that program, and delete them"
             )));
@@ -200,7 +215,7 @@ impl Copy {
         };
         let page_size = value::<u32>(&connection, "PRAGMA page_size")? as usize;
         drop(connection);
-        (self.appender, self.fingerprint) = (None, Fingerprint::of(&self.path));
+        (self.log, self.fingerprint) = (None, Fingerprint::of(&self.path));
         match is_busy || self.fingerprint.0[1].is_some() {
             true => Err(in_use()),
             false => Ok(Some(page_size)),
@@ -234,7 +249,7 @@ impl Update<'_> {
         }
     }
 
-    /// Returns once the database, which has `size` pages now, is durable.
+    /// The database has `size` pages now. It is durable after [`Copy::sync`].
     pub(super) fn commit(mut self, size: u32) -> io::Result<()> {
         let zeros = hash(&vec![0; self.page_size]);
         self.copy.digest.advance(&self.written, size, zeros)?;
@@ -244,16 +259,17 @@ impl Update<'_> {
             self.append(page, &content, size)?;
         }
         let (copy, path) = (self.copy, |copy: &Copy, suffix| sibling(&copy.path, suffix));
-        let mut is_new_file = copy.appender.is_none();
+        let is_new_file;
         let _lock = match self.target {
-            Target::Log { log: None, .. } => return Ok(()),
+            Target::Log { appender: None, .. } => return Ok(()),
             Target::Log {
-                log: Some((log, appender)),
+                appender: Some(end),
                 database,
                 ..
             } => {
-                log.sync_data()?;
-                copy.appender = Some(appender);
+                let (_, appender) = copy.log.as_mut().expect("the update has appended to it");
+                is_new_file = std::mem::replace(appender, end).frames == 0;
+                copy.is_synced = false;
                 Some(database)
             }
             Target::New(file) => {
@@ -265,53 +281,51 @@ impl Update<'_> {
                     let _ = fs::remove_file(path(copy, suffix));
                 }
                 file.persist(&copy.path)?;
-                (copy.appender, is_new_file) = (None, true);
+                (copy.log, is_new_file) = (None, true);
                 previous
             }
         };
         if is_new_file {
             File::open(copy.path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
         }
-        copy.fingerprint = Fingerprint::of(&copy.path);
+        copy.fingerprint = Fingerprint::of_resolved(&copy.path);
         Ok(())
     }
 
     /// Cuts its frames off again. The next update would take them for another program's.
     pub(super) fn abort(self) -> io::Result<()> {
         if let Target::Log {
-            log: Some((log, _)),
-            ..
+            appender: Some(_), ..
         } = &self.target
+            && let Some((log, before)) = &self.copy.log
         {
             log.set_len(self.copy.fingerprint.0[1].map_or(0, |(_, length, ..)| length))?;
+            if before.frames == 0 {
+                self.copy.log = None;
+            }
             self.copy.fingerprint = Fingerprint::of(&self.copy.path);
         }
         Ok(())
     }
 
     fn append(&mut self, page: u32, content: &[u8], size: u32) -> io::Result<()> {
-        let Target::Log { database, log, .. } = &mut self.target else {
+        let Target::Log {
+            database, appender, ..
+        } = &mut self.target
+        else {
             return Ok(());
         };
-        let (file, appender) = match log {
+        let (file, committed) = match &mut self.copy.log {
             Some(log) => log,
-            None => {
+            missing => {
                 let file = open(&sibling(&self.copy.path, "-wal"), OFlags::CREATE)?;
-                let appender = match self.copy.appender {
-                    Some(appender) => appender,
-                    None => {
-                        inherit(&file, &database.metadata()?, database.metadata()?.mode())?;
-                        Appender::begin(
-                            &file,
-                            self.page_size,
-                            getrandom::u64().map_err(io::Error::other)?,
-                        )?
-                    }
-                };
-                log.insert((file, appender))
+                inherit(&file, &database.metadata()?, database.metadata()?.mode())?;
+                let salt = getrandom::u64().map_err(io::Error::other)?;
+                let appender = Appender::begin(&file, self.page_size, salt)?;
+                missing.insert((file, appender))
             }
         };
-        appender.append(file, page, content, size)
+        (appender.get_or_insert(*committed)).append(file, page, content, size)
     }
 }
 
@@ -384,9 +398,29 @@ fn save_as(path: &Path, saved: PathBuf) -> io::Result<Option<PathBuf>> {
     Ok(Some(saved))
 }
 
-pub(super) fn saved_copies(path: &Path) -> Vec<String> {
-    let mut saved = crate::directory::Directory::unchecked(path).saved();
-    saved.retain(|copy| copy.ends_with('Z') && copy.contains(super::SAVED));
+/// The saved copies of these databases. Each directory is read once.
+pub(super) fn saved_copies(paths: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
+    let mut directories = BTreeMap::<_, BTreeSet<_>>::new();
+    for path in paths {
+        if let Some((directory, name)) = path.parent().zip(path.file_name()) {
+            let names = directories.entry(directory.to_owned()).or_default();
+            names.insert(name.to_string_lossy().into_owned());
+        }
+    }
+    let mut saved = Vec::new();
+    for (directory, names) in directories {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            let original = name
+                .strip_suffix('Z')
+                .and_then(|it| it.rsplit_once(super::SAVED));
+            if original.is_some_and(|(original, _)| names.contains(original)) {
+                saved.push(entry.path().display().to_string());
+            }
+        }
+    }
+    saved.sort();
     saved
 }
 

@@ -16,6 +16,7 @@ const DIRECTORY: &str = "page-digests";
 pub(super) struct Digest {
     /// Holds the sums before and after the last commit.
     path: PathBuf,
+    file: Option<File>,
     pages: Vec<Hash>,
     sum: u128,
 }
@@ -26,6 +27,7 @@ impl Digest {
         let file = blake3::hash(name.as_bytes()).to_string();
         Self {
             path: directory.join(DIRECTORY).join(file),
+            file: None,
             pages: Vec::new(),
             sum: 0,
         }
@@ -70,15 +72,19 @@ impl Digest {
                 .truncate(false)
                 .open(&self.path)
         };
-        let file = open().or_else(|_| {
-            self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            open()
-        })?;
+        let file = match &mut self.file {
+            Some(file) => file,
+            closed => closed.insert(open().or_else(|_| {
+                self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
+                open()
+            })?),
+        };
         file.write_all_at([before, self.sum].map(u128::to_be_bytes).as_flattened(), 0)
     }
 
     /// From now on, nothing is expected of the file.
-    pub(super) fn forget(&self) -> io::Result<()> {
+    pub(super) fn forget(&mut self) -> io::Result<()> {
+        self.file = None;
         fs::remove_file(&self.path)
     }
 }

@@ -1,17 +1,19 @@
 //! Admits requests to the writer's app, and holds each response until a standby has its commits.
 //!
-//! After a response has arrived, the proxy raises a ticket in its status. The writer then captures,
-//! and returns the ticket in its own status once that capture is durable. So responses share the work.
+//! The writer releases a response at once if no file has changed since the last capture that a standby has. Otherwise
+//! the response waits for the next capture, so responses share the work.
+//!
+//! Another node's proxy usually learns that from the writer together with the response. Failing that, it raises a
+//! ticket in its status, which the writer returns in its own status once a later capture is durable.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use basic_sql::{Code, Error};
-use basic_writer::Version;
 use tokio::time::timeout;
 
 use crate::history::Position;
-use crate::view::{Route, View};
+use crate::view::{Route, Status, View};
 use crate::{Primary, Result};
 
 /// How long a response waits for a standby, or for the vote that drops it.
@@ -26,10 +28,18 @@ pub(crate) struct Requests {
     /// This proxy's requests at the writer.
     pub(crate) in_flight: usize,
     pub(crate) ticket: u64,
-    /// On the writer, the tickets that each capture covers, ...
-    captures: VecDeque<(Position, Tickets)>,
-    /// ... and those of the last that a standby has.
+    /// On the writer, the captures that wait for a standby, ...
+    captures: VecDeque<Capture>,
+    /// ... and the tickets and the pass of the last that a standby has.
     pub(crate) acknowledged: Tickets,
+    durable_pass: Option<u64>,
+}
+
+/// What is released once a position is durable.
+pub(super) struct Capture {
+    pub(super) position: Position,
+    pub(super) tickets: Tickets,
+    pub(super) pass: u64,
 }
 
 /// Counts one request as in flight until it is dropped.
@@ -37,7 +47,7 @@ pub(crate) struct Requests {
 pub struct Permit {
     primary: Primary,
     writer: String,
-    term: Option<Version>,
+    admitted: Instant,
 }
 
 impl Default for Requests {
@@ -52,27 +62,25 @@ impl Default for Requests {
             ticket: micros.try_into().unwrap_or(0),
             captures: VecDeque::new(),
             acknowledged: Tickets::new(),
+            durable_pass: None,
         }
     }
 }
 
 impl Requests {
-    pub(super) fn captured(&mut self, position: Position, tickets: Tickets) {
+    pub(super) fn captured(&mut self, capture: Capture) {
         self.captures.truncate(CAPTURES_MAX - 1);
-        self.captures.push_back((position, tickets));
+        self.captures.push_back(capture);
     }
 
     pub(crate) fn acknowledge(&mut self, is_durable: impl Fn(&Position) -> bool) {
-        while let Some((_, tickets)) = self
-            .captures
-            .pop_front_if(|(position, _)| is_durable(position))
-        {
-            self.acknowledged = tickets;
+        while let Some(capture) = self.captures.pop_front_if(|it| is_durable(&it.position)) {
+            (self.acknowledged, self.durable_pass) = (capture.tickets, Some(capture.pass));
         }
     }
 
     pub(crate) fn end_term(&mut self) {
-        (self.captures, self.acknowledged) = Default::default();
+        (self.captures, self.acknowledged, self.durable_pass) = Default::default();
     }
 }
 
@@ -82,6 +90,23 @@ impl View {
         nodes
             .map(|(node, status)| (node.clone(), status.ticket))
             .collect()
+    }
+
+    /// Whether a response from `node` to a request that was sent at `sent` may be released. `None` while it must wait.
+    fn verdict(
+        &self,
+        node: &str,
+        sent: Instant,
+        is_durable: impl FnOnce(&Status) -> bool,
+    ) -> Option<Result<(), &'static str>> {
+        let record = (self.record())
+            .filter(|record| self.term_started <= sent && record.writer.name == node);
+        match record.map(|record| self.leader(record)) {
+            None => Some(Err("the writer changed")),
+            Some(Some(writer)) if is_durable(writer) => Some(Ok(())),
+            Some(_) => matches!(self.route(), Route::Refused(_))
+                .then_some(Err("this node is cut off from the others")),
+        }
     }
 }
 
@@ -93,21 +118,73 @@ impl Primary {
     pub async fn permit(&self) -> Result<Permit> {
         loop {
             self.admit().await?;
-            let admitted = self.update(|view| match view.route() {
-                Route::Open(writer) => {
+            let mut admitted = None;
+            // Nothing follows from the count until a handover begins, which closes the route.
+            self.0.view.send_if_modified(|view| {
+                if let Route::Open(writer) = view.route() {
                     view.requests.in_flight += 1;
-                    Some((writer, view.term))
+                    admitted = Some((writer, Instant::now()));
                 }
-                _ => None,
+                false
             });
-            if let Some((writer, term)) = admitted {
+            if let Some((writer, admitted)) = admitted {
                 return Ok(Permit {
                     primary: self.clone(),
                     writer,
-                    term,
+                    admitted,
                 });
             }
         }
+    }
+
+    /// Whether responses must be held for SQLite files.
+    pub fn holds_responses(&self) -> bool {
+        self.0.config.has_files()
+    }
+
+    /// Whether this node has been the writer since `sent`, and all commits so far would survive its loss.
+    pub fn is_durable(&self, sent: Instant) -> bool {
+        let (pass, view) = (self.0.store.activity.covering_pass(), self.view());
+        let is_durable = |_: &Status| view.requests.durable_pass >= Some(pass);
+        view.verdict(&view.config.node, sent, is_durable) == Some(Ok(()))
+    }
+
+    /// Waits until what the app on `node` has committed so far would survive the loss of that node. It must have been
+    /// the writer since `sent`.
+    ///
+    /// # Errors
+    /// If the client must not see the response.
+    pub async fn hold(&self, node: &str, sent: Instant) -> Result<()> {
+        if !self.holds_responses() {
+            return Ok(());
+        }
+        let own = &self.0.config.node;
+        let verdict = if node == own {
+            let pass = self.0.store.activity.covering_pass();
+            if self.view().requests.durable_pass < Some(pass) {
+                self.0.capture_wanted.notify_one();
+            }
+            let decided = self.found(|view| {
+                view.verdict(node, sent, |_| view.requests.durable_pass >= Some(pass))
+            });
+            timeout(ACKNOWLEDGE_TIMEOUT, decided).await
+        } else {
+            let ticket = self.update(|view| {
+                view.requests.ticket += 1;
+                view.requests.ticket
+            });
+            let has_ticket = |writer: &Status| writer.acknowledged.get(own) >= Some(&ticket);
+            let decided = self.found(|view| view.verdict(node, sent, has_ticket));
+            timeout(ACKNOWLEDGE_TIMEOUT, decided).await
+        };
+        verdict
+            .unwrap_or(Err("no in-sync standby confirmed it in time"))
+            .map_err(|cause| {
+                Error::new(
+                    Code::Unacknowledged,
+                    format!("the write may or may not take effect, because {cause}"),
+                )
+            })
     }
 }
 
@@ -122,41 +199,20 @@ impl Permit {
     /// # Errors
     /// If the client must not see the response.
     pub async fn acknowledged(&self) -> Result<()> {
-        if !self.primary.0.config.has_files() {
-            return Ok(());
-        }
-        let ticket = self.primary.update(|view| {
-            view.requests.ticket += 1;
-            view.requests.ticket
-        });
-        let decided = self.primary.found(|view| {
-            let writer = view
-                .record()
-                .filter(|_| view.term == self.term)
-                .and_then(|record| view.leader(record));
-            match writer {
-                Some(writer) if writer.acknowledged.get(&view.config.node) >= Some(&ticket) => {
-                    Some(Ok(()))
-                }
-                _ if view.term != self.term => Some(Err("the writer changed")),
-                _ => matches!(view.route(), Route::Refused(_))
-                    .then_some(Err("this node is cut off from the others")),
-            }
-        });
-        let verdict = timeout(ACKNOWLEDGE_TIMEOUT, decided).await;
-        verdict
-            .unwrap_or(Err("no in-sync standby confirmed it in time"))
-            .map_err(|cause| {
-                Error::new(
-                    Code::Unacknowledged,
-                    format!("the write may or may not take effect, because {cause}"),
-                )
-            })
+        self.primary.hold(&self.writer, self.admitted).await
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.primary.update(|view| view.requests.in_flight -= 1);
+        let mut is_draining = false;
+        self.primary.0.view.send_if_modified(|view| {
+            view.requests.in_flight -= 1;
+            is_draining = view.successor().is_some();
+            false
+        });
+        if is_draining {
+            self.primary.update(|_| {});
+        }
     }
 }

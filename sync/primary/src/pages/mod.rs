@@ -6,11 +6,13 @@
 //! - `wal`: the formats of the log and its index.
 //! - `source`, `copy`: one file on the writer, and on a standby.
 //! - `base`, `digest`: notice another program's write to the writer's file, and to a standby's.
+//! - `activity`: which of the writer's files may have changed.
 //! - `store`, `transfer`: all files of a node, and the protocol between two.
 //! - `reconciler`: brings them to the view's goal.
 //! - `hold`: admits requests, and holds their responses.
 //! - `admin`: verification, backup and restore.
 
+mod activity;
 mod admin;
 mod base;
 mod copy;

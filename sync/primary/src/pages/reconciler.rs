@@ -4,7 +4,7 @@ use std::future::pending;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
 use basic_writer::Confirmation;
@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::copy::{self, Fingerprint};
-use super::store::{MAIN, Remembered, Store};
+use super::hold::{Capture, Tickets};
+use super::store::{Captured, MAIN, Remembered, Store};
 use super::{blocking, bridged, failure, source, transfer};
 use crate::control_loop::{Reconcile, different_data, random};
 use crate::directory::{Directory, Member};
@@ -29,6 +30,9 @@ const CRASH_ADVANCE: u64 = 1 << 32;
 /// The log is read this often while the app writes, so that it is not overwritten first.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// With many files, maintenance waits this many times as long as it takes, up to a limit.
+const MAINTENANCE_BACKOFF: u32 = 200;
+const MAINTENANCE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a handover waits for requests in flight.
 const REQUESTS_MAX: Duration = Duration::from_secs(5);
 
@@ -56,7 +60,7 @@ impl Reconcile for Reconciler {
         if self.member().is_some_and(|member| member.led) {
             match self.capture().await {
                 Err(_) if matches!(goal, Goal::Follow { .. }) => is_readable = false,
-                captured => drop(captured?),
+                captured => captured.map(drop)?,
             }
         }
         if is_readable {
@@ -184,12 +188,8 @@ impl Reconciler {
     }
 
     fn maintenance(&self) {
-        let paths = self
-            .store
-            .names()
-            .into_iter()
-            .filter_map(|name| self.store.path(&name).ok());
-        let saved = paths.flat_map(|path| copy::saved_copies(&path)).collect();
+        let names = self.store.names();
+        let saved = copy::saved_copies(names.iter().filter_map(|name| self.store.path(name).ok()));
         let parent =
             |path: std::path::PathBuf| Directory::unchecked(path.parent()?).is_full().then_some(());
         let is_full = self
@@ -217,7 +217,7 @@ impl Reconciler {
     }
 
     /// A node that has lost a file leaves the cluster's data to the standbys, and then copies theirs.
-    async fn capture(&mut self) -> Result<u64> {
+    async fn capture(&mut self) -> Result<Captured> {
         let (store, found) = (self.store.clone(), self.primary.view().found_files.clone());
         let captured = blocking(move || store.capture(&found)).await;
         if captured.is_err() && self.store.has_lost_file() {
@@ -254,7 +254,7 @@ impl Reconciler {
         let (primary, store) = (self.primary.clone(), self.store.clone());
         let version = primary.found(|view| view.election.preparing()).await;
         blocking(move || store.lead()).await?;
-        let (id, start) = (random()?, Log::at(self.capture().await?));
+        let (id, start) = (random()?, Log::at(self.capture().await?.sequence));
         self.remember(|state| {
             let member = state.member.get_or_insert_default();
             member.lineage.begin(id, version.term, start);
@@ -268,9 +268,12 @@ impl Reconciler {
         });
         let observer = Self::new(primary.clone(), self.store.clone());
         let keeping_up = async {
+            let mut took = Duration::ZERO;
             loop {
-                sleep(MAINTENANCE_INTERVAL).await;
+                sleep(maintenance_interval(took)).await;
+                let began = Instant::now();
                 observer.maintenance();
+                took = began.elapsed();
             }
         };
         tokio::select! {
@@ -278,7 +281,10 @@ impl Reconciler {
             () = observer.drain() => {}
             () = keeping_up => {}
         }
-        let end = Log::at(self.capture().await?);
+        let tickets = primary.view().tickets();
+        let captured = self.capture().await?;
+        self.publish(captured, tickets);
+        let end = Log::at(captured.sequence);
         let has_all = |view: &View| {
             view.peers
                 .get(view.successor()?)?
@@ -297,14 +303,15 @@ impl Reconciler {
     }
 
     async fn keep_capturing(&mut self) -> Error {
-        let (primary, mut last) = (self.primary.clone(), (0, Default::default()));
+        let (primary, mut last) = (self.primary.clone(), (None, Tickets::new()));
+        let mut names = None;
         if !primary.0.config.has_files() {
             return pending().await;
         }
         loop {
             let tickets = primary.view().tickets();
-            let sequence = match self.capture().await {
-                Ok(sequence) => sequence,
+            let captured = match self.capture().await {
+                Ok(captured) => captured,
                 Err(error) => return error,
             };
             if self.store.awaits_main() {
@@ -312,31 +319,40 @@ impl Reconciler {
                 continue;
             }
             // After a crash, a file that was forgotten would be taken for deleted.
-            let knows_files = self
-                .state
-                .as_ref()
-                .is_some_and(|state| state.files.keys().eq(&self.store.names()));
+            let current = self.store.names();
+            let knows_files = names.replace(current.clone()).as_ref() == Some(&current)
+                || (self.state.as_ref()).is_some_and(|state| state.files.keys().eq(&*current));
             if !knows_files && let Err(error) = self.remember(|_| {}) {
                 return error;
             }
-            let interval = if sequence == last.0 {
-                TICK
-            } else {
-                BUSY_INTERVAL
+            let interval = match last.0.map(|last: Captured| last.sequence) {
+                Some(sequence) if sequence == captured.sequence => TICK,
+                _ => BUSY_INTERVAL,
             };
-            if (sequence, &tickets) != (last.0, &last.1) {
-                primary.update(|view| {
-                    let position = view
-                        .member()
-                        .map(|member| member.lineage.position(&Log::at(sequence)));
-                    view.requests
-                        .captured(position.unwrap_or_default(), tickets.clone());
-                    view.observe_pages(Log::at(sequence), false);
-                });
+            if (Some(captured), &tickets) != (last.0, &last.1) {
+                self.publish(captured, tickets.clone());
             }
-            last = (sequence, tickets);
-            let _ = timeout(interval, primary.until(|view| view.tickets() != last.1)).await;
+            last = (Some(captured), tickets);
+            tokio::select! {
+                () = primary.0.capture_wanted.notified() => {}
+                () = primary.until(|view| view.tickets() != last.1) => {}
+                () = sleep(interval) => {}
+            }
         }
+    }
+
+    /// Releases the responses that a capture covers once a standby has it. The tickets must be from before it.
+    fn publish(&self, Captured { sequence, pass }: Captured, tickets: Tickets) {
+        self.primary.update(|view| {
+            let log = Log::at(sequence);
+            let position = view.member().map(|member| member.lineage.position(&log));
+            view.requests.captured(Capture {
+                position: position.unwrap_or_default(),
+                tickets,
+                pass,
+            });
+            view.observe_pages(log, false);
+        });
     }
 
     /// Waits for a handover, then for the requests in flight, and then for the app to stop.
@@ -385,20 +401,17 @@ impl Reconciler {
             transfer::receive(&store, generation, socket, || applied.send_replace(()))
         });
         let noting = async {
-            let mut stored: Option<tokio::time::Instant> = None;
+            let (mut due, mut observed) = (None, None);
             while rounds.changed().await.is_ok() {
-                let is_due = |at: tokio::time::Instant| {
-                    at.elapsed() >= MAINTENANCE_INTERVAL
-                        && self
-                            .state
-                            .as_ref()
-                            .is_some_and(|state| state.files != self.store.fingerprints())
-                };
-                if stored.is_none_or(is_due) {
+                let (sequence, began) = (self.store.sequence(), Instant::now());
+                let is_stored = (self.state.as_ref()).is_some_and(|it| it.sequence == sequence);
+                if due.is_none_or(|due| began >= due && !is_stored) {
                     self.record_followed(source, &lineage)?;
-                    stored = Some(tokio::time::Instant::now());
+                    due = Some(began + MAINTENANCE_INTERVAL);
                 }
-                self.observe(true);
+                if observed.replace(sequence) != Some(sequence) {
+                    self.observe(true);
+                }
             }
             pending().await
         };
@@ -451,7 +464,7 @@ impl Reconciler {
             }
             _ => {}
         }
-        let mut names = std::collections::BTreeSet::from_iter(self.store.names());
+        let mut names = std::collections::BTreeSet::from_iter(self.store.names().to_vec());
         names.extend(path.map(|_| MAIN.to_owned()));
         let store = self.store.clone();
         blocking(move || {
@@ -541,6 +554,10 @@ fn directory(config: &Config) -> Result<Directory> {
             .map_err(|error| Error::new(Code::Full, error.message))?;
     }
     Ok(directory)
+}
+
+fn maintenance_interval(took: Duration) -> Duration {
+    (MAINTENANCE_BACKOFF * took).clamp(MAINTENANCE_INTERVAL, MAINTENANCE_INTERVAL_MAX)
 }
 
 fn is_transient(error: &io::Error) -> bool {

@@ -3,11 +3,13 @@
 //! Closing any descriptor of a file drops all of the process's locks on it. So every descriptor
 //! lives as long as the connections do, and each read checks that the files are still the same.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,9 +17,10 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use rustix::process::{FlockType, fcntl_getlk};
 
+use super::activity::Activity;
 use super::base::Base;
 use super::sibling;
-use super::wal::{Cursor, Tail};
+use super::wal::{Cursor, Index, Tail};
 
 /// A standby that has missed more changed pages than this compares hashes instead.
 const CHANGES_MAX: usize = 1 << 18;
@@ -34,6 +37,8 @@ pub(super) struct Source {
     base: Mutex<Base>,
     /// The sequence number at which it took the place of another database, or zero.
     pub(super) replaced: u64,
+    /// Its changes cause events.
+    is_watched: bool,
 }
 
 #[derive(Default)]
@@ -52,6 +57,9 @@ pub(super) struct Snapshot<'a> {
     pub(super) pages: u32,
     /// The pages that have changed since the sequence number asked for, if that is known.
     pub(super) changed: Option<BTreeSet<u32>>,
+    /// Those pages are all in the log, where no checkpoint changes them, so it needs no [`Source::pin`].
+    pub(super) is_in_log: bool,
+    has_lost_frame: Cell<bool>,
 }
 
 /// Opens an existing file, and only reads it.
@@ -112,7 +120,7 @@ impl Source {
         value::<u32>(&connection, "SELECT count(*) FROM sqlite_master")?;
         basic_sql::share_sqlite_files(&path);
         let tail = Tail {
-            log: File::open(sibling(&path, "-wal"))?,
+            log: Arc::new(File::open(sibling(&path, "-wal"))?),
             shared: File::open(sibling(&path, "-shm"))?,
             page_size: value::<u32>(&connection, "PRAGMA page_size")? as usize,
         };
@@ -135,14 +143,31 @@ impl Source {
             tail,
             changes: Mutex::new(changes),
             replaced: 0,
+            is_watched: false,
         })
+    }
+
+    /// Changes before this call had no event, so the next capture looks at the file too.
+    pub(super) fn watch(&mut self, name: &str, activity: &Activity) {
+        self.is_watched = activity.watch(name, &self.path, &self.database, &self.tail.log);
+        activity.mark(name);
+    }
+
+    /// Whether every change that a capture after this call misses causes an event.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.is_watched && self.tail.is_locked().is_ok_and(|is_locked| !is_locked)
+    }
+
+    /// Whether the file alone has every commit.
+    pub(super) fn is_checkpointed(&self) -> bool {
+        self.tail.backfill().is_ok_and(|it| it.is_complete())
     }
 
     /// Whether the app has replaced or deleted one of the files, or has died while it wrote the index.
     pub(super) fn is_stale(&self) -> bool {
         let files = [
             (&self.database, ""),
-            (&self.tail.log, "-wal"),
+            (&*self.tail.log, "-wal"),
             (&self.tail.shared, "-shm"),
         ];
         self.tail.index().is_err()
@@ -207,9 +232,9 @@ impl Source {
         Ok(true)
     }
 
-    /// With `synchronous = NORMAL`, the app has not made its commits durable.
-    pub(super) fn sync(&self) -> io::Result<()> {
-        self.tail.log.sync_data()
+    /// With `synchronous = NORMAL`, the app has not synced it. It has no locks, so it may outlive the connections.
+    pub(super) fn log(&self) -> Arc<File> {
+        self.tail.log.clone()
     }
 
     /// A transaction that keeps checkpoints from changing what a later [`Source::snapshot`] reads.
@@ -221,7 +246,7 @@ impl Source {
         Ok(connection)
     }
 
-    /// The state as of the last capture, which must have followed [`Source::pin`].
+    /// The state as of the last capture, which must have followed [`Source::pin`] unless the snapshot is in the log.
     pub(super) fn snapshot(&self, since: Option<u64>) -> io::Result<Snapshot<'_>> {
         let (changes, page_size) = (self.changes.lock(), self.tail.page_size);
         let pages = match changes.cursor.index.frames {
@@ -243,6 +268,8 @@ impl Source {
                     .collect::<BTreeSet<_>>()
             });
         let frames = &changes.cursor.frames;
+        let is_in_log = changes.cursor.index.frames > 0
+            && (changed.as_ref()).is_some_and(|it| it.iter().all(|page| frames.contains_key(page)));
         let frames = match &changed {
             Some(changed) => changed
                 .iter()
@@ -260,6 +287,8 @@ impl Source {
             page_size,
             pages,
             changed,
+            is_in_log,
+            has_lost_frame: Cell::new(false),
         })
     }
 
@@ -329,7 +358,7 @@ impl Source {
                 return Err(io::Error::other("the log is in use"));
             }
         }
-        for (file, suffix) in [(&self.tail.log, "-wal"), (&self.tail.shared, "-shm")] {
+        for (file, suffix) in [(&*self.tail.log, "-wal"), (&self.tail.shared, "-shm")] {
             if self.is_named(file, suffix) {
                 let _ = std::fs::remove_file(sibling(&self.path, suffix));
             }
@@ -356,6 +385,12 @@ impl Snapshot<'_> {
     /// Pages are numbered from 1. The content counts only if [`Snapshot::is_valid`] holds afterwards.
     pub(super) fn read(&self, page: u32, content: &mut [u8]) -> io::Result<()> {
         let read = match self.cursor.frames.get(&page) {
+            Some(frame) if self.is_in_log => {
+                if !(self.source.tail).read_frame(*frame, self.cursor.index.salt, content) {
+                    self.has_lost_frame.set(true);
+                }
+                Ok(())
+            }
             Some(frame) => self.source.tail.read_page(*frame, content),
             None => (self.source.database)
                 .read_exact_at(content, u64::from(page - 1) * self.page_size as u64),
@@ -372,6 +407,13 @@ impl Snapshot<'_> {
 
     /// A log that was fully checkpointed may restart under a pin, though only once.
     pub(super) fn is_valid(&self) -> io::Result<bool> {
+        if self.is_in_log {
+            // The capture has checked the files, and nothing else was read.
+            let is_same_log = |index: Index| index.salt == self.cursor.index.salt;
+            return Ok(
+                !self.has_lost_frame.get() && self.source.tail.index().is_ok_and(is_same_log)
+            );
+        }
         if self.source.is_lost() || self.source.is_stale() {
             return Err(io::Error::other("it was replaced while it was read"));
         }

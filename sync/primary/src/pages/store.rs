@@ -1,19 +1,22 @@
 //! This node's SQLite files, and one sequence number for the changes to all of them. Blocking.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::ops::Bound;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 
+use super::activity::Activity;
 use super::copy::{self, Fingerprint};
 use super::digest::{self, Digest};
 use super::source::{self, Snapshot, Source};
-use crate::Config;
 use crate::directory::Member;
+use crate::{Config, TICK};
 
 /// The name of the URL's file. The others are a directory's name and a path in it.
 pub(super) const MAIN: &str = "";
@@ -42,6 +45,17 @@ pub(crate) struct Store {
     changed: Condvar,
     /// The files that are open. Unlike `state`, it is never locked during IO.
     open: Mutex<BTreeSet<String>>,
+    pub(super) activity: Activity,
+    /// Held while logs are synced, so that no capture returns before another's syncs have ended.
+    syncing: Mutex<()>,
+}
+
+/// The result of a capture.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Captured {
+    pub(super) sequence: u64,
+    /// See [`Activity`].
+    pub(super) pass: u64,
 }
 
 #[derive(Default)]
@@ -59,6 +73,14 @@ struct State {
     replaced: BTreeSet<String>,
     /// A file that this node has lost while it led, so that its files are no longer the cluster's.
     lost: Option<String>,
+    /// The keys of `files`, unless they may have changed.
+    names: Option<Arc<Vec<String>>>,
+    /// What was found in the directories, while all of it and every other file is open.
+    opened: Option<Vec<String>>,
+    /// The logs with commits that may not be on disk.
+    unsynced: BTreeMap<String, Arc<File>>,
+    /// The last file of the sweep, and when it was examined.
+    swept: Option<(String, Instant)>,
 }
 
 struct Rejection {
@@ -79,6 +101,8 @@ struct Capture<'a> {
 impl Store {
     pub(crate) fn new(config: Arc<Config>) -> Self {
         Self {
+            activity: Activity::new(config.has_files()),
+            syncing: Mutex::default(),
             config,
             access: RwLock::default(),
             state: Mutex::default(),
@@ -127,14 +151,14 @@ impl Store {
         self.state.lock().sequence
     }
 
-    pub(super) fn names(&self) -> Vec<String> {
-        self.state.lock().files.keys().cloned().collect()
+    pub(super) fn names(&self) -> Arc<Vec<String>> {
+        self.state.lock().names()
     }
 
     pub(super) fn fingerprints(&self) -> BTreeMap<String, Fingerprint> {
         let fingerprint =
-            |name: String| Some((name.clone(), Fingerprint::of(&self.path(&name).ok()?)));
-        self.names().into_iter().filter_map(fingerprint).collect()
+            |name: &String| Some((name.clone(), Fingerprint::of(&self.path(name).ok()?)));
+        self.names().iter().filter_map(fingerprint).collect()
     }
 
     /// The agent's own.
@@ -175,6 +199,7 @@ impl Store {
         let mut state = self.state.lock();
         if state.is_leading && state.files.contains_key(name) {
             state.lost = Some(name.to_owned());
+            self.activity.request_pass();
         }
     }
 
@@ -189,7 +214,9 @@ impl Store {
 
     /// For a node that founds a cluster with the files that it has.
     pub(super) fn forget_missing(&self) {
-        self.state.lock().files.retain(|name, _| self.exists(name));
+        let mut state = self.state.lock();
+        state.files.retain(|name, _| self.exists(name));
+        state.forget_names();
     }
 
     fn exists(&self, name: &str) -> bool {
@@ -201,16 +228,25 @@ impl Store {
         let mut state = self.state.lock();
         (state.sequence, state.is_leading) = (sequence, false);
         state.files = names.into_iter().map(|name| (name, None)).collect();
+        state.forget_names();
+    }
+
+    /// Like [`Store::set`], for the same files.
+    pub(super) fn set_sequence(&self, sequence: u64) {
+        self.state.lock().sequence = sequence;
     }
 
     /// From now on, changes are the app's.
     pub(super) fn lead(&self) -> io::Result<()> {
         let _access = self.access.read();
         self.forget_digests()?;
+        let mut state = self.state.lock();
         if self.exists(MAIN) {
-            self.state.lock().files.entry(MAIN.to_owned()).or_default();
+            state.files.entry(MAIN.to_owned()).or_default();
         }
-        self.state.lock().is_leading = true;
+        state.forget_names();
+        state.is_leading = true;
+        self.activity.mark_all();
         Ok(())
     }
 
@@ -236,7 +272,10 @@ impl Store {
         let _access = self.access.read();
         let is_leading = self.state.lock().is_leading;
         if is_leading {
-            work()
+            let outcome = work();
+            // This process does not see its own locks, so a capture may have missed the end of a commit.
+            self.activity.mark_all();
+            outcome
         } else {
             Err(io::Error::other("this node is no longer the writer"))
         }
@@ -254,14 +293,23 @@ impl Store {
         state.files.values_mut().for_each(|source| *source = None);
         state.rejected.clear();
         state.replaced.clear();
-        (state.is_leading, state.lost) = (false, None);
+        state.unsynced.clear();
+        (state.is_leading, state.lost, state.opened) = (false, None, None);
+        self.activity.clear();
         self.open.lock().clear();
     }
 
     /// Notes all commits so far, also to files that were `found` in the directories, and makes them durable.
-    pub(super) fn capture(&self, found: &[String]) -> io::Result<u64> {
+    pub(super) fn capture(&self, found: &[String]) -> io::Result<Captured> {
         let _access = self.access.read();
-        self.capture_open(Some(found))
+        let captured = self.capture_due(&mut self.state.lock(), found)?;
+        // The standbys receive and sync the commits meanwhile.
+        let _syncing = self.syncing.lock();
+        let unsynced = std::mem::take(&mut self.state.lock().unsynced);
+        for (name, log) in unsynced {
+            log.sync_data().map_err(|error| self.about(&name)(error))?;
+        }
+        Ok(captured)
     }
 
     /// Returns after a change past `sequence`, or after `limit`.
@@ -277,53 +325,116 @@ impl Store {
         &self,
         since: Option<u64>,
         mut read: impl FnMut(&str, &Source, &Snapshot<'_>) -> io::Result<bool>,
-    ) -> io::Result<(u64, Vec<String>)> {
+    ) -> io::Result<(u64, Arc<Vec<String>>)> {
         let _access = self.access.read();
-        self.capture_open(None)?;
-        let (sequence, files) = {
-            let state = self.state.lock();
-            (state.sequence, state.files.clone())
+        let mut state = self.state.lock();
+        // The writer captures its changes anyway.
+        let is_captured = since.is_some() && state.is_leading;
+        let all = state.names();
+        self.capture_files(&mut state, if is_captured { &[] } else { &all }, None)?;
+        let (sequence, names) = (state.sequence, state.names());
+        let changed: Vec<_> = (state.files.iter())
+            .filter(|_| since != Some(sequence))
+            .filter_map(|(name, source)| Some((name, source.as_ref()?)))
+            .filter(|(_, source)| since.is_none_or(|since| source.has_changed_since(since)))
+            .map(|(name, source)| (name.clone(), source.clone()))
+            .collect();
+        // No capture is halfway, so these have nothing from a file that turns out to be overwritten.
+        let in_log = |source| {
+            Source::snapshot(source, since)
+                .ok()
+                .filter(|it| it.is_in_log)
         };
-        for (name, source) in &files {
-            let Some(source) = source
-                .as_ref()
-                .filter(|source| since.is_none_or(|since| source.has_changed_since(since)))
-            else {
+        let snapshots: Vec<_> = (changed.iter())
+            .map(|(_, source)| is_captured.then(|| in_log(source)).flatten())
+            .collect();
+        drop(state);
+        for ((name, source), snapshot) in changed.iter().zip(snapshots) {
+            if let Some(snapshot) = snapshot
+                && read(name, source, &snapshot)?
+            {
                 continue;
-            };
+            }
             let _pin = source.pin().map_err(self.about(name))?;
             loop {
-                self.capture_open(None)?;
-                if read(name, source, &source.snapshot(since)?)? {
+                let mut state = self.state.lock();
+                self.capture_files(&mut state, std::slice::from_ref(name), None)?;
+                let current = state.files.get(name).and_then(Option::as_ref);
+                if !current.is_some_and(|current| Arc::ptr_eq(current, source)) {
+                    let error = io::Error::other("it was replaced while it was read");
+                    return Err(self.about(name)(error));
+                }
+                let snapshot = source.snapshot(since)?;
+                drop(state);
+                if read(name, source, &snapshot)? {
                     break;
                 }
             }
         }
-        Ok((sequence, files.into_keys().collect()))
+        Ok((sequence, names))
     }
 
-    fn capture_open(&self, found: Option<&[String]>) -> io::Result<u64> {
-        let mut state = self.state.lock();
-        let mut names: BTreeSet<_> = state.files.keys().cloned().collect();
-        if let Some(found) = found {
-            names.extend(found.iter().cloned());
-            if state.is_leading && !names.contains(MAIN) && self.exists(MAIN) {
+    /// Captures the files that may have changed, and those that are not open.
+    fn capture_due(&self, state: &mut State, found: &[String]) -> io::Result<Captured> {
+        let was_open = state.opened.as_deref() == Some(found);
+        if !was_open {
+            self.activity.request_pass();
+        }
+        let due = self.activity.begin();
+        let mut names = due.names;
+        names.retain(|name| state.files.contains_key(name));
+        match due.is_all || !state.is_leading {
+            true => names.extend(state.files.keys().cloned()),
+            false => names.extend(state.sweep()),
+        }
+        if !was_open {
+            let all = found.iter().chain(state.files.keys());
+            names.extend(all.filter(|name| !state.is_open(name)).cloned());
+            if state.is_leading && !state.is_open(MAIN) && self.exists(MAIN) {
                 names.insert(MAIN.to_owned());
             }
             state.rejected.retain(|name, _| names.contains(name));
         }
+        let names = Vec::from_iter(names);
+        (self.capture_files(state, &names, Some(found)))
+            .inspect_err(|_| self.activity.mark_all())?;
+        if !was_open || state.opened.is_none() {
+            let is_open = state.is_leading
+                && (found.iter().chain(state.files.keys())).all(|name| state.is_open(name))
+                && (self.config.sqlite_file().is_none() || state.is_open(MAIN));
+            state.opened = is_open.then(|| found.to_vec());
+            // A file that is not open has no watch.
+            if !is_open {
+                self.activity.request_pass();
+            }
+        }
+        Ok(Captured {
+            sequence: state.sequence,
+            pass: self.activity.end(),
+        })
+    }
+
+    fn capture_files(
+        &self,
+        state: &mut State,
+        names: &[String],
+        found: Option<&[String]>,
+    ) -> io::Result<()> {
         let mut capture = Capture {
             found,
             next: state.sequence + 1,
             has_changed: false,
         };
         let outcome = names.iter().try_for_each(|name| {
-            if state.lost.is_none() && !self.capture_file(&mut state, name, &mut capture)? {
-                (self.reopen(&mut state, name, &mut capture)).map_err(self.about(name))?;
+            if state.lost.is_none() && !self.capture_file(state, name, &mut capture) {
+                state.forget_names();
+                self.activity.request_pass();
+                (self.reopen(state, name, &mut capture)).map_err(self.about(name))?;
             }
             Ok(())
         });
         if let Some(name) = &state.lost {
+            self.activity.request_pass();
             let error = io::Error::other("it was deleted, replaced or overwritten on the writer");
             return Err(self.about(name)(error));
         }
@@ -332,27 +443,22 @@ impl Store {
             state.sequence = capture.next;
             self.changed.notify_all();
         }
-        outcome.map(|()| state.sequence)
+        outcome
     }
 
     /// Notes the commits to an open file. Returns false if it has to be opened.
-    fn capture_file(
-        &self,
-        state: &mut State,
-        name: &str,
-        capture: &mut Capture<'_>,
-    ) -> io::Result<bool> {
+    fn capture_file(&self, state: &mut State, name: &str, capture: &mut Capture<'_>) -> bool {
         let Some(Some(source)) = state.files.get(name) else {
-            return Ok(false);
+            return false;
         };
+        let is_own = state.is_leading && capture.found.is_some();
+        if is_own && !source.is_at_rest() {
+            self.activity.mark(name);
+        }
         let mut has_changed = false;
         let mut read = || {
             has_changed |= source.capture(capture.next)?;
-            if state.is_leading
-                && capture.found.is_some()
-                && !source.is_overwritten()
-                && source.checkpoint_if_closed()?
-            {
+            if is_own && !source.is_overwritten() && source.checkpoint_if_closed()? {
                 // The next commit restarts the log. And a write to the file from now on is not the checkpoint's.
                 has_changed |= source.capture(capture.next)?;
                 return Ok(!source.is_lost());
@@ -364,14 +470,17 @@ impl Store {
         capture.has_changed |= has_changed;
         if is_current {
             if has_changed {
-                source.sync().map_err(self.about(name))?;
+                state.unsynced.insert(name.to_owned(), source.log());
             }
-            return Ok(true);
+            if is_own && source.is_checkpointed() {
+                self.activity.record_checkpointed(name);
+            }
+            return true;
         }
         if state.is_leading && source.is_lost() {
             if name == MAIN {
                 state.lost = Some(name.to_owned());
-                return Ok(true);
+                return true;
             }
             state.replaced.insert(name.to_owned());
         }
@@ -383,7 +492,7 @@ impl Store {
             unusable: None,
         };
         state.rejected.insert(name.to_owned(), rejection);
-        Ok(false)
+        false
     }
 
     /// Only the URL's file can fail. Any other is rejected.
@@ -414,6 +523,9 @@ impl Store {
             Ok(mut source) => {
                 if state.replaced.remove(name) {
                     source.replaced = sequence;
+                }
+                if state.is_leading {
+                    source.watch(name, &self.activity);
                 }
                 state.files.insert(name.to_owned(), Some(Arc::new(source)));
                 state.rejected.remove(name);
@@ -446,5 +558,34 @@ impl Store {
             state.rejected.insert(name.to_owned(), rejection);
         }
         Ok(())
+    }
+}
+
+impl State {
+    fn names(&mut self) -> Arc<Vec<String>> {
+        let list = || Arc::new(self.files.keys().cloned().collect());
+        self.names.get_or_insert_with(list).clone()
+    }
+
+    /// Notes that files may be added, removed or closed.
+    fn forget_names(&mut self) {
+        (self.names, self.opened) = (None, None);
+    }
+
+    fn is_open(&self, name: &str) -> bool {
+        matches!(self.files.get(name), Some(Some(_)))
+    }
+
+    /// The next file in turn, once in each tick. A mount, for example, causes no event.
+    fn sweep(&mut self) -> Option<String> {
+        let after = match &self.swept {
+            Some((_, at)) if at.elapsed() < TICK => return None,
+            Some((name, _)) => Bound::Excluded(name.as_str()),
+            None => Bound::Unbounded,
+        };
+        let later = self.files.range::<str, _>((after, Bound::Unbounded));
+        let name = later.chain(&self.files).next()?.0.clone();
+        self.swept = Some((name.clone(), Instant::now()));
+        Some(name)
     }
 }

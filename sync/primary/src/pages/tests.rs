@@ -80,7 +80,7 @@ fn replicate_found(
         while work() {
             writer.capture(found).unwrap();
         }
-        let end = writer.capture(found).unwrap();
+        let end = writer.capture(found).unwrap().sequence;
         let caught_up = std::iter::from_fn(|| rounds.recv_timeout(Duration::from_secs(60)).ok())
             .any(|sequence| sequence >= end);
         near.shutdown(std::net::Shutdown::Both).unwrap();
@@ -136,7 +136,7 @@ fn a_standby_follows_random_work_through_checkpoints_and_vacuum() {
                 "seed {seed}"
             );
         }
-        assert_eq!(saved_copies(&second), [""; 0], "a read is no write");
+        assert_eq!(saved_copies([second]), [""; 0], "a read is no write");
     }
 }
 
@@ -190,7 +190,7 @@ fn a_write_on_a_standby_is_saved_and_undone() {
         .execute_batch("INSERT INTO t VALUES (7, 'stray')")
         .unwrap();
     replicate(&writer, &standby, || false);
-    let [saved] = &saved_copies(&second)[..] else {
+    let [saved] = &saved_copies([second.clone()])[..] else {
         panic!("there must be one saved copy");
     };
     let body = value::<String>(&Connection::open(saved).unwrap(), "SELECT body FROM t");
@@ -353,4 +353,36 @@ fn a_database_in_a_directory_stops_no_other_and_is_saved_before_it_is_replaced()
 
     writer.record_loss("data/busy");
     assert!(writer.capture(&[]).is_err() && writer.has_lost_file());
+}
+
+#[test]
+fn a_response_needs_a_capture_only_after_a_change() {
+    let home = tempfile::tempdir().unwrap();
+    let (writer, path) = (directory_store(home.path()), home.path().join("data/in/a"));
+    let found = ["data/in/a".to_owned()];
+    std::fs::create_dir(home.path().join("data/in")).unwrap();
+    execute(&path, SCHEMA);
+    writer.lead().unwrap();
+    // Opening a file and checkpointing it are events too.
+    let settle = || {
+        (0..4)
+            .map(|_| writer.capture(&found).unwrap())
+            .fold(0, |_, it| it.pass)
+    };
+    let pass = settle();
+    assert_eq!(writer.activity.covering_pass(), pass);
+    shell(home.path(), "cat data/in/a >/dev/null");
+    assert_eq!(writer.activity.covering_pass(), pass, "a read is no change");
+    let changes: [&dyn Fn(); 2] = [&|| execute(&path, "INSERT INTO t VALUES (1, 1)"), &|| {
+        shell(home.path(), "mv data/in data/out");
+    }];
+    for change in changes {
+        let pass = settle();
+        assert_eq!(writer.activity.covering_pass(), pass);
+        change();
+        assert_eq!(writer.activity.covering_pass(), pass + 1);
+    }
+    let pass = settle();
+    assert!(!writer.is_open(&found[0]));
+    assert_eq!(writer.activity.covering_pass(), pass + 1, "it has no watch");
 }

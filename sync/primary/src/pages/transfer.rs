@@ -1,14 +1,18 @@
-//! The protocol by which a standby pulls pages. Blocking.
+//! The protocol by which a standby receives pages. Blocking.
 //!
 //! Messages are lines of JSON. The standby sends [`Pull`], and gets a [`Step::File`] for each file
 //! that has changed and then [`Step::Done`]. After `File` with `compare`, it sends the number of its
 //! pages and their hashes. The pages follow, each after its number, and then a zero and a byte that
 //! says whether to commit. Numbers are big-endian and have 32 bits.
+//!
+//! If both sides can, the writer then pushes each further round without a `Pull`, and ends it with [`Step::Advance`]
+//! unless the set of files has changed. The standby syncs once for all rounds that have arrived, and confirms them in
+//! its status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,8 +21,12 @@ use super::copy::{self, Copy, Fingerprint, Hash};
 use super::source::Snapshot;
 use super::store::Store;
 
-/// How long a pull waits for a change. The standby then checks its own files.
+/// How long a round waits for a change. As often, the standby checks some of its own files, ...
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// ... at most this many.
+const CHECKED_MAX: usize = 32;
+/// A standby that never catches up still confirms what it has after this long.
+const SYNC_DELAY_MAX: Duration = Duration::from_millis(20);
 const LINE_BYTES_MAX: u64 = 16 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -26,6 +34,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 struct Pull {
     /// Without it, every file is compared.
     since: Option<u64>,
+    #[serde(default)]
+    accepts_push: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,7 +54,12 @@ enum Step {
     Done {
         sequence: u64,
         names: Vec<String>,
+        /// The next round needs no [`Pull`].
+        #[serde(default)]
+        pushes: bool,
     },
+    /// Like `Done`, with the same names as before.
+    Advance { sequence: u64 },
 }
 
 struct Wire<'a> {
@@ -54,9 +69,10 @@ struct Wire<'a> {
 
 /// Serves one standby until the connection ends.
 pub(super) fn send(store: &Store, stream: &UnixStream) -> io::Result<()> {
-    let mut wire = Wire::new(stream);
+    let (mut wire, mut listed) = (Wire::new(stream), None);
+    let mut pull: Pull = wire.read()?;
     loop {
-        let Pull { since } = wire.read()?;
+        let (since, pushes) = (pull.since, pull.accepts_push);
         since.inspect(|since| store.await_change(*since, POLL_TIMEOUT));
         let (sequence, names) = store.read(since, |name, source, snapshot| {
             wire.write(&Step::File {
@@ -69,8 +85,20 @@ pub(super) fn send(store: &Store, stream: &UnixStream) -> io::Result<()> {
             })?;
             wire.send_pages(snapshot)
         })?;
-        wire.write(&Step::Done { sequence, names })?;
+        wire.write(&match pushes && listed.as_ref() == Some(&names) {
+            true => Step::Advance { sequence },
+            false => Step::Done {
+                sequence,
+                names: names.to_vec(),
+                pushes,
+            },
+        })?;
         wire.output.flush()?;
+        listed = Some(names);
+        match pushes {
+            true => pull.since = Some(sequence),
+            false => pull = wire.read()?,
+        }
     }
 }
 
@@ -81,51 +109,82 @@ pub(super) fn receive(
     stream: &UnixStream,
     applied: impl Fn(),
 ) -> io::Result<()> {
-    let (mut wire, mut since) = (Wire::new(stream), None);
-    let mut copies = BTreeMap::<String, Copy>::new();
+    let mut wire = Wire::new(stream);
+    let (mut copies, mut unsynced) = (BTreeMap::<String, Copy>::new(), BTreeSet::new());
+    let (mut synced_at, mut checked_at, mut checked) = (Instant::now(), Instant::now(), 0);
+    drop(store.close_in(generation)?);
+    wire.pull(None)?;
     loop {
-        drop(store.close_in(generation)?);
-        let is_intact = !copies.values().any(Copy::is_modified_externally);
-        wire.write(&Pull {
-            since: since.filter(|_| is_intact),
-        })?;
-        wire.output.flush()?;
-        since = Some(loop {
-            let step = wire.read()?;
-            let _access = store.close_in(generation)?;
-            match step {
-                Step::File {
-                    name,
-                    page_size,
-                    pages,
-                    mode,
-                    compare,
-                    replaced,
-                } => {
-                    let mut update = || {
-                        let path = store.path(&name)?;
-                        let is_new = !copies.contains_key(&name) && !store.names().contains(&name);
-                        if is_new || compare && replaced > store.sequence() {
-                            store.save(&name)?;
-                        }
-                        let copy = copies
-                            .entry(name.clone())
-                            .or_insert_with(|| Copy::new(&path, store.digest(&name)));
-                        wire.receive_pages(copy, page_size, pages, compare.then_some(mode))
-                    };
-                    update().map_err(store.about(&name))?;
-                }
-                Step::Done { sequence, names } => {
-                    for deleted in store.names().iter().filter(|name| !names.contains(name)) {
-                        retire(store, deleted).map_err(store.about(deleted))?;
-                        copies.remove(deleted);
+        let step = wire.read()?;
+        let access = store.close_in(generation)?;
+        let (sequence, listing) = match step {
+            Step::File {
+                name,
+                page_size,
+                pages,
+                mode,
+                compare,
+                replaced,
+            } => {
+                let mut update = || {
+                    let is_new = !copies.contains_key(&name) && !store.names().contains(&name);
+                    if is_new || compare && replaced > store.sequence() {
+                        store.save(&name)?;
                     }
-                    store.set(sequence, names);
-                    break sequence;
-                }
+                    let path = store.path(&name)?;
+                    let copy = copies
+                        .entry(name.clone())
+                        .or_insert_with(|| Copy::new(&path, store.digest(&name)));
+                    wire.receive_pages(copy, page_size, pages, compare.then_some(mode))
+                };
+                update().map_err(|error| store.about(&name)(error))?;
+                unsynced.insert(name);
+                continue;
             }
-        });
+            Step::Advance { .. }
+                if !wire.input.buffer().is_empty() && synced_at.elapsed() < SYNC_DELAY_MAX =>
+            {
+                continue;
+            }
+            Step::Advance { sequence } => (sequence, None),
+            Step::Done {
+                sequence,
+                names,
+                pushes,
+            } => (sequence, Some((BTreeSet::from_iter(names), pushes))),
+        };
+        for name in std::mem::take(&mut unsynced) {
+            let synced = copies.get_mut(&name).map_or(Ok(()), Copy::sync);
+            synced.map_err(|error| store.about(&name)(error))?;
+        }
+        synced_at = Instant::now();
+        let must_pull = matches!(listing, Some((_, false)));
+        match listing {
+            Some((names, _)) => {
+                for deleted in store.names().iter().filter(|name| !names.contains(*name)) {
+                    copies.remove(deleted);
+                    retire(store, deleted).map_err(store.about(deleted))?;
+                }
+                store.set(sequence, names);
+            }
+            None => store.set_sequence(sequence),
+        }
+        drop(access);
         applied();
+        if checked_at.elapsed() >= POLL_TIMEOUT / 2 {
+            let mut due = copies.values().skip(checked).take(CHECKED_MAX);
+            if due.any(Copy::is_modified_externally) {
+                // The next connection compares every file.
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            checked_at = Instant::now();
+            checked = Some(checked + CHECKED_MAX)
+                .filter(|next| *next < copies.len())
+                .unwrap_or(0);
+        }
+        if must_pull {
+            wire.pull(Some(sequence))?;
+        }
     }
 }
 
@@ -163,6 +222,14 @@ impl<'a> Wire<'a> {
     fn write(&mut self, message: &impl Serialize) -> io::Result<()> {
         serde_json::to_writer(&mut self.output, message)?;
         self.output.write_all(b"\n")
+    }
+
+    fn pull(&mut self, since: Option<u64>) -> io::Result<()> {
+        self.write(&Pull {
+            since,
+            accepts_push: true,
+        })?;
+        self.output.flush()
     }
 
     fn bytes<const N: usize>(&mut self) -> io::Result<[u8; N]> {

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 const HEADER_BYTES: u64 = 32;
 const FRAME_HEADER_BYTES: usize = 24;
@@ -14,6 +17,9 @@ const INDEX_HEADER_BYTES: usize = 48;
 /// Where the index counts the frames that checkpoints have copied, and those that they have begun to copy.
 const COPIED_AT: usize = 96;
 const ATTEMPTED_AT: usize = 128;
+/// The locks of a writer, a checkpoint and a recovery.
+const LOCKS_AT: u64 = 120;
+const LOCKS: u64 = 3;
 /// A log with little-endian checksums.
 const MAGIC: u32 = 0x377f_0682;
 const VERSION: u32 = 3_007_000;
@@ -42,7 +48,7 @@ pub(super) struct Backfill {
 
 /// The log of a database that an app is writing.
 pub(super) struct Tail {
-    pub(super) log: File,
+    pub(super) log: Arc<File>,
     pub(super) shared: File,
     pub(super) page_size: usize,
 }
@@ -97,6 +103,13 @@ impl Tail {
                 });
             }
         }
+    }
+
+    /// Whether another process is changing the log or its index. Its last step causes no inotify event.
+    pub(super) fn is_locked(&self) -> io::Result<bool> {
+        let mut lock = Flock::from(FlockType::WriteLock);
+        (lock.start, lock.length) = (LOCKS_AT, LOCKS);
+        Ok(fcntl_getlk(&self.shared, &lock)?.is_some())
     }
 
     /// Whether the log ends before its last commit.
@@ -168,6 +181,14 @@ impl Tail {
             page,
             offset(frame, self.page_size) + FRAME_HEADER_BYTES as u64,
         )
+    }
+
+    /// Like [`Tail::read_page`], and returns whether the frame still belongs to the log with this salt.
+    pub(super) fn read_frame(&self, frame: u32, salt: [u8; 8], page: &mut [u8]) -> bool {
+        let mut bytes = vec![0; FRAME_HEADER_BYTES + self.page_size];
+        let read = (self.log).read_exact_at(&mut bytes, offset(frame, self.page_size));
+        page.copy_from_slice(&bytes[FRAME_HEADER_BYTES..]);
+        read.is_ok() && bytes[8..16] == salt
     }
 
     /// The pages of the last commits of a log that has restarted since. It is overwritten from its
