@@ -1,7 +1,7 @@
 //! Recognizes SQLite databases, which must not be copied as files.
 //!
-//! A file in WAL mode is always a database. Any other with SQLite's header is an upload, and is copied, until it has a
-//! journal or a lock.
+//! A file with SQLite's header is an upload, and is copied, until it has a journal or a lock. Where page replication
+//! runs, a file in WAL mode is always a database, because a standby's copy has neither.
 //!
 //! Closing any descriptor of a file drops this process's POSIX locks on it. So a file is never opened again once it is
 //! known to be a database.
@@ -39,7 +39,7 @@ pub(crate) struct Databases {
     /// Its path, if it is in this directory.
     configured_key: Option<Key>,
     /// Whether page replication takes the others.
-    are_replicated: bool,
+    pub(crate) are_replicated: bool,
     /// A missing database stays until the scanner knows whether it was deleted or lost.
     inodes: Mutex<BTreeMap<Key, u64>>,
     published: watch::Sender<DatabasePaths>,
@@ -102,8 +102,7 @@ impl Databases {
         Ok(())
     }
 
-    /// Whether a response need not wait for a write to the path, because it belongs to a database that is replicated
-    /// by other means, or is reported as not replicated.
+    /// Whether the path belongs to a database that is replicated by other means.
     pub(crate) fn is_exempt(&self, key: &[u8]) -> bool {
         [Some(key), main_of(key)].into_iter().flatten().any(|key| {
             let is_replicated = || {
@@ -111,7 +110,7 @@ impl Databases {
                 access.is_none_or(|access| access.is_replicated(&self.name(key)))
             };
             self.configured_key.as_deref() == Some(key)
-                || self.contains(key) && (!self.are_replicated || is_replicated())
+                || self.contains(key) && self.are_replicated && is_replicated()
         })
     }
 
@@ -202,16 +201,43 @@ impl Databases {
                 return Ok(true);
             }
             // The inode of a deleted database may have been reused.
-            let is_known = inodes.iter().any(|(known, inode)| {
-                *inode == stat.inode
-                    && matches!(root.stat_of(known), Ok(Some(now)) if now.inode == *inode)
-            });
-            if is_known || (stat.size >= HEADER.len() as u64 && inspect(root, key, is_used)?) {
+            let is_known =
+                inodes
+                    .get_key_value(key)
+                    .into_iter()
+                    .chain(&*inodes)
+                    .any(|(known, inode)| {
+                        *inode == stat.inode
+                            && matches!(root.stat_of(known), Ok(Some(now)) if now.inode == *inode)
+                    });
+            if is_known || (stat.size >= HEADER.len() as u64 && self.inspect(root, key, is_used)?) {
                 found = Some(stat.inode);
             }
         }
         self.set(&mut inodes, key, found);
         Ok(found.is_some())
+    }
+
+    /// Whether a file is a database.
+    fn inspect(&self, root: &Root, key: &[u8], is_used: bool) -> io::Result<bool> {
+        let file = match root.existing(key).and_then(|place| place.file()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            file => file?,
+        };
+        let mut header = Vec::new();
+        (&file)
+            .take(VERSION_AT as u64 + 1)
+            .read_to_end(&mut header)?;
+        let exists = |suffix: &&[u8]| matches!(root.stat_of(&[key, suffix].concat()), Ok(Some(_)));
+        Ok(header.starts_with(HEADER)
+            && (is_used
+                || (header.get(VERSION_AT))
+                    .is_none_or(|it| self.are_replicated && *it == VERSION_WAL)
+                || SUFFIXES.iter().any(exists)
+                || matches!(
+                    fcntl_getlk(&file, &FlockType::WriteLock.into()),
+                    Ok(Some(_))
+                )))
     }
 
     fn set(&self, inodes: &mut BTreeMap<Key, u64>, key: &[u8], found: Option<u64>) {
@@ -230,27 +256,6 @@ impl Databases {
 }
 
 /// The database that a file with this name would belong to.
-fn main_of(key: &[u8]) -> Option<&[u8]> {
+pub(crate) fn main_of(key: &[u8]) -> Option<&[u8]> {
     SUFFIXES.iter().find_map(|suffix| key.strip_suffix(*suffix))
-}
-
-/// Whether a file is a database.
-fn inspect(root: &Root, key: &[u8], is_used: bool) -> io::Result<bool> {
-    let file = match root.existing(key).and_then(|place| place.file()) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        file => file?,
-    };
-    let mut header = Vec::new();
-    (&file)
-        .take(VERSION_AT as u64 + 1)
-        .read_to_end(&mut header)?;
-    let exists = |suffix: &&[u8]| matches!(root.stat_of(&[key, suffix].concat()), Ok(Some(_)));
-    Ok(header.starts_with(HEADER)
-        && (is_used
-            || header.get(VERSION_AT).is_none_or(|it| *it == VERSION_WAL)
-            || SUFFIXES.iter().any(exists)
-            || matches!(
-                fcntl_getlk(&file, &FlockType::WriteLock.into()),
-                Ok(Some(_))
-            )))
 }

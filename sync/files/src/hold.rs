@@ -84,7 +84,7 @@ impl Follower {
 impl Tree {
     /// Whether a request that was sent at `sent` has certainly changed nothing.
     pub(crate) fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
-        self.watcher.is_quiet_since(earliest(sent))
+        self.watcher.is_quiet_since(sent)
             && !(is_write && (self.is_unwatched.load(Relaxed) || !self.is_scanned()))
     }
 
@@ -94,7 +94,7 @@ impl Tree {
         is_write: bool,
         members: &watch::Receiver<Members>,
     ) -> Outcome {
-        if self.is_untouched(sent, is_write) {
+        if self.is_untouched(earliest(sent), is_write) {
             return Outcome::Replicated;
         }
         let (mut target, started) = (None, Instant::now());
@@ -175,7 +175,11 @@ impl Tree {
             files.retain(|(key, _)| !self.databases.is_exempt(key));
             // A database that page replication cannot open is closed again and again, and must not delay everything.
             let deadlines = files.iter().filter_map(|(key, events)| {
-                deadline(events, events.closed.filter(|_| !self.databases.owns(key)))
+                let is_database = self.databases.owns(key);
+                let deadline = deadline(events, events.closed.filter(|_| !is_database))?;
+                // Nothing will ever replicate it.
+                let is_futile = is_database && !self.databases.are_replicated;
+                Some(if is_futile { asked } else { deadline })
             });
             match deadlines.max() {
                 None => return true,
@@ -265,6 +269,6 @@ pub(crate) fn limit(is_write: bool) -> Duration {
     }
 }
 
-fn earliest(sent: Instant) -> Instant {
+pub(crate) fn earliest(sent: Instant) -> Instant {
     sent.checked_sub(MARGIN).unwrap_or(sent)
 }

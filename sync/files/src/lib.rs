@@ -249,14 +249,14 @@ impl Directories {
         self.0.databases.subscribe()
     }
 
-    /// Whether a request that this node's app received after `sent` has certainly changed no file. Takes no lock.
+    /// Whether a request that this node's app received after `sent` has certainly changed no file. Does not wait.
     pub fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
         (self.0.trees.iter()).all(|tree| tree.is_untouched(sent, is_write))
     }
 
     /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
     pub async fn hold_here(&self, sent: Instant, is_write: bool) -> Outcome {
-        if self.is_untouched(sent, is_write) {
+        if self.is_untouched(hold::earliest(sent), is_write) {
             return Outcome::Replicated;
         }
         let (trees, members) = (self.0.trees.iter(), self.0.members.subscribe());

@@ -52,6 +52,7 @@ pub(crate) async fn run(tree: Arc<Tree>, members: watch::Receiver<Members>) {
             }
             if let Some(time) = Instant::now().checked_sub(EMPTIED_RETENTION) {
                 tree.expire(ProblemKind::Emptied, time);
+                tree.expire(ProblemKind::Refilled, time);
             }
             let is_due = surveyed.elapsed() >= SURVEY_INTERVAL;
             if !tree.is_scanned() || !(is_due || tree.is_unwatched.load(Relaxed)) {

@@ -121,6 +121,8 @@ pub enum ProblemKind {
     Incomplete,
     /// Nearly all files were deleted at once in the last hour, and that was replicated.
     Emptied = 11,
+    /// In the last hour, files that had vanished while the agent was stopped were taken for lost, and fetched again.
+    Refilled = 12,
     // It keeps its released number, and serde needs it at the end.
     /// A kind that only a newer agent knows.
     #[serde(other)]
@@ -142,6 +144,7 @@ impl ProblemKind {
             Self::Peer => "files are not replicated to every node",
             Self::Incomplete => "files are missing, so the app does not serve",
             Self::Emptied => "nearly all files were deleted, on every node",
+            Self::Refilled => "missing files were taken for lost, and are fetched again",
             Self::Unknown => "there is an unknown problem",
         }
     }
@@ -163,6 +166,9 @@ impl ProblemKind {
             }
             Self::Emptied => {
                 "if that was not intended, run the command shown; with --discard instead of --restore it dismisses this warning"
+            }
+            Self::Refilled => {
+                "if they were deleted on purpose, delete them again through the app; this warning ends after an hour"
             }
             Self::Peer => "give every node the same [app] directories, and check the peer port",
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::entry::{Content, now};
+use crate::entry::{Content, Key, now};
 use crate::report::ProblemKind;
 use crate::root::Stat;
 use crate::scan::Reason;
@@ -20,6 +20,9 @@ const TICK: Duration = Duration::from_secs(1);
 const NEW_FILE_AGE: Duration = Duration::from_millis(40);
 /// Searches of `/proc` are this many times as far apart as they take.
 const PROBE_BACKOFF: u32 = 10;
+/// The same for checks of all known databases, up to a limit.
+const SWEEP_BACKOFF: u32 = 200;
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// Runs until the agent stops.
 pub(crate) fn run(tree: &Tree) {
@@ -61,12 +64,18 @@ fn start(tree: &Tree) -> io::Result<()> {
         scan(if is_new { Reason::Merge } else { Reason::Start })?;
     }
     let missing = count_missing(tree, b"")?;
-    if missing * 2 > tree.index().summary.files {
+    let lacks_most = missing * 2 > tree.index().summary.files;
+    if lacks_most {
         refill(tree, "most of its files are missing")?;
         scan(Reason::Merge)?;
     } else if is_rolled_back {
         refill(tree, "it was rolled back to an older state")?;
         scan(Reason::Start)?;
+    }
+    if missing > 0 && (lacks_most || is_rolled_back) {
+        // They may have been deleted on purpose, as when a queue is drained.
+        let cause = format!("{missing} files were missing when the agent started");
+        tree.report(ProblemKind::Refilled, b"", Some(cause));
     }
     tree.journal.lock().recovered = Default::default();
     // The time of these deletions is unknown, so they lose to every concurrent change.
@@ -79,7 +88,7 @@ fn start(tree: &Tree) -> io::Result<()> {
 fn follow(tree: &Tree) -> io::Result<()> {
     let mut burst: Option<Burst> = None;
     let (mut limit, mut probed) = (TICK, Instant::now());
-    let mut next_probe = Instant::now();
+    let (mut next_probe, mut next_sweep) = (Instant::now(), Instant::now());
     while !tree.stop.is_cancelled() {
         if tree.watcher.has_unprobed() {
             let began = Instant::now();
@@ -113,7 +122,12 @@ fn follow(tree: &Tree) -> io::Result<()> {
         }
         if probed.elapsed() >= TICK {
             probed = Instant::now();
-            probe_databases(tree, burst.is_some());
+            probe_databases(tree, &tree.watcher.open_files());
+            if probed >= next_sweep {
+                let began = Instant::now();
+                sweep_databases(tree, burst.is_some());
+                next_sweep = began + SWEEP_INTERVAL_MAX.min(SWEEP_BACKOFF * began.elapsed());
+            }
         }
         if let Some(ended) = burst.take_if(|burst| burst.time_left(&work).is_zero())
             && !ended.record(tree, &work)?
@@ -187,20 +201,21 @@ fn record(
 }
 
 /// A database stays open, so no event ends its writes.
-fn probe_databases(tree: &Tree, is_deleting: bool) {
-    for key in tree
-        .databases
-        .missing(&tree.root)
-        .iter()
-        .filter(|_| !is_deleting)
-    {
-        tree.watcher.touch(key, false);
-    }
-    for key in [tree.watcher.open_files(), tree.databases.found()].concat() {
-        if let Ok(stat) = tree.root.stat_of(&key) {
-            let _ = tree.databases.covers(&tree.root, &key, stat);
+fn probe_databases(tree: &Tree, keys: &[Key]) {
+    for key in keys {
+        if let Ok(stat) = tree.root.stat_of(key) {
+            let _ = tree.databases.covers(&tree.root, key, stat);
         }
     }
+}
+
+fn sweep_databases(tree: &Tree, is_deleting: bool) {
+    if !is_deleting {
+        for key in tree.databases.missing(&tree.root) {
+            tree.watcher.touch(&key, false);
+        }
+    }
+    probe_databases(tree, &tree.databases.found());
 }
 
 fn refill(tree: &Tree, cause: &str) -> io::Result<()> {

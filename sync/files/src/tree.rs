@@ -44,7 +44,7 @@ pub(crate) struct Tree {
     pub(crate) name: String,
     pub(crate) root: Root,
     pub(crate) ignore: Ignore,
-    pub(crate) databases: Databases,
+    pub(crate) databases: Arc<Databases>,
     pub(crate) owners: Owners,
     pub(crate) watcher: Watcher,
     pub(crate) trash: VersionStore,
@@ -108,11 +108,12 @@ impl Tree {
         let (root, ignore) = (Root::new(path.to_owned()), Ignore::new(&config.ignore));
         let sessions = CancellationToken::new();
         sessions.cancel();
+        let databases = Arc::new(Databases::new(name, &root, config, databases, archiving));
         Ok(Self {
             name: name.to_owned(),
-            databases: Databases::new(name, &root, config, databases, archiving),
             root,
-            watcher: Watcher::new(ignore.clone())?,
+            watcher: Watcher::new(ignore.clone(), databases.clone())?,
+            databases,
             ignore,
             owners: Owners::read(),
             trash: VersionStore::open(state.join("trash"), Some(config.trash_max))?,

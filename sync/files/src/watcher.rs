@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
 
+use crate::databases::{Databases, main_of};
 use crate::entry::{Key, join};
 use crate::ignore::Ignore;
 
@@ -39,6 +41,7 @@ const EVENTS_MAX: usize = 1 << 16;
 pub(crate) struct Watcher {
     inotify: OwnedFd,
     ignore: Ignore,
+    databases: Arc<Databases>,
     state: Mutex<State>,
     wake: Condvar,
     started: Instant,
@@ -133,7 +136,7 @@ struct Writes {
 }
 
 impl Watcher {
-    pub(crate) fn new(ignore: Ignore) -> io::Result<Self> {
+    pub(crate) fn new(ignore: Ignore, databases: Arc<Databases>) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK);
         Ok(Self {
             inotify: inotify.map_err(|error| {
@@ -142,6 +145,7 @@ impl Watcher {
                 ))
             })?,
             ignore,
+            databases,
             state: Mutex::default(),
             wake: Condvar::new(),
             started: Instant::now(),
@@ -211,9 +215,15 @@ impl Watcher {
         state.writes.clear();
     }
 
-    /// Whether nothing has changed since `time`. Takes no lock.
+    /// Whether nothing has changed since `time`. Takes no lock unless there have been events.
     pub(crate) fn is_quiet_since(&self, time: Instant) -> bool {
-        !self.has_events() && self.last_change.load(SeqCst) <= self.micros(time)
+        let is_quiet = || self.last_change.load(SeqCst) <= self.micros(time);
+        if !self.has_events() && is_quiet() {
+            return true;
+        }
+        // The events may all be irrelevant.
+        let _state = self.read();
+        is_quiet()
     }
 
     /// Hurries the scanner, and returns the ticket that covers every change so far.
@@ -390,10 +400,11 @@ impl Watcher {
         while (count < EVENTS_MAX || !events.is_buffer_empty())
             && let Ok(event) = events.next()
         {
-            state.record(&event, &self.ignore);
+            state.record(&event, &self.ignore, &self.databases);
             count += 1;
         }
-        if (state.ticket, state.events) != before || state.is_root_gone {
+        // Unread events may be changes too.
+        if (state.ticket, state.events) != before || state.is_root_gone || count >= EVENTS_MAX {
             state.last_change = self.micros(Instant::now()) + 1;
         }
         if state.ticket != before.0 || state.is_root_gone {
@@ -412,7 +423,7 @@ impl Watcher {
 }
 
 impl State {
-    fn record(&mut self, event: &inotify::Event<'_>, ignore: &Ignore) {
+    fn record(&mut self, event: &inotify::Event<'_>, ignore: &Ignore, databases: &Databases) {
         let flags = event.events();
         if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
             self.open.clear();
@@ -439,7 +450,13 @@ impl State {
             return;
         };
         let key = join(parent, name.to_bytes());
-        if !ignore.covers(&key) {
+        let is_pending = || self.open.contains_key(&key) || self.changes.contains_key(&key);
+        // What a database's connections do all the time.
+        let is_routine = match main_of(&key) {
+            Some(_) => flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE),
+            None => flags.contains(ReadFlags::CLOSE_WRITE) && !is_pending(),
+        };
+        if !(ignore.covers(&key) || is_routine && databases.is_exempt(&key)) {
             self.record_path(key, flags);
         }
     }

@@ -53,6 +53,8 @@ async fn every_sign_of_an_old_snapshot_leads_to_a_refill() {
         cluster.launch(1).await;
         assert_eq!(cluster.listing(0).unwrap(), expected, "rollback {number}");
         assert!(cluster.is_equal(), "rollback {number}");
+        let is_reported = has_problem(&cluster, 1, ProblemKind::Refilled, "files were missing");
+        assert_eq!(is_reported, number >= 2, "rollback {number}");
     }
 }
 

@@ -278,7 +278,7 @@ async fn databases_special_files_and_ignored_paths_stay_where_they_are() {
             rustix::fs::Mode::RWXU,
         )?)
     });
-    assert_eq!(outcome.await, Outcome::Replicated);
+    assert_eq!(outcome.await, Outcome::Pending);
     let copied: Vec<_> = cluster.listing(1).unwrap().into_keys().collect();
     assert_eq!(copied, [std::path::Path::new("cache")]);
     assert!(has_problem(&cluster, 0, ProblemKind::Special, "fifo"));
@@ -411,6 +411,12 @@ fn nested_directories_are_refused() {
 #[tokio::test]
 async fn an_upload_with_sqlites_header_is_copied_until_it_has_a_journal() {
     let cluster = Cluster::start(2).await;
+    let in_wal_mode = "SQLite format 3\0\x10\0\x02\x02pages";
+    assert_eq!(
+        cluster.upload(0, "wal", in_wal_mode).await,
+        Outcome::Replicated
+    );
+    assert_eq!(cluster.read(1, "wal").unwrap(), in_wal_mode);
     let upload = "SQLite format 3\0\x10\0\x01\x01pages";
     assert_eq!(cluster.upload(0, "map", upload).await, Outcome::Replicated);
     assert_eq!(cluster.read(1, "map").unwrap(), upload);
@@ -420,7 +426,7 @@ async fn an_upload_with_sqlites_header_is_copied_until_it_has_a_journal() {
         write(&root.join("map"), format!("{upload} and more"))?;
         fs::remove_file(root.join("map-journal"))
     };
-    cluster.request(0, commit).await;
+    assert_eq!(cluster.request(0, commit).await, Outcome::Pending);
     assert!(has_problem(&cluster, 0, ProblemKind::Database, "map"));
     assert_eq!(cluster.read(1, "map").unwrap(), upload);
 }

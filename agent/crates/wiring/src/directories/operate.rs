@@ -169,9 +169,10 @@ impl Monitored for Operator {
             for problem in &directory.problems {
                 let fact = format!("in {path} on {node}, {}", problem.kind.summary());
                 let finding = match problem.kind {
-                    ProblemKind::Special | ProblemKind::Database | ProblemKind::Emptied => {
-                        Finding::warning(Code::DataDiffers, fact)
-                    }
+                    ProblemKind::Special
+                    | ProblemKind::Database
+                    | ProblemKind::Emptied
+                    | ProblemKind::Refilled => Finding::warning(Code::DataDiffers, fact),
                     ProblemKind::Unwatched | ProblemKind::Peer => {
                         Finding::warning(Code::ReplicationBroken, fact)
                     }
