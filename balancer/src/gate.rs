@@ -2,6 +2,8 @@
 
 use std::fmt::Debug;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 use crate::endpoint::EndpointId;
@@ -18,13 +20,32 @@ pub trait ResponseGate: Debug + Send + Sync {
     /// response with the code `outcome-unknown`.
     ///
     /// It is called again before the last bytes of a body that did not arrive with its head. An error then aborts the
-    /// response.
+    /// response. It is not called while the connection has a [`ChangeFlag`] that is not raised.
     fn hold<'a>(
         &'a self,
         served_by: &'a EndpointId,
         sent: Instant,
         is_write: bool,
     ) -> Option<GateFuture<'a, Result<bool, String>>>;
+}
+
+/// Lets the server's end of a connection release responses, which saves the [`ResponseGate`] a round trip.
+///
+/// The connection raises it before it returns bytes that may follow a change that is not replicated. Clones share it.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ChangeFlag(Arc<AtomicBool>);
+
+impl ChangeFlag {
+    /// Makes the proxy ask the gate before it releases the next head or end of a response.
+    pub fn raise(&self) {
+        self.0.store(true, Relaxed);
+    }
+
+    /// Lowers it, and returns whether it was raised.
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Relaxed)
+    }
 }
 
 /// Decides when and where a write may run. See [`crate::Access`] for which requests are writes.

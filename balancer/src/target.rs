@@ -16,6 +16,8 @@ use http::uri::Scheme;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
+use crate::gate::ChangeFlag;
+
 /// The retry interval for a Unix socket whose backlog is full, which fails a non-blocking connect
 /// immediately.
 const QUEUE_RETRY: Duration = Duration::from_millis(5);
@@ -114,6 +116,10 @@ impl Way {
     pub(crate) fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         self.connect.connect(version)
     }
+
+    pub(crate) fn connect_flagged(&self) -> ConnectingFlagged<'_> {
+        self.connect.connect_flagged()
+    }
 }
 
 impl PartialEq for Way {
@@ -139,6 +145,11 @@ pub trait Connect: Send + Sync + 'static {
     /// `version` is the protocol that will be used, for transports that negotiate it in advance,
     /// such as TLS with ALPN.
     fn connect(&self, version: HttpVersion) -> Connecting<'_>;
+
+    /// Connects for HTTP/1.1, with a flag if the server's end reports its changes.
+    fn connect_flagged(&self) -> ConnectingFlagged<'_> {
+        Box::pin(async { Ok((self.connect(HttpVersion::Http1).await?, None)) })
+    }
 
     /// The `:scheme` of HTTP/2 requests to the server. It need be right only after a connection has succeeded.
     fn scheme(&self) -> Scheme {
@@ -167,6 +178,10 @@ impl HttpVersion {
 
 /// The future of a connection.
 pub type Connecting<'c> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'c>>;
+
+/// The future of a connection that may have a [`ChangeFlag`].
+pub type ConnectingFlagged<'c> =
+    Pin<Box<dyn Future<Output = io::Result<(Box<dyn Stream>, Option<ChangeFlag>)>> + Send + 'c>>;
 
 /// A connection of any kind. EOF without an error means a clean close.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -9,6 +9,7 @@ use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
+use basic_agent_wiring::hold::Holds;
 use basic_agent_wiring::{adoption, directories, primary, witnesses};
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
@@ -82,6 +83,7 @@ impl Traffic {
         let mut routes = Routes::new();
         let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()));
+        let relay_holds = relay.holds();
         let relaying = relay.serve(routes.serve(Protocol::App, INCOMING_APP_WAITING));
         tasks.spawn(RELAY_TASK, relaying);
         let database = database::settings(config, node.identity.id.as_str())
@@ -151,6 +153,8 @@ impl Traffic {
             &supervisor,
             tasks,
         )?;
+        let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), roles.pages());
+        let holds = (!holds.is_empty()).then(|| relay_holds.get_or_init(|| holds).clone());
         let pages = roles.primary.clone();
         let pages = pages.filter(|_| primary::replicates_sqlite_files(config, application));
         if let Some(directories) = &directories {
@@ -244,8 +248,7 @@ impl Traffic {
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };
-        let gate = |directories| directories::gate(directories, cluster, voter.as_ref());
-        let proxy = proxy.with_response_gate(directories.clone().map(gate));
+        let proxy = proxy.with_response_gate(holds.map(|holds| holds as _));
         let proxy = proxy.run()?;
         Ok(Self {
             core,

@@ -115,6 +115,11 @@ impl Roles {
         ))
     }
 
+    /// What replicates the app's SQLite files, if it has any.
+    pub(super) fn pages(&self) -> Option<Primary> {
+        self.primary.clone().filter(|_| self.only_on_writer)
+    }
+
     /// What the proxy's requests must pass, if anything.
     pub(super) async fn gate(
         &self,
@@ -122,7 +127,7 @@ impl Roles {
         config: &Config,
     ) -> Option<Arc<dyn WriteGate>> {
         let gate = match self.primary.clone() {
-            Some(primary) if self.only_on_writer => writer::pinning_gate(primary),
+            Some(primary) if self.only_on_writer => writer::admitting_gate(primary),
             Some(primary) if self.has_server => primary::gate(primary),
             Some(_) => return None,
             None => database::write_gate(database, config).await?,

@@ -22,7 +22,12 @@ use super::transport::ReadHalf;
 use super::worker::Worker;
 use super::writes::Write;
 use crate::balancer::{FailureKind, Outcome, Picked};
+use crate::gate::GateFuture;
 use crate::http1::{Body, Framing, HeaderSlots, InvalidResponse, Keep, Response};
+
+/// How long the head of a write's response waits for a short body, so that one hold covers both.
+const BODY_WAIT: Duration = Duration::from_millis(2);
+const SHORT_BODY_MAX: u64 = 32 << 10;
 
 /// The progress of an exchange, shared by its upload and its response.
 #[derive(Debug, Default)]
@@ -119,6 +124,8 @@ enum Step {
     Interim(usize),
     Switched(usize),
     Partial,
+    /// A final response whose short body is incomplete. The buffer is unchanged.
+    Short,
 }
 
 impl ResponseRelay<'_> {
@@ -130,9 +137,16 @@ impl ResponseRelay<'_> {
     ) -> Result<Relayed, RelayError> {
         let mut buffer = self.worker.buffers.large();
         let mut begun = None;
+        let mut awaits_body = self.write.is_some() && self.worker.response_gate.is_some();
         let mut head = loop {
-            match self.read_head(&mut buffer)? {
+            match self.read_head(&mut buffer, awaits_body)? {
                 Step::Final(head) => break head,
+                Step::Short => {
+                    awaits_body = false;
+                    let reading = self.read(endpoint, client, &mut buffer, None);
+                    let read = Box::pin(tokio::time::timeout(BODY_WAIT, reading)).await;
+                    read.unwrap_or(Ok(()))?;
+                }
                 Step::Partial => {
                     // The timeout covers the whole head, even if it arrives byte by byte.
                     begun = (!buffer.is_empty()).then(|| begun.unwrap_or(self.timers.now()));
@@ -144,7 +158,7 @@ impl ResponseRelay<'_> {
                 }
                 Step::Switched(mut length) => {
                     if self.may_hold() {
-                        length += self.hold(&mut buffer).await?;
+                        length += self.hold(endpoint, &mut buffer).await?;
                     }
                     self.write(client, &buffer.bytes()[..length]).await?;
                     buffer.consume(length);
@@ -153,7 +167,7 @@ impl ResponseRelay<'_> {
             }
         };
         if self.may_hold() {
-            self.hold(&mut buffer).await?;
+            self.hold(endpoint, &mut buffer).await?;
         }
         self.progress.has_responded.set(true);
         self.write(client, buffer.bytes()).await?;
@@ -171,12 +185,21 @@ impl ResponseRelay<'_> {
         self.write.is_some() || self.worker.response_gate.is_some()
     }
 
+    /// The gate's wait for the bytes that have been read so far.
+    fn ask_gate(&self, endpoint: &ReadHalf<'_>) -> Option<GateFuture<'_, Result<bool, String>>> {
+        let gate = self.worker.response_gate.as_deref();
+        let is_write = self.properties.options.is_write();
+        (gate.filter(|_| endpoint.take_changes())?).hold(self.picked.id(), self.started, is_write)
+    }
+
     /// Holds the head at the front of `buffer` until its changes are replicated. Returns the number of bytes added to it.
-    async fn hold(&self, buffer: &mut Buffer) -> Result<usize, RelayError> {
+    async fn hold(
+        &self,
+        endpoint: &ReadHalf<'_>,
+        buffer: &mut Buffer,
+    ) -> Result<usize, RelayError> {
         const PENDING: &[u8] = b"Basic-Replication: pending\r\n";
-        let (id, gate) = (self.picked.id(), self.worker.response_gate.as_deref());
-        let held =
-            gate.and_then(|gate| gate.hold(id, self.started, self.properties.options.is_write()));
+        let (id, held) = (self.picked.id(), self.ask_gate(endpoint));
         if held.is_none() && self.write.is_none() {
             return Ok(0);
         }
@@ -191,11 +214,9 @@ impl ResponseRelay<'_> {
         Ok(PENDING.len())
     }
 
-    /// Holds the end of a streamed body, because an app may change files after its head, as PHP saves its session.
-    async fn hold_end(&self) -> Result<(), RelayError> {
-        let (id, gate) = (self.picked.id(), self.worker.response_gate.as_deref());
-        let held =
-            gate.and_then(|gate| gate.hold(id, self.started, self.properties.options.is_write()));
+    /// Holds the end of a streamed body, because an app may change data after its head, as PHP saves its session.
+    async fn hold_end(&self, endpoint: &ReadHalf<'_>) -> Result<(), RelayError> {
+        let (id, held) = (self.picked.id(), self.ask_gate(endpoint));
         match super::writes::replicated(self.timers, held, None, id).await {
             Ok(_) => Ok(()),
             Err(_) => {
@@ -279,7 +300,7 @@ impl ResponseRelay<'_> {
     }
 
     /// Parses the head at the front of `buffer`, if complete, and replaces it with the rewritten one.
-    fn read_head(&self, buffer: &mut Buffer) -> Result<Step, RelayError> {
+    fn read_head(&self, buffer: &mut Buffer, awaits_body: bool) -> Result<Step, RelayError> {
         let malformed = |error: String| RelayError::Endpoint(FailureKind::Malformed, error);
         if buffer.is_empty() {
             return Ok(Step::Partial);
@@ -312,6 +333,12 @@ impl ResponseRelay<'_> {
                 return Ok(Step::Interim(scratch.len()));
             }
             _ => {}
+        }
+        if awaits_body
+            && let Framing::Length(length @ ..=SHORT_BODY_MAX) = response.framing
+            && ((buffer.len() - end) as u64) < length
+        {
+            return Ok(Step::Short);
         }
         let mut head = self.write_head(&response, &mut scratch);
         let framing = response.framing;
@@ -393,7 +420,7 @@ impl ResponseRelay<'_> {
                 .await
             {
                 Ok(0) if head.body.may_end() => {
-                    self.hold_end().await?;
+                    self.hold_end(endpoint).await?;
                     if head.delivery.in_chunks {
                         self.write(client, b"0\r\n\r\n").await?;
                     }
@@ -424,7 +451,7 @@ impl ResponseRelay<'_> {
                 buffer.replace_front(0, &scratch);
             }
             if head.body.is_done() {
-                self.hold_end().await?;
+                self.hold_end(endpoint).await?;
             }
             self.write(client, buffer.bytes()).await?;
         }

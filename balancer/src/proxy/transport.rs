@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::net::{TcpStream, tcp};
 use tokio::runtime::Handle;
 
+use crate::gate::ChangeFlag;
 use crate::target::Stream;
 
 /// How long a server may take to close its side of a stream that was dropped.
@@ -42,7 +43,15 @@ impl Transport {
             peeked: None,
             needs_flush: false,
             write_failed: false,
+            changes: None,
         })))
+    }
+
+    pub(super) fn with_flag(self, changes: Option<ChangeFlag>) -> Self {
+        if let Self::Stream(adapter) = &self {
+            adapter.borrow_mut().changes = changes;
+        }
+        self
     }
 
     /// The stream of a transport that has not been used.
@@ -89,6 +98,16 @@ impl Transport {
 }
 
 impl ReadHalf<'_> {
+    /// Whether the bytes since the last call may follow a change that is not replicated.
+    pub(super) fn take_changes(&self) -> bool {
+        match self {
+            Self::Socket(_) => true,
+            Self::Stream(adapter) => {
+                (adapter.borrow().changes.as_ref()).is_none_or(ChangeFlag::take)
+            }
+        }
+    }
+
     /// Waits until a read would not block.
     pub(super) fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
@@ -149,6 +168,7 @@ pub(super) struct Adapter {
     peeked: Option<io::Result<Option<u8>>>,
     needs_flush: bool,
     write_failed: bool,
+    changes: Option<ChangeFlag>,
 }
 
 impl Adapter {

@@ -116,6 +116,10 @@ async fn connect_otherwise(target: &Target, version: HttpVersion) -> io::Result<
         let stream = connect_unix(path).await?.into_std()?;
         return bridge::as_tcp(stream).map(Transport::Socket);
     }
+    if let (Target::Via(way), HttpVersion::Http1) = (target, version) {
+        let (stream, changes) = way.connect_flagged().await?;
+        return Ok(Transport::from_stream(stream).with_flag(changes));
+    }
     target.connect(version).await.map(Transport::from_stream)
 }
 

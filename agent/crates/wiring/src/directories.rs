@@ -2,27 +2,26 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use basic_agent_config::{ApplicationConfig, Config};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
-use basic_balancer::{EndpointId, GateFuture, ResponseGate};
-use basic_directories::{Connect, Directories, Member, Outcome, Stream};
+use basic_balancer::ResponseGate;
+use basic_directories::{Connect, Directories, Member, Stream};
 use basic_membership::{AnnouncedState, Cluster};
-use basic_writer::{Quorum, Voter};
-use tokio::sync::watch;
+use basic_writer::Voter;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::error;
 
 use crate::database;
+use crate::hold::Holds;
 
 pub mod operate;
 pub mod sqlite;
 
 const METHOD: &str = "directories.1";
-const VOTE_WAIT: Duration = Duration::from_secs(10);
 
 /// The settings; `None` on a node without directories.
 pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_directories::Config> {
@@ -89,11 +88,7 @@ pub fn gate(
     cluster: &Cluster,
     voter: Option<&Voter>,
 ) -> Arc<dyn ResponseGate> {
-    Arc::new(Gate {
-        directories,
-        own: EndpointId::new(cluster.identity().id.as_str()),
-        quorum: voter.map(Voter::quorum),
-    })
+    Holds::new(cluster, voter, Some(directories), None)
 }
 
 async fn follow_members(directories: &Directories, cluster: &Cluster, records: &Records) {
@@ -117,57 +112,5 @@ async fn follow_members(directories: &Directories, cluster: &Cluster, records: &
             // The roster has no signal.
             () = sleep(Duration::from_secs(1)) => {}
         }
-    }
-}
-
-#[derive(Debug)]
-struct Gate {
-    directories: Directories,
-    own: EndpointId,
-    quorum: Option<watch::Receiver<Quorum>>,
-}
-
-impl Gate {
-    /// Whether no other node can take over, if need be after the vote that drops a lost standby.
-    async fn may_write_alone(&self) -> bool {
-        let Some(mut quorum) = self.quorum.clone() else {
-            return true;
-        };
-        let is_alone = |quorum: &Quorum| quorum.record.iter().all(|it| it.standbys.is_empty());
-        let decided = quorum.wait_for(|quorum| is_alone(quorum) || !quorum.has_majority());
-        matches!(timeout(VOTE_WAIT, decided).await, Ok(Ok(quorum)) if is_alone(&quorum))
-    }
-}
-
-impl ResponseGate for Gate {
-    fn hold<'a>(
-        &'a self,
-        served_by: &'a EndpointId,
-        sent: Instant,
-        is_write: bool,
-    ) -> Option<GateFuture<'a, Result<bool, String>>> {
-        let (directories, is_own) = (&self.directories, *served_by == self.own);
-        if is_own && directories.is_untouched(sent, is_write) {
-            return None;
-        }
-        Some(Box::pin(async move {
-            let outcome = match is_own {
-                true => directories.hold_here(sent, is_write).await,
-                false => {
-                    directories
-                        .hold_on(served_by.as_str(), sent, is_write)
-                        .await
-                }
-            };
-            match outcome {
-                Outcome::Isolated if is_write && !self.may_write_alone().await => Err(format!(
-                    "{served_by} could not copy the request's files to another node; they may be lost"
-                )),
-                Outcome::Unknown if is_write => Err(format!(
-                    "{served_by} was lost, or its directory wiped, before the request's files were replicated"
-                )),
-                outcome => Ok(outcome == Outcome::Replicated),
-            }
-        }))
     }
 }

@@ -8,7 +8,8 @@
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
-//! - [`directories`]: members, streams, the proxy's response gate and the commands for replicated directories.
+//! - [`directories`]: members, streams and the commands for replicated directories.
+//! - [`hold`]: holds responses until their files and SQLite commits are replicated.
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
@@ -28,6 +29,7 @@ pub mod database;
 pub mod directories;
 pub mod error;
 pub mod health;
+pub mod hold;
 pub mod isolation;
 pub mod namesake;
 pub mod pause;

@@ -150,16 +150,34 @@ pub fn only_on_writer(gate: Arc<dyn WriteGate>) -> Arc<dyn WriteGate> {
 
 /// Pins writes to the writer, and with SQLite holds their responses until a standby has them.
 pub fn pinning_gate(primary: Primary) -> Arc<dyn WriteGate> {
-    Arc::new(Pinning(primary))
+    Arc::new(Pinning {
+        primary,
+        holds: true,
+    })
+}
+
+/// Pins writes to the writer, and leaves their responses to [`crate::hold::Holds`].
+pub fn admitting_gate(primary: Primary) -> Arc<dyn WriteGate> {
+    Arc::new(Pinning {
+        primary,
+        holds: false,
+    })
 }
 
 #[derive(Debug)]
 struct OnlyOnWriter(Arc<dyn WriteGate>);
 
 #[derive(Debug)]
-struct Pinning(Primary);
+struct Pinning {
+    primary: Primary,
+    holds: bool,
+}
 
-struct Pinned(EndpointId, Permit);
+struct Pinned {
+    writer: EndpointId,
+    permit: Permit,
+    holds: bool,
+}
 
 impl WriteGate for OnlyOnWriter {
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
@@ -178,28 +196,31 @@ impl WriteGate for OnlyOnWriter {
 impl WriteGate for Pinning {
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
         Box::pin(async {
-            let permit = self.0.permit().await.map_err(for_client)?;
-            Ok(Box::new(Pinned(EndpointId::new(permit.writer()), permit)) as Box<dyn WritePermit>)
+            let permit = self.primary.permit().await.map_err(for_client)?;
+            Ok(Box::new(Pinned {
+                writer: EndpointId::new(permit.writer()),
+                permit,
+                holds: self.holds,
+            }) as Box<dyn WritePermit>)
         })
     }
 }
 
 impl WritePermit for Pinned {
     fn writer(&self) -> Option<&EndpointId> {
-        Some(&self.0)
+        Some(&self.writer)
     }
 
-    fn replicated<'a>(&'a self, _: &'a EndpointId) -> GateFuture<'a, bool> {
-        Box::pin(async { self.1.acknowledged().await.is_ok() })
+    fn replicated<'a>(&'a self, served_by: &'a EndpointId) -> GateFuture<'a, bool> {
+        Box::pin(async { self.acknowledged(served_by).await.is_ok() })
     }
 
     fn acknowledged<'a>(&'a self, _: &'a EndpointId) -> GateFuture<'a, Result<bool, String>> {
         Box::pin(async {
-            self.1
-                .acknowledged()
-                .await
-                .map(|()| true)
-                .map_err(for_client)
+            if self.holds {
+                self.permit.acknowledged().await.map_err(for_client)?;
+            }
+            Ok(true)
         })
     }
 

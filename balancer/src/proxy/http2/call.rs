@@ -5,6 +5,7 @@
 //! connections (`pool.rs`). A call is retried only if the endpoint indicated, explicitly or
 //! implicitly, that it did not process it.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,7 +20,7 @@ use tokio::io::DuplexStream;
 use super::heads;
 use super::pool::StreamSlot;
 use super::record::Record;
-use super::relay::Upload;
+use super::relay::{ResponseBody, Upload};
 use crate::balancer::{FailureKind, Picked};
 use crate::http1::{self, HeaderSlots, InvalidResponse};
 use crate::proxy::attempts::{Attempt, AttemptError, Requester, Via, send_with_retries};
@@ -48,7 +49,7 @@ pub(super) async fn serve(
     properties: &RequestProperties,
     mut head: request::Parts,
     body: Incoming,
-) -> Result<Response<(Incoming, Picked, StreamSlot)>, Failure> {
+) -> Result<Response<ResponseBody>, Failure> {
     if properties.is_loop {
         return Err(Failure::Loop);
     }
@@ -68,6 +69,7 @@ pub(super) async fn serve(
         },
         upload: Upload::new(session, body),
         head,
+        sent: Cell::new(now),
     };
     let request = retry::Request {
         idempotent: properties.is_idempotent,
@@ -77,7 +79,13 @@ pub(super) async fn serve(
     let mut requester = &call;
     let responded = send_with_retries(worker, timers, options, now, request, &mut requester);
     let ((response, slot), picked) = responded.await?;
-    Ok(response.map(|body| (body, picked, slot)))
+    Ok(response.map(|body| ResponseBody {
+        body,
+        picked,
+        slot,
+        sent: call.sent.get(),
+        is_write: options.is_write(),
+    }))
 }
 
 struct Call<'a> {
@@ -86,6 +94,8 @@ struct Call<'a> {
     options: RequestOptions,
     head: request::Parts,
     upload: Rc<Upload>,
+    /// When the last attempt began.
+    sent: Cell<Instant>,
 }
 
 impl Requester for &Call<'_> {
@@ -96,6 +106,7 @@ impl Requester for &Call<'_> {
         let picked = attempt.picked;
         let worker = &self.record.session.worker;
         self.record.record_attempt(picked);
+        self.sent.set(attempt.started);
         let timeouts = worker.timeouts();
         let slot = pin!(worker.http2_pool.slot(picked, &timeouts));
         let left = attempt.time_left.unwrap_or(Duration::MAX);

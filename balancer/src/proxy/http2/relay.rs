@@ -147,28 +147,40 @@ impl Body for CallUpload {
     }
 }
 
-/// A call's response body.
+/// The body of an endpoint's response, and the attempt that it belongs to.
+pub(super) struct ResponseBody {
+    pub(super) body: Incoming,
+    pub(super) picked: Picked,
+    pub(super) slot: StreamSlot,
+    pub(super) sent: Instant,
+    pub(super) is_write: bool,
+}
+
+type NextFrame = Option<io::Result<Frame<Bytes>>>;
+
+/// A call's response body. Its last frame, which has the call's status, is held like the head.
 pub(super) struct CallDownload {
     body: Incoming,
     picked: Picked,
     /// Holds the stream slot on the endpoint's connection until the call ends.
     _slot: StreamSlot,
+    sent: Instant,
+    is_write: bool,
+    /// Yields the last frame once the gate has released it.
+    held: Option<Pin<Box<dyn Future<Output = NextFrame>>>>,
     record: Record,
     delivery: Delivery,
 }
 
 impl CallDownload {
-    pub(super) fn new(
-        body: Incoming,
-        picked: Picked,
-        slot: StreamSlot,
-        record: Record,
-        delivery: Delivery,
-    ) -> Self {
+    pub(super) fn new(response: ResponseBody, record: Record, delivery: Delivery) -> Self {
         let mut this = Self {
-            body,
-            picked,
-            _slot: slot,
+            body: response.body,
+            picked: response.picked,
+            _slot: response.slot,
+            sent: response.sent,
+            is_write: response.is_write,
+            held: None,
             record,
             delivery,
         };
@@ -176,6 +188,40 @@ impl CallDownload {
             this.end();
         }
         this
+    }
+
+    fn poll_released(&mut self, cx: &mut Context<'_>) -> Poll<NextFrame> {
+        loop {
+            if let Some(held) = &mut self.held {
+                let frame = ready!(held.as_mut().poll(cx));
+                self.held = None;
+                if let Some(Err(_)) = frame {
+                    self.record.session.worker.metrics.responses_cut.add_one();
+                }
+                return Poll::Ready(frame);
+            }
+            let frame = ready!(poll_whole_frame(&mut self.body, cx));
+            let worker = &self.record.session.worker;
+            if let Some(Err(error)) = &frame {
+                let error = error.to_string();
+                let outcome = Outcome::Failed(FailureKind::CutShort, &error);
+                (worker.balancer).record(Instant::now(), &self.picked, outcome);
+                worker.metrics.responses_cut.add_one();
+            }
+            let is_held = |_: &_| !self.delivery.is_whole && ends_with(&frame, &self.body);
+            let Some(gate) = worker.response_gate.as_ref().filter(is_held).cloned() else {
+                return Poll::Ready(frame);
+            };
+            let (id, sent, is_write) = (self.picked.id().clone(), self.sent, self.is_write);
+            self.held = Some(Box::pin(async move {
+                if let Some(held) = gate.hold(&id, sent, is_write)
+                    && let Err(detail) = held.await
+                {
+                    return Some(Err(io::Error::other(detail)));
+                }
+                frame
+            }));
+        }
     }
 
     /// Records that the whole body was handed to hyper.
@@ -194,16 +240,7 @@ impl Body for CallDownload {
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = &mut *self;
-        let frame = ready!(poll_whole_frame(&mut this.body, cx));
-        if let Some(Err(error)) = &frame {
-            let error = error.to_string();
-            let outcome = Outcome::Failed(FailureKind::CutShort, &error);
-            let worker = &this.record.session.worker;
-            worker
-                .balancer
-                .record(Instant::now(), &this.picked, outcome);
-            worker.metrics.responses_cut.add_one();
-        }
+        let frame = ready!(this.poll_released(cx));
         let length = frame
             .as_ref()
             .and_then(|frame| frame.as_ref().ok()?.data_ref().map(Bytes::len));
@@ -216,7 +253,7 @@ impl Body for CallDownload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.held.is_none() && self.body.is_end_stream()
     }
 }
 

@@ -104,9 +104,9 @@ async fn serve_call(
     delivery: Delivery,
 ) -> io::Result<Response<Reply>> {
     match call::serve(&record, properties, head, body).await {
-        Ok(response) => Ok(response.map(|(body, picked, slot)| {
-            Either::Right(CallDownload::new(body, picked, slot, record, delivery))
-        })),
+        Ok(response) => {
+            Ok(response.map(|body| Either::Right(CallDownload::new(body, record, delivery))))
+        }
         Err(Failure::Stopped) => Err(io::ErrorKind::ConnectionAborted.into()),
         Err(failure) => {
             let worker = &record.session.worker;

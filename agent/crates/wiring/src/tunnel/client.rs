@@ -14,16 +14,19 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use basic_balancer::{
+    ChangeFlag, Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way,
+};
 use basic_membership::{Member, NodeId};
 use bytes::Bytes;
 use h2::client::SendRequest;
-use http::StatusCode;
 use http::uri::Scheme;
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-use super::connection::{self, APP_TLS, REASON, STREAMS};
+use super::connection::{self, APP_TLS, MARKS, REASON, STREAMS};
+use super::marks::Marked;
 use super::stream::Tunnel;
 use crate::peers::connect_to;
 use basic_agent_peer::{Connector, Protocol};
@@ -143,19 +146,37 @@ impl TunnelClient {
             permits: Arc::new(Semaphore::new(STREAMS as usize)),
         })
     }
+
+    async fn request(&self, request: Request<()>) -> io::Result<(Tunnel, HeaderMap)> {
+        let (sender, permit) = self.reserve().await?;
+        let opened = open_stream(request, sender, permit).await;
+        let (tunnel, headers) = opened.map_err(|error| {
+            io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
+        })?;
+        (self.is_tls).store(headers.contains_key(APP_TLS), Ordering::Relaxed);
+        Ok((tunnel, headers))
+    }
 }
 
 impl Connect for TunnelClient {
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
-            let (sender, permit) = self.reserve().await?;
-            let (tunnel, is_tls) = open_stream(version, sender, permit)
-                .await
-                .map_err(|error| {
-                    io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
-                })?;
-            self.is_tls.store(is_tls, Ordering::Relaxed);
+            let (tunnel, _) = self.request(connection::request(version)).await?;
             Ok(Box::new(tunnel) as Box<dyn Stream>)
+        })
+    }
+
+    fn connect_flagged(&self) -> ConnectingFlagged<'_> {
+        Box::pin(async {
+            let mut request = connection::request(HttpVersion::Http1);
+            request.headers_mut().insert(MARKS, HeaderValue::from(1));
+            let (tunnel, headers) = self.request(request).await?;
+            let flag = headers.contains_key(MARKS).then(ChangeFlag::default);
+            let stream: Box<dyn Stream> = match flag.clone() {
+                Some(flag) => Box::new(Marked::new(tunnel, flag)),
+                None => Box::new(tunnel),
+            };
+            Ok((stream, flag))
         })
     }
 
@@ -167,15 +188,15 @@ impl Connect for TunnelClient {
     }
 }
 
-/// Opens a stream to the app, and returns it with whether the app speaks TLS. An error's text is printable.
+/// Opens a stream to the app, and returns it with the response's headers. An error's text is printable.
 /// If the agent is at its connection limit, the error is [`io::ErrorKind::ResourceBusy`].
 pub(super) async fn open_stream(
-    version: HttpVersion,
+    request: Request<()>,
     mut sender: SendRequest<Bytes>,
     permit: OwnedSemaphorePermit,
-) -> io::Result<(Tunnel, bool)> {
+) -> io::Result<(Tunnel, HeaderMap)> {
     let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
-    let sent = sender.send_request(connection::request(version), false);
+    let sent = sender.send_request(request, false);
     let (response, send) = sent.map_err(|error| refused(error.to_string()))?;
     let response = response.await;
     let response =
@@ -194,8 +215,8 @@ pub(super) async fn open_stream(
         let text = format!("cannot connect to its app: {reason}");
         return Err(io::Error::new(kind, text));
     }
-    let is_tls = response.headers().contains_key(APP_TLS);
-    Ok((Tunnel::new(send, response.into_body(), permit), is_tls))
+    let (head, body) = response.into_parts();
+    Ok((Tunnel::new(send, body, permit), head.headers))
 }
 
 #[cfg(test)]

@@ -36,6 +36,8 @@ const HEADER_BYTES_MAX: u32 = 4 * 1024;
 const ALPN: &str = "alpn";
 /// A response header that is present if the app speaks TLS.
 pub(super) const APP_TLS: &str = "app-tls";
+/// A request header that accepts [`super::marks`], and a response header that announces them.
+pub(super) const MARKS: &str = "marks";
 /// The response header that explains why the app is unreachable.
 pub(super) const REASON: &str = "reason";
 

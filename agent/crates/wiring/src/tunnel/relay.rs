@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroUsize;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_balancer::{HttpVersion, Stream, Target};
@@ -32,8 +32,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{self, APP_TLS, REASON};
+use super::connection::{self, APP_TLS, MARKS, REASON};
+use super::marks::Marker;
 use super::stream::Tunnel;
+use crate::hold::Holds;
 use basic_agent_peer::Incoming;
 
 /// The maximum length of the [`REASON`] header's value.
@@ -56,6 +58,7 @@ pub struct Relay {
     permits: Arc<Semaphore>,
     stopping: watch::Receiver<bool>,
     threads_max: Option<NonZeroUsize>,
+    holds: Arc<OnceLock<Arc<Holds>>>,
 }
 
 /// A single-threaded runtime on its own thread. Dropping it stops the thread.
@@ -95,6 +98,7 @@ impl Relay {
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             stopping,
             threads_max: None,
+            holds: Arc::default(),
         }
     }
 
@@ -103,6 +107,11 @@ impl Relay {
     pub fn with_threads(mut self, threads_max: Option<NonZeroUsize>) -> Self {
         self.threads_max = threads_max;
         self
+    }
+
+    /// Once this is set, new streams tell the proxies which responses they may release.
+    pub fn holds(&self) -> Arc<OnceLock<Arc<Holds>>> {
+        self.holds.clone()
     }
 
     /// Serves the peers that ask for the app.
@@ -194,9 +203,18 @@ impl Relay {
         if self.app.scheme() == Scheme::HTTPS {
             response.headers_mut().insert(APP_TLS, HeaderValue::from(1));
         }
+        let holds = (self.holds.get()).filter(|_| request.headers().contains_key(MARKS));
+        let marker = holds.map(|holds| Marker::new(holds.clone()));
+        if marker.is_some() {
+            response.headers_mut().insert(MARKS, HeaderValue::from(1));
+        }
         if let Ok(to_peer) = respond.send_response(response, false) {
-            self.copy(Tunnel::new(to_peer, request.into_body(), permit), app)
-                .await;
+            self.copy(
+                Tunnel::new(to_peer, request.into_body(), permit),
+                app,
+                marker,
+            )
+            .await;
         }
     }
 
@@ -210,12 +228,12 @@ impl Relay {
 
     /// Copies bytes in both directions until both sides have closed, one fails, or the idle timeout
     /// expires.
-    async fn copy(&self, peer: impl Stream, app: Box<dyn Stream>) {
+    async fn copy(&self, peer: impl Stream, app: Box<dyn Stream>, marker: Option<Marker>) {
         let traffic = Traffic::default();
         let (from_peer, to_peer) = split(peer);
         let (from_app, to_app) = split(app);
         let requests = copy_requests(from_peer, to_app, &traffic);
-        let responses = copy_responses(from_app, to_peer, &traffic);
+        let responses = copy_responses(from_app, to_peer, marker, &traffic);
         let mut both = pin!(async { tokio::try_join!(requests, responses) });
         let mut stopping = self.stopping.clone();
         loop {
@@ -299,12 +317,18 @@ async fn copy_requests(
 async fn copy_responses(
     mut app: impl AsyncRead + Unpin,
     mut peer: impl AsyncWrite + Unpin,
+    mut marker: Option<Marker>,
     traffic: &Traffic,
 ) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(CHUNK);
     loop {
         buffer.clear();
-        if app.read_buf(&mut buffer).await? == 0 {
+        let length = match &mut marker {
+            Some(marker) => marker.read(&mut app, &mut buffer).await?,
+            None => app.read_buf(&mut buffer).await?,
+        };
+        if length == 0 {
+            peer.write_all(&buffer).await?;
             return peer.shutdown().await;
         }
         traffic.is_responding.store(true, Ordering::Relaxed);

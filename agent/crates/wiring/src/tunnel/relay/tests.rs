@@ -45,7 +45,12 @@ async fn opened(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
     let (sender, connection) = soon(connection::open(near)).await.unwrap();
     tokio::spawn(connection);
     let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-    let opened = soon(open_stream(HttpVersion::Http1, sender, permit)).await;
+    let opened = soon(open_stream(
+        connection::request(HttpVersion::Http1),
+        sender,
+        permit,
+    ))
+    .await;
     (opened.map(|(tunnel, _)| tunnel), task)
 }
 

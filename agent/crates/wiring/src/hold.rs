@@ -1,0 +1,134 @@
+//! Holds responses until their files and SQLite commits are replicated.
+//!
+//! The node that has served a response decides. Its own proxy asks it directly. Another node's proxy gets the decision
+//! with the response's bytes (`tunnel/marks.rs`), and asks in a second round trip only if that is not a release.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basic_balancer::{EndpointId, GateFuture, ResponseGate};
+use basic_directories::{Directories, Outcome};
+use basic_membership::Cluster;
+use basic_primary::Primary;
+use basic_writer::{Quorum, Voter};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::tunnel::marks::Changes;
+
+const VOTE_WAIT: Duration = Duration::from_secs(10);
+
+/// Everything that a response may have to wait for.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Holds {
+    own: EndpointId,
+    directories: Option<Directories>,
+    pages: Option<Primary>,
+    quorum: Option<watch::Receiver<Quorum>>,
+}
+
+impl Holds {
+    /// With a voter, a write whose files are on no other node is not acknowledged, unless the writer has no standby.
+    pub fn new(
+        cluster: &Cluster,
+        voter: Option<&Voter>,
+        directories: Option<Directories>,
+        primary: Option<Primary>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            own: EndpointId::new(cluster.identity().id.as_str()),
+            directories,
+            pages: primary.filter(Primary::holds_responses),
+            quorum: voter.map(Voter::quorum),
+        })
+    }
+
+    /// Whether no response ever waits.
+    pub fn is_empty(&self) -> bool {
+        self.directories.is_none() && self.pages.is_none()
+    }
+
+    /// Returns whether every serving node has the files.
+    async fn hold_files(
+        &self,
+        served_by: &EndpointId,
+        sent: Instant,
+        is_write: bool,
+    ) -> Result<bool, String> {
+        let outcome = match &self.directories {
+            None => Outcome::Replicated,
+            Some(_) if *served_by == self.own && self.has_same_files(sent, is_write) => {
+                Outcome::Replicated
+            }
+            Some(files) if *served_by == self.own => files.hold_here(sent, is_write).await,
+            Some(files) => files.hold_on(served_by.as_str(), sent, is_write).await,
+        };
+        match outcome {
+            Outcome::Isolated if is_write && !self.may_write_alone().await => Err(format!(
+                "{served_by} could not copy the request's files to another node; they may be lost"
+            )),
+            Outcome::Unknown if is_write => Err(format!(
+                "{served_by} was lost, or its directory wiped, before the request's files were replicated"
+            )),
+            outcome => Ok(outcome == Outcome::Replicated),
+        }
+    }
+
+    fn has_same_files(&self, since: Instant, is_write: bool) -> bool {
+        (self.directories.iter()).all(|files| files.is_untouched(since, is_write))
+    }
+
+    fn is_released(&self, since: Instant, is_write: bool) -> bool {
+        self.has_same_files(since, is_write) && self.pages.iter().all(|it| it.is_durable(since))
+    }
+
+    /// Whether no other node can take over, if need be after the vote that drops a lost standby.
+    async fn may_write_alone(&self) -> bool {
+        let Some(mut quorum) = self.quorum.clone() else {
+            return true;
+        };
+        let is_alone = |quorum: &Quorum| quorum.record.iter().all(|it| it.standbys.is_empty());
+        let decided = quorum.wait_for(|quorum| is_alone(quorum) || !quorum.has_majority());
+        matches!(timeout(VOTE_WAIT, decided).await, Ok(Ok(quorum)) if is_alone(&quorum))
+    }
+}
+
+impl ResponseGate for Holds {
+    fn hold<'a>(
+        &'a self,
+        served_by: &'a EndpointId,
+        sent: Instant,
+        is_write: bool,
+    ) -> Option<GateFuture<'a, Result<bool, String>>> {
+        if *served_by == self.own && self.is_released(sent, is_write) {
+            return None;
+        }
+        Some(Box::pin(async move {
+            // The files come first, because a new database is found among them.
+            let is_replicated = self.hold_files(served_by, sent, is_write).await?;
+            if let Some(pages) = &self.pages {
+                let held = pages.hold(served_by.as_str(), sent).await;
+                held.map_err(crate::writer::for_client)?;
+            }
+            Ok(is_replicated)
+        }))
+    }
+}
+
+/// Only the proxy knows whether a request is a write, which the wait for files depends on. So that wait is left to it.
+impl Changes for Holds {
+    fn are_replicated(&self, since: Instant) -> bool {
+        self.is_released(since, true)
+    }
+
+    fn replicated(&self, since: Instant) -> GateFuture<'_, bool> {
+        Box::pin(async move {
+            match &self.pages {
+                _ if !self.has_same_files(since, true) => false,
+                Some(pages) => pages.hold(self.own.as_str(), since).await.is_ok(),
+                None => true,
+            }
+        })
+    }
+}
