@@ -15,7 +15,11 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import pytest
+
 import file_app
+import storage_app
+from differential import TABLE, pair_of
 from engines import Sqlite
 from namespaces import Namespace
 from support import Process, request, run, wait
@@ -55,12 +59,12 @@ def own_status(node):
     return next(each for each in nodes if each["node"] == node.name)["directories"][0]
 
 
-def cpu(*processes):
+def cpu(*processes, children=True):
     """The CPU seconds of the processes, and of the children that they still have."""
     pids, ticks = [process.child.pid for process in processes], 0
     for pid in pids:
         ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rsplit(")")[-1].split()[11:13]))
-        pids += run("pgrep", "-P", pid, code=None).split()
+        pids += run("pgrep", "-P", pid, code=None).split() if children else []
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
@@ -217,29 +221,71 @@ def test_sparse_file(agents):
     report("a sparse file of 10 GB", f"{figures}, {memory(second)}")
 
 
-def test_sqlite_transactions(directory):
+def load(hosts, host, port, *options):
+    """Returns the requests per second of 8 clients, and the agents' CPU time for each in µs."""
+    agents = [each.agent for each in hosts]
+    before = cpu(*agents, children=False)
+    with host.network:
+        output = run("wrk", "-t1", "-c8", "-d3s", *options, f"http://127.0.0.1:{port}/health")
+    assert "Non-2xx" not in output, output
+    count = int(re.search(r"(\d+) requests in", output)[1])
+    rate = float(re.search(r"Requests/sec:\s*(\S+)", output)[1])
+    return rate, 1e6 * (cpu(*agents, children=False) - before) / count
+
+
+def compare_loads(what, hosts, alone, *options):
+    """Three rounds on the app alone, and through the proxies of the writer and of a standby."""
+    targets = [(hosts[0], alone), *((host, host.proxy) for host in hosts[:2])]
+    rounds = [[load(hosts, *target, *options) for target in targets] for _ in range(3)]
+    for index, name in ((1, "the writer"), (2, "a standby")):
+        ratios = sorted(f"{each[index][0] / each[0][0]:.2f}x" for each in rounds)
+        rate, spent = map(statistics.median, zip(*(each[index] for each in rounds), strict=True))
+        figures = f"{rate:.0f}/s, {', '.join(ratios)} of the app alone, {spent:.0f} µs of agent CPU"
+        report(f"{what} through {name}", figures)
+
+
+def test_sqlite_requests(directory):
     script = directory / "insert.lua"
     script.write_text('wrk.method = "POST"; wrk.body = "INSERT INTO t VALUES (randomblob(100))"')
-
-    def rate(host, port):
-        with host.network:
-            output = run("wrk", "-t1", "-c8", "-d4s", "-s", script, f"http://127.0.0.1:{port}/")
-        assert "Non-2xx" not in output, output
-        return float(re.search(r"Requests/sec:\s*(\S+)", output)[1])
-
     with writer_hosts(directory) as hosts:
         writer, table = hosts[0], "CREATE TABLE t (body BLOB)"
+        for host in hosts:
+            host.settings["app"]["command"].append("FULL")
         hosts.start(table)
         # The same app on a file and a port that the agent knows nothing of.
         alone = Sqlite(directory / "alone")
         alone.sql("PRAGMA journal_mode = WAL", table)
         with writer.network:
-            writer.app.start(sys.executable, APP, alone.path, 8000)
+            writer.app.start(sys.executable, APP, alone.path, 8000, "FULL")
             wait(request, 8000, "/")
-        for _ in range(3):
-            plain, replicated = rate(writer, 8000), rate(writer, writer.proxy)
-            figures = f"{replicated:.0f} against {plain:.0f} alone, {replicated / plain:.2f}x"
-            report("SQLite transactions per second on three nodes", figures)
+        compare_loads("a GET with SQLite", hosts, 8000)
+        compare_loads("an insert", hosts, 8000, "-s", script)
+
+
+@pytest.mark.parametrize("has_directories", [True, False])
+def test_unchanged_response_from_the_writer(directory, has_directories):
+    with pair_of(directory, "writer") as pair:
+        for host in pair.hosts if not has_directories else []:
+            host.settings["app"].update(directories=[], dismiss=[str(host.files)])
+        pair.start()
+        what = f"a GET {'with' if has_directories else 'without'} directories"
+        compare_loads(what, pair.hosts, pair.hosts[0].app_port)
+
+
+def test_idle_databases(directory):
+    with pair_of(directory, "writer") as pair:
+        pair.start()
+        hosts, names = pair.hosts, [f"{number}.db" for number in range(400)]
+        for count in (0, len(names)):
+            for name in names[:count]:
+                storage_app.apply(hosts[0].files, "sql", name, "PRAGMA journal_mode = WAL", TABLE)
+            wait(lambda c=count: all(len(list(h.files.glob("*.db"))) == c for h in hosts))
+            time.sleep(15)
+            before = [cpu(host.agent, children=False) for host in hosts]
+            time.sleep(10)
+            after = [cpu(host.agent, children=False) for host in hosts]
+            shares = [f"{10 * (b - a):.1f} %" for a, b in zip(before, after, strict=True)]
+            report(f"idle CPU of the writer and the standbys with {count} databases", shares)
 
 
 def test_edit_of_a_large_file(agents):

@@ -12,6 +12,7 @@ import pytest
 pytest.register_assert_rewrite(
     "applications",
     "dashboard",
+    "differential",
     "django_app",
     "engines",
     "history",

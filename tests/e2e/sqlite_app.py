@@ -1,4 +1,4 @@
-"""An app that keeps a pool of SQLite connections open: sqlite_app.py PATH PORT
+"""An app that keeps a pool of SQLite connections open: sqlite_app.py PATH PORT [SYNCHRONOUS]
 
 A POST to / runs its statements in one transaction, and a POST to /each runs them one by one. The
 response is 409 if a constraint refused them, and 500 after any other error.
@@ -10,11 +10,11 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from queue import SimpleQueue
 
-PATH, PORT = sys.argv[1:]
+PATH, PORT, SYNCHRONOUS, *_ = *sys.argv[1:], "NORMAL"
 pool = SimpleQueue()
 for _ in range(4):
     opened = sqlite3.connect(PATH, timeout=30, isolation_level=None, check_same_thread=False)
-    opened.execute("PRAGMA synchronous = NORMAL")
+    opened.execute(f"PRAGMA synchronous = {SYNCHRONOUS}")
     pool.put(opened)
 
 
