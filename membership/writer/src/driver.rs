@@ -3,7 +3,7 @@
 //! Each node connects to every other and reads the messages meant for it, so it is the reader that
 //! notices a silent connection. A message is a big-endian 32-bit length and that many bytes of JSON.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -14,21 +14,21 @@ use futures_util::future::BoxFuture;
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc as channel, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::disk::DiskProbe;
 use crate::log::json;
+use crate::mesh::follow_peers;
+use crate::quorum::Quorum;
 use crate::record::Record;
-use crate::register::{Members, Message, Quorum, Register, SILENCE_MAX, TICK};
+use crate::register::{Members, Message, Register, SILENCE_MAX, TICK};
 
 /// Messages beyond these bounds are dropped. Every message is repeated in some form.
 const EVENTS_MAX: usize = 1024;
 const OUTGOING_MAX: usize = 64;
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Nodes that begin to stop within this time of each other stop together.
-const JOINT_STOP_WINDOW: Duration = Duration::from_millis(1500);
+pub(crate) const JOINT_STOP_WINDOW: Duration = Duration::from_millis(1500);
 
 /// A private, authenticated connection to another agent.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -48,7 +48,7 @@ pub struct Voter {
     events: mpsc::SyncSender<Event>,
     inputs: watch::Sender<Inputs>,
     quorum: watch::Sender<Quorum>,
-    /// When the input was read on which `quorum` rests.
+    /// When the majority on which `quorum` rests was last heard.
     observed: watch::Sender<Instant>,
 }
 
@@ -94,7 +94,7 @@ impl Voter {
             }
             tokio::select! {
                 _ = ended.recv() => {}
-                () = this.follow_members(connect) => {}
+                () = this.follow_voters(connect) => {}
             }
         };
         (voter, task)
@@ -105,7 +105,7 @@ impl Voter {
         self.quorum.subscribe()
     }
 
-    /// How old [`Voter::quorum`] is. It stops changing while the disk does not respond.
+    /// How old [`Voter::quorum`] is. It grows while the disk, or a majority of the voters, is silent.
     pub fn age(&self) -> Duration {
         self.observed.borrow().elapsed()
     }
@@ -174,17 +174,7 @@ impl Voter {
     /// stopping, it waits for the writer instead, whose last writes need their standbys.
     pub async fn leave(&self) {
         self.change(|inputs| inputs.leaving = true);
-        let is_done = |quorum: &Quorum| match &quorum.record {
-            Some(Record { writer, .. }) if quorum.is_frozen => {
-                *writer == quorum.node || !quorum.connected.contains(writer)
-            }
-            _ => {
-                !quorum.voters.contains(&quorum.node)
-                    || !quorum.has_majority()
-                    || quorum.staying == 0
-            }
-        };
-        let _ = self.quorum().wait_for(is_done).await;
+        let _ = self.quorum().wait_for(Quorum::has_left).await;
     }
 
     /// Sends the named peer its messages, on a connection that it has opened.
@@ -212,29 +202,19 @@ impl Voter {
         let _ = self.events.try_send(event);
     }
 
-    async fn follow_members(&self, connect: Connect) {
-        let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
-        loop {
-            while let Some(Ok(peer)) = tasks.try_join_next() {
-                followed.remove(&peer);
+    async fn follow_voters(&self, connect: Connect) {
+        let expected = || Vec::from_iter(self.inputs.borrow().members.expected.clone());
+        let follow = |peer: String| {
+            let (this, connect) = (self.clone(), connect.clone());
+            async move {
+                if let Err(error) = this.follow(&peer, &connect).await {
+                    tracing::debug!(%error, peer, "no votes from a peer");
+                }
+                this.notify(Event::Disconnected(peer));
+                false
             }
-            let expected = self.inputs.borrow().members.expected.clone();
-            for peer in expected
-                .into_iter()
-                .filter(|peer| followed.insert(peer.clone()))
-            {
-                let (this, connect) = (self.clone(), connect.clone());
-                tasks.spawn(async move {
-                    if let Err(error) = this.follow(&peer, &connect).await {
-                        tracing::debug!(%error, peer, "no votes from a peer");
-                    }
-                    this.notify(Event::Disconnected(peer.clone()));
-                    sleep(RECONNECT_DELAY).await;
-                    peer
-                });
-            }
-            sleep(TICK).await;
-        }
+        };
+        follow_peers(expected, follow).await;
     }
 
     async fn follow(&self, peer: &str, connect: &Connect) -> io::Result<()> {
@@ -301,6 +281,8 @@ fn run(
             (current.stall, current.is_paused) = (known.stall.clone(), known.is_paused);
             std::mem::replace(known, current) != *known
         });
-        observed.send_replace(now);
+        if let Some(heard) = register.heard(now) {
+            observed.send_replace(heard);
+        }
     }
 }

@@ -10,26 +10,37 @@
 //!    and it has caught up with the positions that they reported with it.
 //!
 //! From the inside out:
-//! - `record`: the data.
-//! - `election` and `standbys`: the rules above, as proposals for the record. No IO.
+//! - `record`, `quorum`, `report`: the data, and what a store reports.
+//! - `election`, `inputs` and `standbys`: the rules above, as proposals for the record and goals for
+//!   the store. No IO.
+//! - `lease`: where the app and the jobs may run. No IO.
 //! - `register`, `log` and `voters`: the record on Raft, and who votes. No IO.
-//! - `driver` and `disk`: the threads and the connections behind [`Voter`].
+//! - `driver`, `mesh` and `disk`: the threads and the connections behind [`Voter`].
 //!
 //! What is replicated, and how, is not known here. Neither are gossip, TLS and HTTP.
 
 mod disk;
 mod driver;
 mod election;
+mod inputs;
+mod lease;
 mod log;
+mod mesh;
+mod quorum;
 mod record;
 mod register;
-mod standbys;
+mod report;
 #[cfg(test)]
-mod tests;
+mod simulation;
+mod standbys;
 mod voters;
 
 pub use driver::{Connect, Save, Stream, Voter};
-pub use election::{Election, Health, Position, Report, Reports};
+pub use election::{Election, Goal};
+pub use lease::{Clearance, Lease};
+pub use mesh::follow_peers;
+pub use quorum::Quorum;
 pub use record::{Node, Phase, Record, Version};
-pub use register::{Members, Message, Quorum, Register, TICK};
+pub use register::{Members, Message, Register, TICK};
+pub use report::{Health, Position, Report, Reports};
 pub use standbys::{Confirmation, STANDBYS_MAX};

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::standbys::STANDBYS_MAX;
+
 /// One node with one data directory. A node that loses its directory gets a new id, and so inherits
 /// neither its vote nor its place among the standbys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -144,6 +146,39 @@ impl Record {
     /// The nodes that together have every acknowledged write.
     pub fn holders(&self) -> impl Iterator<Item = &Node> {
         [self.last_writer()].into_iter().chain(&self.standbys)
+    }
+
+    /// The node to which the writer is handing over.
+    pub fn successor(&self) -> Option<&Node> {
+        match &self.phase {
+            Phase::Draining { successor } => Some(successor),
+            _ => None,
+        }
+    }
+
+    /// Whether `node` is a holder, or is not needed as one. A rolling restart stops the next
+    /// node once this one is ready, so it must be a standby by then.
+    pub fn has_placed(&self, node: &Node) -> bool {
+        self.holders().any(|holder| holder == node) || self.standbys.len() >= STANDBYS_MAX
+    }
+
+    /// Whether `proposer` may propose `next`. These are the invariants of every vote.
+    pub(crate) fn allows(&self, next: &Self, proposer: &Node) -> bool {
+        let is_valid = match &next.phase {
+            // The holders stay until the successor has collected their writes.
+            Phase::Fencing { former } => {
+                next.version.term > self.version.term
+                    && former == self.last_writer()
+                    && next.standbys == self.standbys
+            }
+            _ => {
+                next.version.term == self.version.term
+                    && next.writer == self.writer
+                    && self.writer == *proposer
+                    && !next.standbys.contains(&next.writer)
+            }
+        };
+        is_valid && next.version.follows(&self.version)
     }
 
     pub(crate) fn next(&self, phase: Phase) -> Self {

@@ -4,6 +4,7 @@
 //! Every node, voter or not, sends all others the newest state that it knows and the change that it
 //! wants. So proposals need no retries, and a node that does not vote needs no log.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use crate::log::{Log, json};
+use crate::quorum::Quorum;
 use crate::record::{Agreed, Group, Node, Record, Version};
 use crate::voters::{Candidate, Step, next_step};
 
@@ -25,6 +27,8 @@ const ELECTION_TICKS: usize = 8;
 const HEARTBEAT_TICKS: usize = 2;
 /// A proposal that has not taken effect is submitted again, by every voter that receives it.
 const RESUBMIT_TICKS: usize = 5;
+/// How long the only voter waits for absent peers after its start.
+const LISTENING_TICKS: usize = 15;
 /// A peer that is silent for this long counts as disconnected.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// The version of the stored state.
@@ -38,34 +42,6 @@ pub struct Members {
     pub expected: BTreeSet<String>,
     /// The nodes that an operator has removed.
     pub removed: BTreeSet<String>,
-}
-
-/// What one node knows about the record and its voters.
-#[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
-pub struct Quorum {
-    /// This node.
-    pub node: Node,
-    /// The newest record that this node knows.
-    pub record: Option<Record>,
-    /// The current voters.
-    pub voters: BTreeSet<Node>,
-    /// This node and its connected peers.
-    pub connected: BTreeSet<Node>,
-    /// The witnesses among those.
-    pub witnesses: BTreeSet<String>,
-    /// How many of the connected nodes are not stopping.
-    pub(crate) staying: usize,
-    /// The nodes that an operator has removed.
-    pub removed: BTreeSet<String>,
-    /// Why it cannot store its state. Until it can, it neither votes nor counts as fenced.
-    pub failure: Option<String>,
-    /// Which of its disks completes no syncs.
-    pub stall: Option<String>,
-    /// An operator has paused automatic failover.
-    pub is_paused: bool,
-    /// All nodes are stopping together, so the record stays as it is.
-    pub(crate) is_frozen: bool,
 }
 
 /// A message between two registers.
@@ -114,24 +90,6 @@ pub struct Register {
     /// The greeting as last sent, and the proposal as last submitted. Ticks clear them.
     sent: Option<Hello>,
     submitted: Option<Version>,
-}
-
-impl Quorum {
-    /// The id for this node's [`crate::Report`]. It has none while its disk cannot take writes,
-    /// unless it is a writer that no other node could replace.
-    pub fn id(&self) -> Option<u64> {
-        let is_irreplaceable = self.record.as_ref().is_some_and(|record| {
-            record.writer == self.node
-                && (record.standbys.is_empty() || self.voters.len() == 1 || self.is_paused)
-        });
-        let is_able = self.failure.is_none() && (self.stall.is_none() || is_irreplaceable);
-        is_able.then_some(self.node.id)
-    }
-
-    /// Whether most voters are connected.
-    pub fn has_majority(&self) -> bool {
-        2 * self.voters.intersection(&self.connected).count() > self.voters.len()
-    }
 }
 
 impl Register {
@@ -222,7 +180,9 @@ impl Register {
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             .to_be_bytes()[0];
         raft.set_randomized_election_timeout(ELECTION_TICKS + usize::from(draw) % ELECTION_TICKS);
-        self.raft.tick();
+        if !self.is_only_voter() {
+            self.raft.tick();
+        }
         self.sent
             .take_if(|_| self.ticks.is_multiple_of(HEARTBEAT_TICKS));
         if self.ticks.is_multiple_of(RESUBMIT_TICKS) {
@@ -244,6 +204,10 @@ impl Register {
             && Some(record.version.group) > self.group()
         {
             self.found(record);
+        }
+        if self.is_only_voter() && self.raft.raft.state != StateRole::Leader && self.has_listened()
+        {
+            self.raft.campaign().expect("a single voter can campaign");
         }
         let mut messages = self.run_raft();
         if self.raft.raft.state == StateRole::Leader {
@@ -284,6 +248,18 @@ impl Register {
         }
     }
 
+    /// When this node last heard from a majority of the voters, itself included.
+    pub(crate) fn heard(&self, now: Instant) -> Option<Instant> {
+        let voters = &self.own.known.as_ref()?.voters;
+        let heard = |voter: &Node| match self.peers.get(&voter.name) {
+            Some((hello, at)) => (hello.id == voter.id).then_some(*at),
+            None => (voter.id == self.own.id).then_some(now),
+        };
+        let mut times: Vec<_> = voters.iter().filter_map(heard).collect();
+        times.sort_by_key(|at| Reverse(*at));
+        times.get(voters.len() / 2).copied()
+    }
+
     fn node(&self) -> Node {
         Node::new(&self.name, self.own.id)
     }
@@ -304,29 +280,49 @@ impl Register {
         if message.msg_type == MessageType::MsgHeartbeat
             && message.commit > self.raft.raft.raft_log.last_index()
         {
-            warn!("the data directory is older than this node's last vote; voting as a new node");
-            self.own.id += message.commit;
-            self.raft = start_raft(self.own.id, Log::default());
-            return;
+            return self.vote_as_new_node(message.commit);
         }
         // An error means that the sender is not a voter, or that there is no leader.
         let _ = self.raft.step(message);
     }
 
+    fn vote_as_new_node(&mut self, index: u64) {
+        warn!("the data directory is older than this node's last vote; voting as a new node");
+        self.own.id += index;
+        self.raft = start_raft(self.own.id, Log::default());
+    }
+
+    fn is_only_voter(&self) -> bool {
+        let applied = self.raft.store().applied.as_ref();
+        applied.is_some_and(|applied| applied.voters.iter().all(|voter| voter.id == self.own.id))
+    }
+
+    fn hears_all(&self) -> bool {
+        (self.members.expected.iter()).all(|node| self.peers.contains_key(node))
+    }
+
+    /// Whether the peers have had time to tell a node that has just started that its state is out of date.
+    fn has_listened(&self) -> bool {
+        self.hears_all() || self.ticks >= LISTENING_TICKS
+    }
+
     /// Adopts the newest state that a peer knows.
     fn learn(&mut self) {
-        for known in self
-            .peers
-            .values()
-            .filter_map(|(hello, _)| hello.known.as_ref())
-        {
-            if known.is_newer_than(self.own.known.as_ref()) {
-                if Some(known.group()) != self.group() {
-                    self.raft = start_raft(self.own.id, Log::default());
-                }
-                self.own.known = Some(known.clone());
-            }
+        let known = self.peers.values().flat_map(|(hello, _)| &hello.known);
+        let newest = known.max_by_key(|known| (known.group(), known.index));
+        let Some(known) = newest
+            .filter(|it| it.is_newer_than(self.own.known.as_ref()))
+            .cloned()
+        else {
+            return;
+        };
+        if Some(known.group()) != self.group() {
+            self.raft = start_raft(self.own.id, Log::default());
+        } else if self.is_only_voter() && known.index > self.raft.raft.raft_log.last_index() {
+            // Nothing is agreed without the only voter, so it has forgotten.
+            self.vote_as_new_node(known.index);
         }
+        self.own.known = Some(known);
     }
 
     fn found(&mut self, record: Record) {
@@ -339,9 +335,10 @@ impl Register {
         self.own.known = Some(agreed);
     }
 
-    /// Founds a new group if too many voters are gone for good, and all others are connected.
+    /// Founds a new group if too many voters are gone for good. Any other node may know a newer record.
     fn replace_lost_group(&mut self) {
-        let Some(known) = &self.own.known else {
+        self.learn();
+        let Some(known) = self.own.known.as_ref().filter(|_| self.hears_all()) else {
             return;
         };
         let (mut lost, connected) = (0, self.quorum().connected);
@@ -534,8 +531,6 @@ impl Register {
 }
 
 fn start_raft(id: u64, log: Log) -> RawNode<Log> {
-    let is_alone = (log.applied.as_ref())
-        .is_some_and(|applied| applied.voters.iter().all(|voter| voter.id == id));
     let config = raft::Config {
         id,
         election_tick: ELECTION_TICKS,
@@ -547,9 +542,5 @@ fn start_raft(id: u64, log: Log) -> RawNode<Log> {
         ..raft::Config::default()
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let mut raft = RawNode::new(&config, log, &logger).expect("the configuration is valid");
-    if is_alone {
-        raft.campaign().expect("a single voter can campaign");
-    }
-    raft
+    RawNode::new(&config, log, &logger).expect("the configuration is valid")
 }

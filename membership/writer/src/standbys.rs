@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::election::{Health, Inputs, Position, Reports};
+use crate::inputs::Inputs;
 use crate::record::{Node, Record};
+use crate::report::{Health, Position, Reports};
 
 /// The most in-sync standbys. A successor must reach all of them, so more would make a failover less likely.
 pub const STANDBYS_MAX: usize = 2;
@@ -178,6 +179,7 @@ fn covers<P: Position>(
 mod tests {
     use super::*;
     use crate::record::{Phase, Version};
+    use crate::simulation::End;
     use crate::{Quorum, Report};
 
     #[test]
@@ -192,12 +194,12 @@ mod tests {
             phase: Phase::Open,
         };
         let mut standbys = Standbys::new();
-        let mut step = |written: u32, received: u32, confirmation: &Confirmation| {
-            let report = |id, end| Report {
+        let mut step = |written: usize, received: usize, confirmation: &Confirmation| {
+            let report = |id, length| Report {
                 id: Some(id),
                 version: Some(version),
                 health: Health::Ready,
-                position: Some(BTreeSet::from_iter(0..end)),
+                position: Some(End { term: 1, length }),
                 confirmation: confirmation.clone(),
                 ..Report::default()
             };

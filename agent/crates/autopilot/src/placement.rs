@@ -1,8 +1,6 @@
 //! Runs the jobs, and with `run_on = "writer"` the app, only while this node is the writer.
 //!
-//! Two nodes never run them together. Their processes are killed unless this agent keeps renewing
-//! a lease, and a new writer starts them only once every other node has said that it runs none, or
-//! has been silent for longer than a lease lasts.
+//! Two nodes never run them together: [`Lease`] has the rules.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,7 +10,7 @@ use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
 use basic_membership::{Cluster, Member, MemberState};
 use basic_primary::Primary;
-use basic_writer::{Phase, Quorum, Version, Voter};
+use basic_writer::{Clearance, Lease, Quorum, Version, Voter};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -20,15 +18,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::jobs::Jobs;
-use crate::process::reaper::LEASE;
 use crate::supervisor::Supervisor;
 
 const HAS_STOPPED: &str = "placement.has-stopped";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
-/// A former writer renews its lease for up to a second after a new term has begun without it.
-const SILENCE_MIN: Duration = LEASE.saturating_add(Duration::from_secs(1));
-/// The lease is not renewed from an older view of the voters. [`SILENCE_MIN`] allows for this.
-const QUORUM_AGE_MAX: Duration = Duration::from_millis(750);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long, a starting app's health checks count against the writer.
@@ -41,20 +34,15 @@ pub struct Placement {
     rpc: Rpc,
     voter: Voter,
     quorum: watch::Receiver<Quorum>,
-    /// A term from before the agent started is over, even if the stored record says otherwise.
-    stale: Option<Version>,
     /// With SQLite, the app must also stop before a handover.
     pages: Option<Primary>,
     /// `None` if the app runs on every node, or is not launched by the agent.
     app: Option<Arc<Supervisor>>,
     jobs: Arc<Jobs>,
     directories: OnceLock<Directories>,
-    /// When it was last renewed. Once it has expired, it ends the processes' time.
-    lease: watch::Sender<Instant>,
-    /// Until then, processes of an earlier agent may be running.
-    unsure_until: Instant,
-    /// The term for which processes may be running.
-    running: watch::Sender<Option<Version>>,
+    lease: watch::Sender<Lease>,
+    /// When it was last renewed, for the processes' reapers.
+    renewed: watch::Sender<Instant>,
     is_probed: watch::Sender<bool>,
     started: CancellationToken,
     stopped: CancellationToken,
@@ -71,38 +59,36 @@ impl Placement {
         app_follows: bool,
         jobs: Arc<Jobs>,
     ) -> Arc<Self> {
-        let (quorum, lease) = (voter.quorum(), watch::Sender::new(Instant::now()));
-        let stored = quorum.borrow().record.clone();
-        let unsure_until = Instant::now() + stored.as_ref().map_or(Duration::ZERO, |_| LEASE);
-        let opened = stored.filter(|record| !matches!(record.phase, Phase::Fencing { .. }));
-        let stale = opened.map(|record| record.version);
+        let (quorum, now) = (voter.quorum(), Instant::now());
+        let lease = watch::Sender::new(Lease::new(now.into_std(), &quorum.borrow()));
+        let renewed = watch::Sender::new(now);
         let app = Some(supervisor.clone())
             .filter(|app| app_follows && app.status().state != ProcessState::Unsupervised);
         app.iter()
-            .for_each(|app| app.follow_writer(lease.subscribe()));
+            .for_each(|app| app.follow_writer(renewed.subscribe()));
         let this = Arc::new(Self {
             is_probed: watch::Sender::new(app.is_none()),
             directories: OnceLock::new(),
-            running: watch::Sender::new(None),
             started: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cluster,
             rpc,
             voter: voter.clone(),
             quorum,
-            stale,
-            unsure_until,
             pages,
             app,
             jobs,
             lease,
+            renewed,
         });
         let asked = Arc::downgrade(&this);
         this.rpc
             .handle(HAS_STOPPED, move |(term, has_heard): (Version, bool)| {
-                std::future::ready(Ok(asked
-                    .upgrade()
-                    .is_some_and(|this| this.has_stopped(term, has_heard))))
+                std::future::ready(Ok(asked.upgrade().is_some_and(|this| {
+                    this.update(|lease, now, quorum, _| {
+                        lease.has_stopped(term, has_heard, now, quorum)
+                    })
+                })))
             });
         this
     }
@@ -133,29 +119,22 @@ impl Placement {
     /// Stops them for good.
     pub async fn stop(&self) {
         self.stopped.cancel();
-        let _ = self.running.subscribe().wait_for(Option::is_none).await;
+        let _ = self.lease.subscribe().wait_for(|it| !it.is_held()).await;
     }
 
     /// Never returns.
     pub async fn run(self: Arc<Self>) {
         let renewing = async {
             loop {
-                let running = *self.running.borrow();
-                if running.is_some_and(|term| self.surely_leads(&term)) {
-                    self.renew();
-                }
+                self.update(Lease::renew);
                 sleep(RENEWAL_INTERVAL).await;
             }
         };
         let serving = async {
             self.started.cancelled().await;
-            sleep_until(self.unsure_until).await;
-            while let Some(term) = self.stopped.run_until_cancelled(self.next_term()).await {
+            while let Some(term) = self.stopped.run_until_cancelled(self.acquire()).await {
                 self.serve(term).await;
-                // After a freeze, what this node knows of the writer is out of date.
-                if self.has_expired() {
-                    sleep(SILENCE_MIN).await;
-                }
+                self.update(|lease, now, _, _| lease.release(now));
             }
             std::future::pending::<()>().await;
         };
@@ -166,20 +145,15 @@ impl Placement {
     }
 
     /// Waits until this node is the writer, and no other runs anything.
-    async fn next_term(&self) -> Version {
+    async fn acquire(&self) -> Version {
+        let idle = self.lease.borrow().clone();
+        sleep_until(idle.idle_until().into()).await;
         loop {
-            let current = |quorum: &Quorum| {
-                let version = quorum.record.as_ref()?.version;
-                let is_stale = self.stale.is_some_and(|stale| stale.same_term(&version));
-                (leads(quorum, &version) && !is_stale).then_some(version)
-            };
             let mut quorum = self.quorum.clone();
-            let term = quorum
-                .wait_for(|quorum| current(quorum).is_some())
-                .await
-                .ok()
-                .and_then(|quorum| current(&quorum));
-            let Some(term) = term else {
+            let wanted = quorum
+                .wait_for(|quorum| idle.wanted(quorum).is_some())
+                .await;
+            let Some(term) = wanted.ok().and_then(|quorum| idle.wanted(&quorum)) else {
                 return std::future::pending().await;
             };
             let cleared = async {
@@ -197,7 +171,7 @@ impl Placement {
                     sleep(if is_complete {
                         Duration::ZERO
                     } else {
-                        SILENCE_MIN
+                        Clearance::SILENCE_MIN
                     })
                 );
                 if let Some(directories) = self.directories.get() {
@@ -206,7 +180,8 @@ impl Placement {
                 if let Some(pages) = &self.pages {
                     pages.app_permission_changes(false).await;
                 }
-                while !self.surely_leads(&term) {
+                while !self.update(|lease, now, quorum, age| lease.acquire(term, now, quorum, age))
+                {
                     sleep(POLL_INTERVAL).await;
                 }
             };
@@ -218,73 +193,48 @@ impl Placement {
     }
 
     async fn await_stopped(&self, member: &Member, term: Version) {
-        let (mut heard, mut has_heard) = (Instant::now(), false);
-        while heard.elapsed() < SILENCE_MIN {
+        let mut clearance = Clearance::new(Instant::now().into_std());
+        loop {
+            let request = (term, clearance.has_heard());
             let response = self
                 .rpc
-                .call(member, HAS_STOPPED, &(term, has_heard), CALL_TIMEOUT)
+                .call(member, HAS_STOPPED, &request, CALL_TIMEOUT)
                 .await;
-            has_heard = response.is_ok();
-            match response {
-                Ok(true) => return,
-                Ok(false) => heard = Instant::now(),
-                Err(_) => {}
+            if clearance.is_granted(response.ok(), Instant::now().into_std()) {
+                return;
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// As long as the new writer hears the responses, it waits, so the processes may take their time to stop.
-    fn has_stopped(&self, term: Version, has_heard: bool) -> bool {
-        let known = self
-            .quorum
-            .borrow()
-            .record
-            .as_ref()
-            .map(|record| record.version);
-        let is_informed = known.is_some_and(|known| known >= term);
-        let running = *self.running.borrow();
-        if running.is_some_and(|running| running < term) && is_informed && has_heard {
-            self.renew();
-        }
-        is_informed
-            && Instant::now() >= self.unsure_until
-            && running.is_none_or(|running| running > term)
-    }
-
-    fn surely_leads(&self, term: &Version) -> bool {
-        self.voter.age() < QUORUM_AGE_MAX && leads(&self.quorum.borrow(), term)
-    }
-
-    fn has_expired(&self) -> bool {
-        self.lease.borrow().elapsed() >= LEASE
-    }
-
-    fn renew(&self) {
-        if !self.has_expired() {
-            self.lease.send_replace(Instant::now());
-        }
+    /// The quorum is read under the lease's lock, so that no writer is told that this node has
+    /// stopped while it starts in an earlier term.
+    fn update<T>(
+        &self,
+        change: impl FnOnce(&mut Lease, std::time::Instant, &Quorum, Duration) -> T,
+    ) -> T {
+        let mut result = None;
+        self.lease.send_modify(|lease| {
+            let (now, age, before) = (Instant::now(), self.voter.age(), lease.renewed());
+            result = Some(change(lease, now.into_std(), &self.quorum.borrow(), age));
+            if lease.renewed() != before {
+                self.renewed.send_replace(lease.renewed().into());
+            }
+        });
+        result.expect("send_modify calls its argument")
     }
 
     async fn ends(&self, term: Version) {
         let _ = self
             .quorum
             .clone()
-            .wait_for(|quorum| !leads(quorum, &term))
+            .wait_for(|quorum| !quorum.leads(&term))
             .await;
     }
 
     /// Returns once the processes have run and are gone.
     async fn serve(&self, term: Version) {
-        // From here on other nodes are told to wait, so the checks must come afterwards.
-        self.running.send_replace(Some(term));
-        self.lease.send_replace(Instant::now());
-        if self.surely_leads(&term)
-            && self
-                .pages
-                .as_ref()
-                .is_none_or(|pages| pages.set_app_running(true))
-        {
+        if (self.pages.as_ref()).is_none_or(|pages| pages.set_app_running(true)) {
             info!(term = term.term, "starting what runs only on the writer");
             let over = self.stopped.child_token();
             let watching = async {
@@ -295,7 +245,7 @@ impl Placement {
                     }
                 };
                 let expired = async {
-                    while !self.has_expired() {
+                    while self.update(|lease, now, quorum, _| lease.is_valid(now, quorum)) {
                         sleep(RENEWAL_INTERVAL).await;
                     }
                 };
@@ -310,14 +260,13 @@ impl Placement {
             tokio::join!(
                 watching,
                 self.run_app(&over),
-                self.jobs.run(self.lease.subscribe(), &over)
+                self.jobs.run(self.renewed.subscribe(), &over)
             );
             info!("stopped what runs only on the writer");
             self.pages
                 .as_ref()
                 .map(|pages| pages.set_app_running(false));
         }
-        self.running.send_replace(None);
     }
 
     async fn run_app(&self, over: &CancellationToken) {
@@ -333,14 +282,4 @@ impl Placement {
         self.is_probed.send_replace(false);
         app.stand_by().await;
     }
-}
-
-/// Whether this node is the writer that has opened in `term`, and reaches a majority.
-fn leads(quorum: &Quorum, term: &Version) -> bool {
-    quorum.has_majority()
-        && quorum.record.as_ref().is_some_and(|record| {
-            record.writer == quorum.node
-                && record.version.same_term(term)
-                && matches!(record.phase, Phase::Open | Phase::Draining { .. })
-        })
 }

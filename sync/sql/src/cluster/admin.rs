@@ -79,7 +79,10 @@ impl Database {
                 refusal.map_or(Ok(()), Err)?;
                 self.update(|view| view.appoint(node, self.now()))?;
                 // Another change of the writer record may have come first.
-                let is_dropped = |view: &View| view.record().is_some() && !view.is_appointed(node);
+                let is_dropped = |view: &View| {
+                    view.record()
+                        .is_some_and(|record| !view.fencing.election.is_designated(node, record))
+                };
                 self.until(|view| is_open(view) || is_dropped(view)).await;
                 if is_open(&self.view()) {
                     return Ok(());

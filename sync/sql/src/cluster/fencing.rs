@@ -8,9 +8,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_writer::{
-    Election, Health, Node, Phase, Quorum, Record, Report, Reports, STANDBYS_MAX, Version,
-};
+use basic_writer::{Election, Health, Node, Phase, Quorum, Record, Report, Reports, Version};
 use serde::{Deserialize, Serialize};
 
 use super::hold::unacknowledged;
@@ -96,11 +94,7 @@ impl View {
         // A node that was rolled back to an older version has missed the record's retirement.
         let is_among_old =
             !self.peers.is_empty() && self.peers.values().all(|peer| peer.vote.is_none());
-        let record = quorum
-            .record
-            .as_ref()
-            .filter(|_| !is_among_old || quorum.has_majority());
-        record.filter(|record| record.phase != Phase::Retired)
+        (quorum.record_in_use()).filter(|_| !is_among_old || quorum.has_majority())
     }
 
     /// Runs the election, and mirrors its result in the claim that the rest of the view reads.
@@ -162,10 +156,7 @@ impl View {
 
     /// Where a write goes now. `None` means wait.
     pub(super) fn route_fenced(&self, record: &Record) -> Option<Result<Option<String>>> {
-        if let Some(writer) = self
-            .open_writer(record)
-            .filter(|_| !self.is_cut_off(record))
-        {
+        if let Some(writer) = self.open_writer(record).filter(|_| !self.is_cut_off()) {
             return (!writer.standby).then(|| Ok(Some(record.writer.name.clone())));
         }
         let has_majority = self.fencing.quorum.as_ref()?.has_majority();
@@ -199,7 +190,7 @@ impl View {
         } else if election.is_durable(record, &self.reports(record), write) {
             Some(Ok(()))
         } else {
-            self.is_cut_off(record)
+            self.is_cut_off()
                 .then(|| Err(unacknowledged("the writer is cut off from the other nodes")))
         }
     }
@@ -271,44 +262,15 @@ impl View {
         };
         let (successor, reports) = (Node::new(node, id), self.reports(&record));
         let is_open = self.accepts_writes(&record);
-        let election = &mut self.fencing.election;
-        if !election.waiting_for().is_empty()
-            && !(is_open && (quorum.has_majority() || record.writer == successor))
-        {
-            tracing::warn!(writer = node, unreachable = ?election.waiting_for(), "overriding the voters");
-            election.appoint(successor, 0, now, &quorum, &reports);
-        } else {
-            election.hand_over(&record, successor, is_open, now, &reports);
-        }
+        (self.fencing.election).designate(successor, is_open, true, now, &quorum, &reports);
         Ok(())
-    }
-
-    /// Whether the record, or this node's proposal for it, makes `node` the writer.
-    pub(super) fn is_appointed(&self, node: &str) -> bool {
-        let names = |record: &Record| match &record.phase {
-            Phase::Draining { successor } => successor.name == node,
-            _ => record.writer.name == node,
-        };
-        self.record()
-            .into_iter()
-            .chain(self.fencing.election.proposal())
-            .any(names)
     }
 
     /// Whether a stopping node has passed on its roles, or cannot.
     pub(super) fn has_left(&self) -> bool {
-        let Some((record, quorum)) = self.record().zip(self.fencing.quorum.as_ref()) else {
-            return true;
-        };
-        let stays =
-            |peer: &Status| peer.is_ready() && peer.vote.as_ref().is_some_and(|vote| !vote.leaving);
-        let is_needed =
-            record.writer == quorum.node || record.holders().any(|node| *node == quorum.node);
-        let is_possible = quorum.has_majority()
-            && self.own.is_ready()
-            && !(self.is_writer() && self.own.has_unreplicated_rows())
-            && self.peers.values().any(stays);
-        !is_needed || !is_possible
+        !self.fencing.election.is_needed()
+            || !self.own.is_ready()
+            || self.is_writer() && self.own.has_unreplicated_rows()
     }
 
     /// The writer's status, if it accepts writes in the record's term.
@@ -322,19 +284,12 @@ impl View {
 
     /// Whether this node's proxy can send writes to the record's writer.
     pub(super) fn accepts_writes(&self, record: &Record) -> bool {
-        self.open_writer(record).is_some() && !self.is_cut_off(record)
+        self.open_writer(record).is_some() && !self.is_cut_off()
     }
 
-    /// Whether this node is a writer that reaches neither a standby nor a majority of the voters.
-    fn is_cut_off(&self, record: &Record) -> bool {
-        let is_connected = |node: &Node| self.peers.contains_key(&node.name);
-        self.is_writer()
-            && !record.standbys.iter().any(is_connected)
-            && !self
-                .fencing
-                .quorum
-                .as_ref()
-                .is_some_and(|quorum| quorum.has_majority())
+    fn is_cut_off(&self) -> bool {
+        let hears = |node: &str| self.peers.contains_key(node);
+        (self.fencing.quorum.as_ref()).is_some_and(|quorum| quorum.is_cut_off(hears))
     }
 
     fn found_record(&mut self, quorum: &Quorum, now: Instant) {
@@ -416,9 +371,7 @@ impl View {
                 self.fencing.freshness = Freshness::Chasing(record.version, vector);
             }
         }
-        // A rolling restart stops the next node once this one is ready, so it must be a standby by then.
-        let is_placed = record.holders().any(|node| *node == quorum.node)
-            || record.standbys.len() >= STANDBYS_MAX
+        let is_placed = record.has_placed(&quorum.node)
             || quorum.failure.is_some()
             || !self
                 .status(&record.writer.name)

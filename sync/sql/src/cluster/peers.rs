@@ -1,19 +1,17 @@
 //! Connections to and from other agents.
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::hold::Flushes;
 use super::view::Status;
 use super::wire::{Connection, Request, broken};
-use super::{Database, Stream, TICK};
+use super::{Database, Stream};
 use crate::error::{Code, Error, Result};
 use crate::replica::Delta;
 use crate::spool;
@@ -21,7 +19,6 @@ use crate::vector::Vector;
 
 const HEARTBEAT: Duration = Duration::from_millis(250);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 const IDLE_CONNECTIONS_MAX: usize = 8;
 
 /// The state of requests to one peer. It lives as long as the peer's status stream.
@@ -64,37 +61,25 @@ impl Database {
 
     /// Keeps one status stream open to every member, and lets the view's deadlines pass.
     pub(super) async fn follow_peers(&self) {
-        let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
-        loop {
-            while let Some(Ok(node)) = tasks.try_join_next() {
-                followed.remove(&node);
+        let expected = || {
+            self.update(|view| {
+                let others = view.membership.others.iter();
+                let expected = others.filter(|(_, member)| !member.left);
+                expected.map(|(node, _)| node.clone()).collect()
+            })
+        };
+        let follow = |node: String| {
+            let this = self.clone();
+            async move {
+                if let Err(error) = this.follow(&node).await {
+                    tracing::debug!(%error, node, "no database status from a peer");
+                }
+                let was_connected = this.0.clients.lock().remove(&node).is_some();
+                this.update(|view| view.peers.remove(&node));
+                was_connected
             }
-            let members: Vec<_> = self.update(|view| {
-                view.membership
-                    .others
-                    .iter()
-                    .filter(|(_, member)| !member.left)
-                    .map(|(node, _)| node.clone())
-                    .collect()
-            });
-            for node in members
-                .into_iter()
-                .filter(|node| followed.insert(node.clone()))
-            {
-                let this = self.clone();
-                tasks.spawn(async move {
-                    if let Err(error) = this.follow(&node).await {
-                        tracing::debug!(%error, node, "no database status from a peer");
-                    }
-                    if this.0.clients.lock().remove(&node).is_none() {
-                        sleep(RECONNECT_DELAY).await;
-                    }
-                    this.update(|view| view.peers.remove(&node));
-                    node
-                });
-            }
-            sleep(TICK).await;
-        }
+        };
+        basic_writer::follow_peers(expected, follow).await;
     }
 
     async fn follow(&self, node: &str) -> Result<()> {

@@ -23,7 +23,7 @@ use super::unit::Unit;
 /// The exit code of a command that SIGKILL ended.
 pub(super) const KILLED: i32 = 128 + 9;
 /// How long a leased command may run after the last [`RENEW`].
-pub(crate) const LEASE: Duration = Duration::from_secs(3);
+pub(crate) const LEASE: Duration = basic_writer::Lease::DURATION;
 /// What the caller writes to the socket.
 pub(super) const RENEW: u8 = 0;
 pub(super) const STOP: u8 = 1;

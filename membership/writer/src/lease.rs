@@ -1,0 +1,151 @@
+//! The lease under which the app and the jobs run on one node at a time. No IO.
+//!
+//! Their processes are killed unless the writer keeps renewing it. A new writer starts them only
+//! once every other node has reported that it runs none, or has been silent for longer than a lease
+//! lasts. Unlike the safety of writes, this relies on clocks that advance at about the same rate.
+
+use std::time::{Duration, Instant};
+
+use crate::quorum::Quorum;
+use crate::record::{Phase, Version};
+
+/// The lease is not renewed from an older view of the voters. [`Clearance::SILENCE_MIN`] allows for this.
+const QUORUM_AGE_MAX: Duration = Duration::from_millis(750);
+
+/// One node's lease.
+#[derive(Clone, Debug)]
+pub struct Lease {
+    /// A term from before the agent started is over, even if the stored record says otherwise.
+    stale: Option<Version>,
+    /// Until then, processes of an earlier agent may be running.
+    unsure_until: Instant,
+    idle_until: Instant,
+    /// The term for which processes may be running.
+    held: Option<Version>,
+    renewed: Instant,
+}
+
+/// A new writer's wait for one other node to stop its processes.
+#[derive(Clone, Copy, Debug)]
+pub struct Clearance {
+    heard: Instant,
+    has_heard: bool,
+}
+
+impl Lease {
+    /// How long processes outlive the last renewal.
+    pub const DURATION: Duration = Duration::from_secs(3);
+
+    /// For an agent that starts with this stored state.
+    pub fn new(now: Instant, quorum: &Quorum) -> Self {
+        let stored = quorum.record.as_ref();
+        let unsure_until = now + stored.map_or(Duration::ZERO, |_| Self::DURATION);
+        let opened = stored.filter(|record| !matches!(record.phase, Phase::Fencing { .. }));
+        Self {
+            stale: opened.map(|record| record.version),
+            unsure_until,
+            idle_until: unsure_until,
+            held: None,
+            renewed: now,
+        }
+    }
+
+    /// The time before which it must not be acquired.
+    pub fn idle_until(&self) -> Instant {
+        self.idle_until
+    }
+
+    /// The term for which this node should get a [`Clearance`] from every other.
+    pub fn wanted(&self, quorum: &Quorum) -> Option<Version> {
+        let version = quorum.record.as_ref()?.version;
+        let is_stale = self.stale.is_some_and(|stale| stale.same_term(&version));
+        (quorum.leads(&version) && !is_stale).then_some(version)
+    }
+
+    /// Returns whether the processes may start. `age` is that of `quorum`, as [`crate::Voter::age`] has it.
+    pub fn acquire(&mut self, term: Version, now: Instant, quorum: &Quorum, age: Duration) -> bool {
+        debug_assert!(self.held.is_none() && now >= self.idle_until);
+        if age < QUORUM_AGE_MAX && quorum.leads(&term) {
+            (self.held, self.renewed) = (Some(term), now);
+        }
+        self.held.is_some()
+    }
+
+    /// Extends it if this node surely still leads. Call it several times a second.
+    pub fn renew(&mut self, now: Instant, quorum: &Quorum, age: Duration) {
+        if age < QUORUM_AGE_MAX && self.is_valid(now, quorum) {
+            self.renewed = now;
+        }
+    }
+
+    /// When it was last renewed.
+    pub fn renewed(&self) -> Instant {
+        self.renewed
+    }
+
+    /// Whether processes may be running.
+    pub fn is_held(&self) -> bool {
+        self.held.is_some()
+    }
+
+    /// Whether they may go on running.
+    pub fn is_valid(&self, now: Instant, quorum: &Quorum) -> bool {
+        !self.has_expired(now) && self.held.is_some_and(|term| quorum.leads(&term))
+    }
+
+    /// Notes that they are gone.
+    pub fn release(&mut self, now: Instant) {
+        // After a freeze, what this node knows of the writer is out of date.
+        if self.held.take().is_some() && self.has_expired(now) {
+            self.idle_until = now + Clearance::SILENCE_MIN;
+        }
+    }
+
+    /// Responds to the writer of `term`. As long as that hears the responses, it waits, so the
+    /// processes may take their time to stop.
+    pub fn has_stopped(
+        &mut self,
+        term: Version,
+        has_heard: bool,
+        now: Instant,
+        quorum: &Quorum,
+    ) -> bool {
+        let is_informed = (quorum.record.as_ref()).is_some_and(|record| record.version >= term);
+        let is_outdated = self.held.is_some_and(|held| held < term);
+        if is_outdated && is_informed && has_heard && !self.has_expired(now) {
+            self.renewed = now;
+        }
+        is_informed && now >= self.unsure_until && self.held.is_none_or(|held| held > term)
+    }
+
+    fn has_expired(&self, now: Instant) -> bool {
+        now >= self.renewed + Self::DURATION
+    }
+}
+
+impl Clearance {
+    /// A former writer renews its lease for up to a second after a new term has begun without it.
+    pub const SILENCE_MIN: Duration = Lease::DURATION.saturating_add(Duration::from_secs(1));
+
+    /// Begins to wait.
+    pub fn new(now: Instant) -> Self {
+        Self {
+            heard: now,
+            has_heard: false,
+        }
+    }
+
+    /// The argument for the node's next [`Lease::has_stopped`].
+    pub fn has_heard(&self) -> bool {
+        self.has_heard
+    }
+
+    /// Notes that call's response, if one has arrived, and returns whether the wait is over.
+    pub fn is_granted(&mut self, has_stopped: Option<bool>, now: Instant) -> bool {
+        self.has_heard = has_stopped.is_some();
+        if self.has_heard {
+            self.heard = now;
+        }
+        has_stopped.unwrap_or(now >= self.heard + Self::SILENCE_MIN)
+    }
+}

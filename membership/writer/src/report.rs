@@ -1,0 +1,86 @@
+//! What a store reports to the state machine.
+
+use std::collections::BTreeMap;
+
+use crate::record::{Node, Record, Version};
+use crate::standbys::Confirmation;
+
+/// How much data a node holds durably.
+pub trait Position: Clone {
+    /// Whether it has everything that `other` has.
+    fn covers(&self, other: &Self) -> bool;
+}
+
+/// The roles that a node's data allows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Health {
+    /// Nothing at the moment.
+    #[default]
+    Down,
+    /// It can remain the writer, but no other node can follow it.
+    Alone,
+    /// It can write or follow.
+    Ready,
+}
+
+/// One snapshot of a node. `version` and `position` must have been read together.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Report<P> {
+    /// Its id, unless it cannot store the record.
+    pub id: Option<u64>,
+    /// The newest record that it knows.
+    pub version: Option<Version>,
+    /// The roles that its data allows.
+    pub health: Health,
+    /// Its position, if that is known and includes every write that it has acknowledged.
+    pub position: Option<P>,
+    /// It is known to have no data, so that a position is not to be expected.
+    pub is_empty: bool,
+    /// The newest term whose writer has accepted all of its data, and whose writes it had then.
+    /// Zero from the time its data is replaced until that holds again.
+    pub data_term: u64,
+    /// Grows with its position.
+    pub size: u64,
+    /// It is healthy and not drained.
+    pub preferred: bool,
+    /// It would need seconds to apply what it has received, before it could accept writes.
+    pub has_backlog: bool,
+    /// It is stopping.
+    pub leaving: bool,
+    /// It has requests in flight that a handover must wait for.
+    pub busy: bool,
+    /// It receives the writer's reports.
+    pub sees_writer: bool,
+    /// Its store is the writer's in the term of `version`.
+    pub is_leading: bool,
+    /// Its data is being replaced by a copy, so that it has no position.
+    pub is_copying: bool,
+    /// Its [`crate::Election::waiting_for`] is not empty.
+    pub waiting: bool,
+    /// The confirmation that its writes have required since before `position` was read. Only the
+    /// writer's is used.
+    pub confirmation: Confirmation,
+}
+
+/// The reports of this node and the connected ones, by name.
+pub type Reports<P> = BTreeMap<String, Report<P>>;
+
+impl<P> Report<P> {
+    /// Whether it can be expected to learn of a change to the record.
+    pub(crate) fn follows_record(&self) -> bool {
+        self.id.is_some() && !self.waiting
+    }
+
+    /// Whether it could take over.
+    pub(crate) fn is_able(&self) -> bool {
+        self.follows_record() && self.health == Health::Ready && !self.leaving
+    }
+
+    /// Its position, if it is `node` and has entered the record's term.
+    pub(crate) fn fenced(&self, node: &Node, record: &Record) -> Option<&P> {
+        let is_fenced = self.id == Some(node.id) && self.version?.same_term(&record.version);
+        self.position.as_ref().filter(|_| is_fenced)
+    }
+}

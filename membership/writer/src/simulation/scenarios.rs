@@ -1,0 +1,295 @@
+//! One fault each. Where a safeguard answers it, the scenario also runs without, and must then fail.
+
+use std::collections::BTreeSet;
+
+use super::checker::Violation;
+use super::store::Kind;
+use super::{Harm, RESUMPTION_MAX, World, seconds};
+use crate::{Register, TICK};
+
+const SEEDS: std::ops::Range<u64> = 0..9;
+
+/// The scenario is correct on every seed, and violates as expected on some seed once it is harmed.
+#[track_caller]
+fn check(size: usize, harm: Harm, expected: Violation, scenario: impl Fn(&mut World, usize)) {
+    let run = |seed, harm| {
+        let mut world = World::new(seed, size);
+        world.harm = harm;
+        scenario(&mut world, usize::try_from(seed / 3).unwrap());
+        world
+    };
+    SEEDS.for_each(|seed| run(seed, None).assert_correct(seed));
+    let found = Vec::from_iter(SEEDS.map(|seed| run(seed, Some(harm)).checker.violation));
+    assert!(found.contains(&Some(expected)), "{harm:?}: {found:?}");
+}
+
+impl World {
+    /// No write is acknowledged, and that node names the one that it waits for.
+    fn check_waits(&mut self, at: usize, absent: &str) {
+        self.run(seconds(2));
+        self.run(seconds(8));
+        if *self.agent(at).election.waiting_for() != BTreeSet::from([absent.to_owned()]) {
+            self.checker.note(Violation::SilentWait);
+        }
+        assert!(!self.run(seconds(1)) || self.harm.is_some());
+    }
+}
+
+#[test]
+fn a_stale_record_does_not_replace_a_writer_that_wrote_alone() {
+    check(
+        2,
+        Harm::TrustsStaleRecord,
+        Violation::LostWrite,
+        |world, _| {
+            world.kill(1);
+            world.run(seconds(5));
+            assert!(world.run(seconds(3)) && world.shape() == (1, 0));
+            world.lose_record(0);
+            world.heal();
+            world.hosts[0].store.is_down = true;
+            world.check_waits(1, "n0");
+            world.heal();
+            // The other stores cannot prove that the data is still the writer's.
+            match world.kind {
+                Kind::Rows => world.recover(),
+                _ => world.check_waits(1, "n0"),
+            }
+        },
+    );
+}
+
+#[test]
+fn the_jobs_stop_while_the_voter_waits_for_its_disk() {
+    let (harm, expected) = (Harm::RenewsFromCachedQuorum, Violation::TwoLeaseHolders);
+    check(3, harm, expected, |world, _| {
+        world.hang_disk(0);
+        // The voter has to store this change.
+        world.hand_over(1);
+        world.run(seconds(1));
+        world.isolate(0);
+        assert!(
+            world.run_until(seconds(15), |world| world.hosts[1].runs_jobs(world.now)
+                || world.hosts[2].runs_jobs(world.now))
+        );
+    });
+}
+
+#[test]
+fn writes_resume_within_ten_seconds_of_any_one_disk_hanging() {
+    let (harm, expected) = (Harm::IgnoresHungDisk, Violation::WritesDoNotResume);
+    check(3, harm, expected, |world, victim| {
+        world.hang_disk(victim);
+        world.check_liveness(RESUMPTION_MAX);
+        world.recover();
+    });
+}
+
+#[test]
+fn a_writer_is_replaced_only_if_most_voters_have_lost_it() {
+    let (harm, expected) = (Harm::AnyNodeVetoesFailover, Violation::WritesDoNotResume);
+    check(5, harm, expected, |world, variant| {
+        // The standbys first, so that the writer is left with nodes that are none.
+        let standbys = world.record().unwrap().standbys.clone();
+        let mut others = Vec::from_iter(1..5);
+        others.sort_by_key(|at| !standbys.iter().any(|node| node.name == format!("n{at}")));
+        for at in others.into_iter().take(1 + variant) {
+            world.cut.extend([(0, at), (at, 0)]);
+        }
+        world.run(seconds(2));
+        world.check_liveness(RESUMPTION_MAX);
+        assert!((world.writer() != 0) == (variant == 2) || world.harm.is_some());
+    });
+}
+
+#[test]
+fn any_majority_resumes_after_a_joint_shutdown() {
+    let (harm, expected) = (Harm::LeavesOneByOne, Violation::WritesDoNotResume);
+    check(3, harm, expected, |world, absent| {
+        world.stop_together();
+        (world.all().filter(|at| *at != absent)).for_each(|at| world.start(at));
+        if !world.resumes_within(RESUMPTION_MAX) {
+            world.checker.note(Violation::WritesDoNotResume);
+        }
+    });
+}
+
+#[test]
+fn a_writer_stops_as_soon_as_its_requests_have_ended() {
+    let (harm, expected) = (Harm::WaitsForAbsentRequests, Violation::SlowStop);
+    check(3, harm, expected, |world, _| {
+        world.stop(0);
+        world.check_liveness(RESUMPTION_MAX);
+    });
+}
+
+#[test]
+fn the_jobs_of_a_writer_that_is_cut_off_during_a_handover_end_before_the_next_begin() {
+    for seed in 0..24 {
+        let mut world = World::new(seed, 3);
+        world.hand_over(1);
+        world.run(TICK / 2 * u32::try_from(seed / 2).unwrap());
+        world.isolate(0);
+        world.run(seconds(10));
+        world.assert_correct(seed);
+    }
+}
+
+#[test]
+fn the_loss_of_any_one_host_loses_nothing() {
+    for seed in SEEDS {
+        let (mut world, victim) = (World::new(seed, 3), usize::try_from(seed / 3).unwrap());
+        let old = world.agent(victim).quorum.node.clone();
+        world.lose_host(victim);
+        world.check_liveness(RESUMPTION_MAX);
+        world.recover();
+        world.assert_correct(seed);
+        assert!(!world.quorum().unwrap().voters.contains(&old), "{seed}");
+    }
+}
+
+#[test]
+fn lost_records_on_any_subset_lose_no_write() {
+    for seed in 0..3 * 7 {
+        let (mut world, subset) = (World::new(seed, 3), 1 + seed / 3);
+        // One standby lacks acknowledged writes.
+        world.kill(2);
+        world.run(seconds(4));
+        world.all().for_each(|at| world.kill(at));
+        (world.all().filter(|at| subset & (1 << at) != 0)).for_each(|at| world.lose_record(at));
+        world.heal();
+        let resumes = world.resumes_within(2 * RESUMPTION_MAX);
+        let names_one = |at| !world.agent(at).election.waiting_for().is_empty();
+        assert!(resumes || subset == 7 || (0..3).any(names_one), "{seed}");
+        world.assert_correct(seed);
+    }
+}
+
+#[test]
+fn the_voters_follow_graceful_stops_down_to_one_node_and_back() {
+    let mut world = World::new(1, 5);
+    for shape in [(3, 2), (3, 2), (1, 1), (1, 0)] {
+        world.stop(world.writer());
+        assert!(world.run(seconds(3)));
+        assert_eq!(world.shape(), shape);
+    }
+    world.recover();
+    world.assert_correct(());
+}
+
+#[test]
+fn the_standby_of_a_pair_names_the_writer_and_waits_for_an_operator() {
+    let mut world = World::new(1, 2);
+    world.kill(0);
+    world.check_waits(1, "n0");
+    world.override_voters(1);
+    assert!(world.run(seconds(5)));
+    world.recover();
+    world.assert_correct(());
+    assert_eq!(world.writer(), 1);
+}
+
+#[test]
+fn nobody_replaces_a_writer_that_wrote_alone() {
+    let mut world = World::new(1, 3);
+    world.isolate(1);
+    // The second standby still votes, but no longer follows.
+    world.hosts[2].store.is_down = true;
+    world.run(seconds(8));
+    assert_eq!(world.shape(), (3, 0));
+    world.heal();
+    world.kill(0);
+    world.check_waits(1, "n0");
+    world.assert_correct(());
+}
+
+#[test]
+fn a_standby_that_has_replaced_its_data_cannot_stand_in_for_the_writer() {
+    let mut world = World::new(1, 3);
+    world.isolate(0);
+    for host in &mut world.hosts[1..] {
+        (host.store.log, host.store.is_intact) = (Vec::new(), false);
+    }
+    world.check_waits(1, "n0");
+    world.recover();
+    world.assert_correct(());
+}
+
+#[test]
+fn a_pair_does_not_wait_for_a_voter_that_has_lost_its_data_too() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 2);
+        world.lose_host(0);
+        world.recover();
+        world.assert_correct(seed);
+        assert_eq!(world.writer(), 1);
+    }
+}
+
+#[test]
+fn a_record_from_when_its_node_was_the_only_voter_replaces_nothing() {
+    for seed in 0..30 {
+        let mut world = World::new(seed, 3);
+        world.stop(1);
+        world.stop(2);
+        let (copy, old) = (
+            world.hosts[0].disk.record.clone(),
+            world.agent(0).quorum.node.clone(),
+        );
+        world.recover();
+        world.stop(0);
+        world.hosts[0].disk.record = copy;
+        world.recover();
+        world.assert_correct(seed);
+        assert!(!world.quorum().unwrap().voters.contains(&old), "{seed}");
+    }
+}
+
+#[test]
+fn the_successor_ends_a_handover_that_the_writer_does_not() {
+    let mut world = World::new(1, 3);
+    (world.harm, world.hosts[0].is_old) = (Some(Harm::WaitsForAbsentRequests), true);
+    world.hand_over(1);
+    world.run(seconds(1));
+    // The writer's voter stops during the handover, and it does not notice that its disk hangs.
+    world.hang_disk(0);
+    world.agent(0).saving = Some((world.now, Vec::new()));
+    world.run(seconds(30));
+    assert_eq!(world.writer(), 0);
+    assert!(world.run(seconds(15)) && world.writer() == 1);
+    world.assert_correct(());
+}
+
+#[test]
+fn the_successor_is_a_standby_without_a_backlog() {
+    for slow in [1, 2] {
+        let mut world = World::new(1, 3);
+        world.hosts[slow].store.backlog_until = world.now + seconds(600);
+        world.run(seconds(1));
+        world.kill(0);
+        assert!(world.resumes_within(RESUMPTION_MAX) && world.writer() == 3 - slow);
+        world.assert_correct(slow);
+    }
+}
+
+#[test]
+fn a_failed_writer_is_replaced_only_once_a_pause_ends() {
+    let mut world = World::new(1, 3);
+    world.is_paused = true;
+    world.kill(0);
+    assert!(!world.run(seconds(10)));
+    world.start(0);
+    assert!(world.run(seconds(10)) && world.writer() == 0);
+    world.kill(0);
+    assert!(!world.run(seconds(5)));
+    world.is_paused = false;
+    assert!(world.run(seconds(5)));
+    world.assert_correct(());
+}
+
+#[test]
+fn corrupt_or_newer_state_is_refused() {
+    for state in [&b"{"[..], br#"{"format":2,"id":1,"known":null,"log":{"term":0,"vote":0,"applied":null,"applied_term":0,"entries":[]}}"#] {
+        assert!(Register::open("n0", false, Some(state), 1).is_err());
+    }
+}
