@@ -10,12 +10,11 @@ use basic_membership::{Cluster, MemberState};
 use basic_sql::{Acknowledgement, Database, Member, Membership, Permit, Stream};
 use basic_sync::net::Handle;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::writer::for_client;
-use super::{peers, readiness, witnesses};
+use super::{peers, readiness, stores, witnesses};
 use basic_agent_config::{Config, DatabaseUrl, Topology, WITNESS_LABEL, Writes};
 use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_peer::{Connector, Incoming, Protocol};
@@ -67,12 +66,21 @@ pub fn open(
     let (database, replicating) = Database::new(settings, connect);
     let handle = database.clone();
     let task = async move {
+        let apply = || database.set_membership(membership(&database, &cluster, &records));
+        let following_records = async {
+            let mut stored = records.changes(System::Database);
+            loop {
+                stored.changed().await;
+                apply();
+            }
+        };
         tokio::select! {
             // The members must be known before the database decides whether it is alone.
             biased;
-            () = follow_members(&database, &cluster, &records) => {}
+            () = stores::follow_members(&cluster, apply) => {}
+            () = following_records => {}
             () = keep_records(&database, &cluster, &replica, &records) => {}
-            () = serve(&database, incoming) => {}
+            () = stores::serve(incoming, |_, stream| Some(database.clone().serve(stream))) => {}
             () = replicating => {}
         }
     };
@@ -97,27 +105,6 @@ pub async fn write_gate(
         |nodes: &Option<BTreeSet<String>>| nodes.as_ref().is_some_and(|nodes| !nodes.is_empty());
     let _ = timeout(FIRST_STATUS_TIMEOUT, database.serving().wait_for(known)).await;
     Some(Arc::new(Gate(database.clone())))
-}
-
-async fn serve(database: &Database, mut incoming: mpsc::Receiver<Incoming>) {
-    let mut connections = JoinSet::new();
-    while let Some(Incoming { stream, .. }) = incoming.recv().await {
-        while connections.try_join_next().is_some() {}
-        connections.spawn(database.clone().serve(Box::new(stream)));
-    }
-}
-
-async fn follow_members(database: &Database, cluster: &Cluster, records: &Records) {
-    let (mut members, mut stored) = (cluster.watch(), records.changes(System::Database));
-    loop {
-        database.set_membership(membership(database, cluster, records));
-        tokio::select! {
-            Ok(()) = members.changed() => {}
-            () = stored.changed() => {}
-            // The roster has no signal.
-            () = sleep(Duration::from_secs(1)) => {}
-        }
-    }
 }
 
 /// Stores this node's id offset and, on the writer, what the cluster must remember.

@@ -11,12 +11,10 @@ use basic_balancer::ResponseGate;
 use basic_directories::{Connect, Directories, Member, Stream};
 use basic_membership::{AnnouncedState, Cluster};
 use basic_writer::Voter;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 use tracing::error;
 
-use crate::database;
 use crate::hold::Holds;
+use crate::{database, stores};
 
 pub mod operate;
 pub mod sqlite;
@@ -58,22 +56,15 @@ pub fn open(
         })
     });
     let directories = Directories::open(settings, connect)?;
-    let (handle, cluster, mut incoming) =
-        (directories.clone(), cluster.clone(), rpc.accept(METHOD));
+    let (handle, cluster, incoming) = (directories.clone(), cluster.clone(), rpc.accept(METHOD));
     let task = async move {
-        let serving = async {
-            let mut connections = JoinSet::new();
-            while let Some(opened) = incoming.recv().await {
-                while connections.try_join_next().is_some() {}
-                if opened.stream.allow_unread_data().is_ok() {
-                    let (peer, stream) = (opened.peer.into_string(), Box::new(opened.stream));
-                    connections.spawn(directories.clone().serve(peer, stream));
-                }
-            }
-        };
+        let serving = stores::serve(incoming, |peer, stream| {
+            stream.allow_unread_data().ok()?;
+            Some(directories.clone().serve(peer, stream))
+        });
         tokio::select! {
             biased;
-            () = follow_members(&directories, &cluster, &records) => {}
+            () = stores::follow_members(&cluster, || set_members(&directories, &cluster, &records)) => {}
             () = serving => {}
             Err(error) = directories.run() => error!(%error, "cannot replicate the directories"),
         }
@@ -91,26 +82,17 @@ pub fn gate(
     Holds::new(cluster, voter, Some(directories), None)
 }
 
-async fn follow_members(directories: &Directories, cluster: &Cluster, records: &Records) {
-    let mut changes = cluster.watch();
-    loop {
-        let current = changes.borrow_and_update().clone();
-        let members = database::others(cluster, records)
-            .into_iter()
-            .map(|(node, known)| {
-                let mut member = Member::new(known.address);
-                (member.is_live, member.has_left) = (known.live, known.left);
-                member.is_serving = current.iter().any(|current| {
-                    current.id.as_str() == node
-                        && current.metadata.announced == AnnouncedState::Active
-                });
-                (node, member)
+fn set_members(directories: &Directories, cluster: &Cluster, records: &Records) {
+    let current = cluster.members();
+    let members = database::others(cluster, records)
+        .into_iter()
+        .map(|(node, known)| {
+            let mut member = Member::new(known.address);
+            (member.is_live, member.has_left) = (known.live, known.left);
+            member.is_serving = current.iter().any(|current| {
+                current.id.as_str() == node && current.metadata.announced == AnnouncedState::Active
             });
-        directories.set_members(members.collect());
-        tokio::select! {
-            Ok(()) = changes.changed() => {}
-            // The roster has no signal.
-            () = sleep(Duration::from_secs(1)) => {}
-        }
-    }
+            (node, member)
+        });
+    directories.set_members(members.collect());
 }

@@ -6,6 +6,7 @@
 //! - `tunnel`: connections to apps on other nodes, multiplexed over the peer port. [`relay`] is its server.
 //! - `upstream`: connections to the local app, by host name, over TLS or over HTTP/2.
 //! - [`clock`]: refuses writes while this node's clock is ahead.
+//! - `stores`: follows the members and accepts their connections, for the next four.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
 //! - [`directories`]: members, streams and the commands for replicated directories.
@@ -41,6 +42,7 @@ pub mod reload;
 pub mod routing;
 mod servers;
 pub mod settings;
+mod stores;
 pub mod targets;
 pub mod tasks;
 mod tunnel;

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use basic_agent_config::{ApplicationConfig, Config, RunOn, Topology};
 use basic_agent_control::records::Records;
@@ -14,10 +13,8 @@ use basic_primary::{Launcher, Primary};
 use basic_sql::{Membership, Stream};
 use basic_writer::Voter;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
-use crate::{database, isolation};
+use crate::{database, isolation, stores};
 
 const METHOD: &str = "primary.1";
 
@@ -84,22 +81,13 @@ pub fn open(
     let primary = Primary::new(settings, voter, connect, launcher);
     let seed = isolation::unmet_seed(config, cluster);
     primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
-    let (handle, cluster, mut incoming) = (primary.clone(), cluster.clone(), rpc.accept(METHOD));
+    let (handle, cluster, incoming) = (primary.clone(), cluster.clone(), rpc.accept(METHOD));
     let task = async move {
         let current = || membership(&cluster, &records, needs_app, directories.as_ref());
-        let serving = async {
-            let mut connections = JoinSet::new();
-            while let Some(opened) = incoming.recv().await {
-                while connections.try_join_next().is_some() {}
-                if opened.stream.allow_unread_data().is_ok() {
-                    connections.spawn(
-                        primary
-                            .clone()
-                            .serve(opened.peer.into_string(), Box::new(opened.stream)),
-                    );
-                }
-            }
-        };
+        let serving = stores::serve(incoming, |peer, stream| {
+            stream.allow_unread_data().ok()?;
+            Some(primary.clone().serve(peer, stream))
+        });
         let releasing = async {
             if let Some(seed) = seed {
                 isolation::await_seed(&seed, &cluster, own).await;
@@ -111,7 +99,7 @@ pub fn open(
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
             biased;
-            () = follow_members(&primary, &cluster, current) => {}
+            () = stores::follow_members(&cluster, || primary.set_membership(current())) => {}
             () = releasing => {}
             () = serving => {}
             () = reload_on_hangup(&primary) => {}
@@ -151,18 +139,6 @@ async fn reload_on_hangup(primary: &Primary) {
         }
     }
     std::future::pending::<()>().await;
-}
-
-async fn follow_members(primary: &Primary, cluster: &Cluster, current: impl Fn() -> Membership) {
-    let mut members = cluster.watch();
-    loop {
-        primary.set_membership(current());
-        tokio::select! {
-            Ok(()) = members.changed() => {}
-            // The roster has no signal.
-            () = sleep(Duration::from_secs(1)) => {}
-        }
-    }
 }
 
 /// The health of the writer's app, and its files, matter only if no other serves.

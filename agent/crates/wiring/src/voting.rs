@@ -3,18 +3,17 @@
 use std::io;
 use std::path::{PathBuf, absolute};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use basic_agent_config::{ApplicationConfig, Config, Topology};
 use basic_agent_control::rpc::Rpc;
 use basic_membership::replace::replace;
 use basic_membership::{Cluster, MemberState};
 use basic_writer::{Connect, Members, Register, Stream, Voter};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use crate::database::known_members;
 use crate::health::millis;
+use crate::stores;
 
 const FILE_NAME: &str = "writer.json";
 const METHOD: &str = "writer.messages";
@@ -51,9 +50,9 @@ pub fn open(
     let name = cluster.identity().id.as_str();
     let register = Register::open(name, is_witness, saved.as_deref(), id).map_err(unreadable)?;
 
-    let (members, caller) = (cluster.clone(), rpc.clone());
+    let (known, caller) = (cluster.clone(), rpc.clone());
     let connect: Connect = Arc::new(move |node| {
-        let (member, rpc) = (known_members(&members).remove(&node), caller.clone());
+        let (member, rpc) = (known_members(&known).remove(&node), caller.clone());
         Box::pin(async move {
             let address = member.ok_or(io::ErrorKind::NotFound)?.address;
             Ok(Box::new(rpc.open(&node, address, METHOD).await?) as Box<dyn Stream>)
@@ -64,25 +63,14 @@ pub fn open(
         Box::new(move |state| replace(&path, state)),
         connect,
     );
-    let (handle, cluster, mut incoming) = (voter.clone(), cluster.clone(), rpc.accept(METHOD));
+    let (handle, cluster, incoming) = (voter.clone(), cluster.clone(), rpc.accept(METHOD));
     let disks = disks(config);
     let task = async move {
-        let serving = async {
-            let mut connections = JoinSet::new();
-            while let Some(opened) = incoming.recv().await {
-                while connections.try_join_next().is_some() {}
-                connections.spawn(
-                    voter
-                        .clone()
-                        .serve(opened.peer.into_string(), Box::new(opened.stream)),
-                );
-            }
-        };
         tokio::select! {
             // A leader that knew no members would take the absent voters for gone.
             biased;
-            () = follow_members(&voter, &cluster) => {}
-            () = serving => {}
+            () = stores::follow_members(&cluster, || voter.set_members(members(&cluster))) => {}
+            () = stores::serve(incoming, |peer, stream| Some(voter.clone().serve(peer, stream))) => {}
             () = voter.watch_disks(disks) => {}
             () = running => {}
         }
@@ -102,28 +90,20 @@ fn disks(config: &Config) -> Vec<PathBuf> {
     directories
 }
 
-async fn follow_members(voter: &Voter, cluster: &Cluster) {
-    let mut changes = cluster.watch();
-    loop {
-        let (mut members, gossiped) = (Members::default(), cluster.members());
-        // A removed node that still runs is about to hand over its roles.
-        let is_running = |node: &str| {
-            gossiped
-                .iter()
-                .any(|member| member.id.as_str() == node && member.live)
-        };
-        for (node, member) in known_members(cluster) {
-            match member.state {
-                MemberState::Left => {}
-                MemberState::Removed if !is_running(&node) => drop(members.removed.insert(node)),
-                _ => drop(members.expected.insert(node)),
-            }
-        }
-        voter.set_members(members);
-        tokio::select! {
-            Ok(()) = changes.changed() => {}
-            // The roster has no signal.
-            () = sleep(Duration::from_secs(1)) => {}
+fn members(cluster: &Cluster) -> Members {
+    let (mut members, gossiped) = (Members::default(), cluster.members());
+    // A removed node that still runs is about to hand over its roles.
+    let is_running = |node: &str| {
+        gossiped
+            .iter()
+            .any(|member| member.id.as_str() == node && member.live)
+    };
+    for (node, member) in known_members(cluster) {
+        match member.state {
+            MemberState::Left => {}
+            MemberState::Removed if !is_running(&node) => drop(members.removed.insert(node)),
+            _ => drop(members.expected.insert(node)),
         }
     }
+    members
 }
