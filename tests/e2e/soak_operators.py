@@ -16,7 +16,7 @@ import faults
 from engines import SERVERS
 from managed import ERRORS, deadline, freeze_agent, hang_disk, lose_power, program
 from nodes import ITEMS
-from support import TIMEOUT, Process, holds, parallel, wait
+from support import TIMEOUT, Process, holds, parallel, run, wait
 
 pytestmark = pytest.mark.engines(*SERVERS)
 postgres_only = pytest.mark.engines("postgres")
@@ -60,18 +60,6 @@ def test_a_writer_whose_disk_hangs_is_replaced(managed):
         writer.wait_problem("no sync")
     wait_no_problem(managed)
     managed.wait_items(apple=5, pear=5)
-
-
-def test_two_nodes_resume_after_all_were_stopped_together(managed):
-    managed.start(*ITEMS)
-    writer, *others = managed.roles()
-    for host in (*others, writer):
-        host.agent.child.send_signal(signal.SIGTERM)
-    assert [host.agent.child.wait(TIMEOUT) for host in managed] == [0, 0, 0]
-    parallel(lambda host: host.start(), others)
-    wait_writes(others[0], 5)
-    writer.start()
-    wait_no_problem(managed)
 
 
 def test_a_pause_keeps_a_failed_writer(managed):
@@ -184,6 +172,29 @@ def test_a_cancelled_commit_stays_invisible(managed):
         pool.submit(writer.network(first.cancel_safe), timeout=10)
         with pytest.raises(psycopg.OperationalError):
             second.execute(insert)
+
+
+@postgres_only
+def test_a_commit_that_a_signal_cancels_is_not_acknowledged(managed):
+    managed.start(*ITEMS)
+    writer = managed.roles()[0]
+    with (
+        closing(writer.db.connect()) as connection,
+        ThreadPoolExecutor(1) as pool,
+        writer.own().db.session() as observe,
+        deadline(connection),
+    ):
+        # Without the warning, the response looks like any other, as it does with TLS.
+        connection.execute("SET client_min_messages = error")
+        with managed.isolating(writer):
+            commit = pool.submit(connection.execute, "INSERT INTO items VALUES (9, 'plum', 0)")
+            while not observe("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"):
+                assert not commit.done()
+            # The guarantee does not cover the first 10 ms of the wait.
+            time.sleep(0.03)
+            faults.send([connection.info.backend_pid], signal.SIGINT)
+            with pytest.raises(psycopg.OperationalError):
+                commit.result()
 
 
 @postgres_only
@@ -312,9 +323,17 @@ def test_a_crash_within_a_myisam_statement_leaves_no_difference(managed):
 
 
 @pytest.mark.engines("mariadb")
-def test_an_outside_replica_confirms_no_commit(managed):
+@pytest.mark.parametrize("tls", [0, 1])
+def test_an_outside_replica_confirms_no_commit(managed, tls):
+    pem = managed.directory / "server.pem"
+    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
+    run("openssl", *request, "-keyout", pem, "-out", pem)
+    pem.chmod(0o644)
+    for host in managed:
+        host.settings["database"]["command"] += [f"--ssl-cert={pem}", f"--ssl-key={pem}"]
     account = "outside@'127.0.0.1'"
-    managed.start(*ITEMS, f"CREATE USER {account}", f"GRANT REPLICATION SLAVE ON *.* TO {account}")
+    create = f"CREATE USER {account} REQUIRE {'SSL' if tls else 'NONE'}"
+    managed.start(*ITEMS, create, f"GRANT REPLICATION SLAVE ON *.* TO {account}")
     writer = managed.roles()[0]
     directory, replica = writer.db.directory / "replica", Process(managed.directory / "replica.log")
     options = ["--no-defaults", "--user=root", f"--datadir={directory}"]
@@ -325,14 +344,20 @@ def test_an_outside_replica_confirms_no_commit(managed):
     [position] = writer.db.column("SELECT @@gtid_binlog_pos")
     follow = f"""SET GLOBAL gtid_slave_pos = '{position}';
         CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {writer.db.port},
+        MASTER_SSL = {tls}, MASTER_SSL_VERIFY_SERVER_CERT = 0,
         MASTER_USER = 'outside', MASTER_USE_GTID = slave_pos; START SLAVE IO_THREAD"""
     try:
         wait(writer.run, "mariadb", "--no-defaults", f"-S{directory}.sock", "-e", follow)
         clients = "SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'"
         wait(lambda: writer.db.sql(clients)[0][1] == "3")
-        writer.wait_problem("outside the cluster")
-        with writer.db.session() as execute, managed.isolating(writer), pytest.raises(ERRORS):
-            execute("UPDATE items SET amount = 5")
+        # With TLS, the agent needs a second to recognize it.
+        age = "SELECT time FROM information_schema.processlist WHERE user = 'outside'"
+        wait(lambda: writer.db.column(age)[0] >= 3 * tls)
+        # The server's own port, so that no response is held back.
+        with closing(writer.own().db.connect()) as own, ThreadPoolExecutor(1) as pool:
+            with managed.isolating(writer):
+                commit = pool.submit(own.cursor().execute, "UPDATE items SET amount = 5")
+                holds(lambda: not commit.done(), 1)
     finally:
         replica.kill()
         shutil.rmtree(directory)

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use basic_sql::{Code, Difference, Error, Failover, Outcome, Plan, Report, State, Verification};
-use basic_writer::{Phase, Record};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -15,7 +14,8 @@ use tokio::time::{sleep, timeout};
 use crate::engine::{self, Contents};
 use crate::history::Log;
 use crate::peers::{Purpose, read};
-use crate::view::{Adoption, Goal, Route, View};
+use crate::status::Role;
+use crate::view::{Adoption, Goal, Route, Shutdown, Startup, View};
 use crate::{Config, Primary, Result, TICK, pages};
 
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -119,7 +119,7 @@ impl basic_sql::Primary for Primary {
 
     fn is_ready(&self) -> bool {
         let view = self.view();
-        view.is_placed && view.own.relaying
+        view.startup == Startup::Placed && view.own.relaying
     }
 
     fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
@@ -137,12 +137,13 @@ impl basic_sql::Primary for Primary {
 
     async fn leave(&self) {
         self.update(|view| view.leaving = true);
-        self.until(View::has_left).await;
+        self.until(|view| !view.election.is_needed()).await;
     }
 
     async fn stop(&self) {
-        self.update(|view| view.stopping = true);
-        self.until(|view| view.local.has_stopped).await;
+        self.update(|view| *view.shutdown.get_or_insert(Shutdown::Requested));
+        self.until(|view| view.shutdown == Some(Shutdown::Done))
+            .await;
     }
 
     async fn plan(&self) -> Result<Plan> {
@@ -170,17 +171,9 @@ impl basic_sql::Primary for Primary {
 
     async fn set_writer(&self, node: &str) -> Result<()> {
         let is_open = |view: &View| view.route() == Route::Open(node.to_owned());
-        let names = |record: &Record| match &record.phase {
-            Phase::Draining { successor } => successor.name == node,
-            _ => record.writer.name == node,
-        };
         // Another change of the writer record may have come first.
         let is_dropped = |view: &View| {
-            !view
-                .record()
-                .into_iter()
-                .chain(view.election.proposal())
-                .any(names)
+            (view.record()).is_none_or(|record| !view.election.is_designated(node, record))
         };
         // The operator was warned of an override only if one was needed at the start.
         let may_override = !self.view().election.waiting_for().is_empty();
@@ -347,7 +340,9 @@ impl Primary {
     /// Returns once `node` applies the open writer's log soon after it is written, or if either is unknown.
     async fn await_short_backlog(&self, node: &str) {
         let written = |view: &View| {
-            let writer = view.leader(view.record()?).filter(|writer| writer.open)?;
+            let writer = view
+                .leader(view.record()?)
+                .filter(|writer| writer.role == Role::Open)?;
             writer.log.clone().filter(|_| view.config.has_server())
         };
         loop {

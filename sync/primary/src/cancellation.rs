@@ -1,8 +1,8 @@
-//! Keeps a cancellation from ending a commit's wait for a standby.
+//! Keeps clients from seeing a commit whose wait for a standby was cancelled.
 //!
-//! Such a commit becomes visible and reports success. TLS hides which request is a cancellation, so
-//! whatever could be one waits until the commits before it are confirmed: every new connection,
-//! which is how drivers cancel, and every request while the standbys are silent.
+//! Such a commit becomes visible and reports success, and TLS hides which response that is. So a new
+//! connection, which is how drivers cancel, waits until the commits before it are confirmed. And
+//! while the standbys are silent, every response waits until they have all that the server has written.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,10 +11,12 @@ use basic_sql::Stream;
 use basic_writer::Confirmation;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio_util::io::InspectReader;
 use tracing::debug;
 
-use crate::Primary;
+use crate::server::ReconnectingSession;
+use crate::{Primary, Result};
 
 /// Waiting for every confirmation would make all queries as slow as commits.
 const SILENCE_MAX: Duration = Duration::from_millis(10);
@@ -23,13 +25,17 @@ const SILENCE_MAX: Duration = Duration::from_millis(10);
 pub(crate) struct Confirmations {
     /// When the last completed wait began.
     awaited: tokio::sync::Mutex<Option<Instant>>,
-    /// When log was first and last sent, since an in-sync standby has responded.
+    /// When log was first and last sent, since an in-sync standby has responded. Each standby's
+    /// connection holds a reference.
     unanswered: Arc<Mutex<Option<(Instant, Instant)>>>,
+    responded: Notify,
 }
 
 impl Confirmations {
     pub(crate) fn are_overdue(&self) -> bool {
-        (self.unanswered.lock()).is_some_and(|(first, _)| first.elapsed() >= SILENCE_MAX)
+        let is_connected = Arc::strong_count(&self.unanswered) > 1;
+        !is_connected
+            || (self.unanswered.lock()).is_some_and(|(first, _)| first.elapsed() >= SILENCE_MAX)
     }
 }
 
@@ -42,9 +48,10 @@ impl Primary {
         server: TcpStream,
     ) -> (Box<dyn Stream>, Box<dyn Stream>) {
         let (this, node) = (self.clone(), node.to_owned());
-        let standby = InspectReader::new(standby, move |_: &[u8]| {
-            if this.0.access.borrow().may_confirm(&node) {
+        let standby = InspectReader::new(standby, move |read: &[u8]| {
+            if !read.is_empty() && this.0.access.borrow().may_confirm(&node) {
                 *this.0.confirmations.unanswered.lock() = None;
+                this.0.confirmations.responded.notify_waiters();
             }
         });
         let unanswered = self.0.confirmations.unanswered.clone();
@@ -55,32 +62,43 @@ impl Primary {
         (Box::new(standby), Box::new(server))
     }
 
-    /// Returns once the commits that wait for a standby now have been confirmed.
+    /// Returns once the commits that wait for a standby now have been confirmed, and, if the
+    /// standbys are silent, those that no longer wait too.
     pub(crate) async fn await_commits_in_flight(&self) {
-        let (arrived, session) = (Instant::now(), self.view().local.relay_session.clone());
-        let Confirmations {
-            awaited,
-            unanswered,
-        } = &self.0.confirmations;
-        let waits = self.0.access.borrow().confirmers != Confirmation::NotRequired;
-        let Some(session) = session.filter(|_| waits) else {
-            *unanswered.lock() = None;
+        let (arrived, confirmations) = (Instant::now(), &self.0.confirmations);
+        if self.0.access.borrow().confirmers == Confirmation::NotRequired {
+            return;
+        }
+        let Some(session) = self.view().local.relay_session.clone() else {
             return;
         };
         // One wait serves all that arrived before it began.
-        let mut awaited = awaited.lock().await;
+        let mut awaited = confirmations.awaited.lock().await;
         if *awaited < Some(arrived) {
             let began = Instant::now();
-            if let Err(error) = session
-                .with(|it| async move { it.await_confirmations().await })
-                .await
-            {
+            if let Err(error) = self.await_standbys(&session).await {
                 debug!(%error, "cannot wait for the commits in flight");
             }
             *awaited = Some(began);
             // A heartbeat gets no response, but a commit may have followed it during the wait.
-            let mut unanswered = unanswered.lock();
+            let mut unanswered = confirmations.unanswered.lock();
             *unanswered = unanswered.and_then(|(_, last)| (last >= began).then_some((began, last)));
         }
+    }
+
+    async fn await_standbys(&self, session: &ReconnectingSession) -> Result<()> {
+        let responded = self.0.confirmations.responded.notified();
+        session
+            .with(|it| async move { it.await_confirmations().await })
+            .await?;
+        if self.0.confirmations.are_overdue() {
+            let seen = session.with(|it| async move { it.observe().await }).await?;
+            let written = seen.received.unwrap_or_default();
+            tokio::select! {
+                () = responded => {}
+                () = self.until(|view| view.is_durable(&written)) => {}
+            }
+        }
+        Ok(())
     }
 }

@@ -12,7 +12,7 @@ use tracing::{debug, warn};
 
 use crate::directory::Member;
 use crate::history::Lineage;
-use crate::view::{Adoption, Goal, View};
+use crate::view::{Adoption, Goal, Shutdown, View};
 use crate::{Primary, Result};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -49,7 +49,7 @@ impl Primary {
             };
             if goal == Goal::Stop {
                 debug!(?outcome, "the database has stopped");
-                return self.update(|view| view.local.has_stopped = true);
+                return self.update(|view| view.shutdown = Some(Shutdown::Done));
             }
             let Err(error) = outcome else {
                 continue;
@@ -65,7 +65,7 @@ impl Primary {
             };
             let _ = timeout(
                 backoff,
-                self.until(|view| view.stopping || view.adoption.is_some()),
+                self.until(|view| view.shutdown.is_some() || view.adoption.is_some()),
             )
             .await;
         }

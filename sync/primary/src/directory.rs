@@ -2,16 +2,19 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_sql::{Code, Error};
+use basic_writer::Node;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::history::Lineage;
+use crate::status::Former;
 
 const MEMBERSHIP_FILE: &str = "basic-agent.json";
 const FORMAT: u32 = 1;
@@ -28,8 +31,7 @@ const FREE_MIN: u64 = 64 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Member {
     format: u32,
-    /// The voter whose database it is.
-    pub(crate) node: u64,
+    node: Claim,
     pub(crate) lineage: Lineage,
     /// It still has all that it has confirmed to a writer.
     pub(crate) intact: bool,
@@ -38,6 +40,16 @@ pub(crate) struct Member {
     /// A crash may have left changes in its tables that are not in its log.
     #[serde(default)]
     pub(crate) has_unlogged_changes: bool,
+}
+
+/// Whose database it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+enum Claim {
+    /// It is incomplete, so that only a new copy makes it count again.
+    #[default]
+    Nobody,
+    Voter(NonZeroU64),
 }
 
 /// The contents of a directory that is replaced, which decide whether it is kept.
@@ -71,9 +83,42 @@ impl Member {
     pub(crate) fn new(node: u64, lineage: Lineage) -> Self {
         Self {
             format: FORMAT,
-            node,
+            node: node.into(),
             lineage,
             ..Self::default()
+        }
+    }
+
+    pub(crate) fn belongs_to(&self, node: &Node) -> bool {
+        matches!(self.node, Claim::Voter(id) if id.get() == node.id)
+    }
+
+    /// Makes it no node's.
+    pub(crate) fn disown(&mut self) {
+        self.node = Claim::Nobody;
+    }
+
+    /// Its last role, if that was under another id than that of `node`.
+    pub(crate) fn former(&self, node: &Node) -> Option<Former> {
+        let is_orphan = self.node != Claim::Nobody && !self.belongs_to(node);
+        Some(Former {
+            term: self.lineage.last_term().filter(|_| is_orphan)?,
+            was_writer: self.led,
+        })
+    }
+}
+
+impl From<u64> for Claim {
+    fn from(id: u64) -> Self {
+        NonZeroU64::new(id).map_or(Self::Nobody, Self::Voter)
+    }
+}
+
+impl From<Claim> for u64 {
+    fn from(claim: Claim) -> Self {
+        match claim {
+            Claim::Nobody => 0,
+            Claim::Voter(id) => id.get(),
         }
     }
 }

@@ -88,6 +88,11 @@ impl Lineage {
         }
     }
 
+    /// The term of the last writer that it knows.
+    pub(crate) fn last_term(&self) -> Option<u64> {
+        Some(self.epochs.last()?.term)
+    }
+
     /// Whether the log of `source` continues this one, which ends at `log`.
     pub(crate) fn can_follow(&self, log: &Log, source: &Self) -> bool {
         let last = self.epochs.last().map(|epoch| epoch.id);

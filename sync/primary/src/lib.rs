@@ -7,7 +7,7 @@
 //! From the inside out:
 //! - `history`: positions in the engine's log, and whose log continues whose. No IO.
 //! - `directory`, `tool`, `engine`: the data directory, and all that differs between the engines.
-//! - `view`, `report`: what this node knows about all nodes, and what follows from it. No IO.
+//! - `status`, `view`, `founding`, `report`: what this node knows about all nodes, and what follows from it. No IO.
 //! - `control_loop`: the loop that follows the view's goal.
 //! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
 //! - `pages`: the same for SQLite, which has no server.
@@ -22,6 +22,7 @@ mod control_loop;
 mod directory;
 mod dump;
 mod engine;
+mod founding;
 mod history;
 mod pages;
 mod peers;
@@ -32,6 +33,7 @@ mod replication;
 mod report;
 mod server;
 mod socket_login;
+mod status;
 mod tool;
 mod view;
 
@@ -51,7 +53,8 @@ pub use admin::{examine, shell, uninstall};
 pub use pages::Permit;
 pub use server::{Launch, Launcher};
 
-use self::view::{Access, Status, View};
+use self::status::Status;
+use self::view::{Access, View};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -1,7 +1,6 @@
 //! Connections between agents. Each begins with a request and its response, as a big-endian 32-bit
 //! length and JSON. What follows depends on the request.
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::io;
 use std::net::Ipv4Addr;
@@ -21,12 +20,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::history::Log;
 use crate::relay::{self, forward};
-use crate::{Primary, Result, TICK, replication};
+use crate::{Primary, Result, replication};
 
 const FRAME_MAX: u32 = 16 << 20;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
@@ -34,7 +33,6 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// After this much longer, its relayed connections are closed, which releases their locks.
 const ABSENCE_MAX: Duration = Duration::from_secs(3);
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Connections that one standby or copy may have to its source.
 const TUNNELS_MAX: usize = 32;
 
@@ -172,28 +170,18 @@ impl Primary {
     }
 
     pub(crate) async fn follow_peers(&self) {
-        let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
-        loop {
-            while let Some(Ok(peer)) = tasks.try_join_next() {
-                followed.remove(&peer);
+        let expected = || self.view().expected().cloned().collect();
+        let follow = |peer: String| {
+            let this = self.clone();
+            async move {
+                if let Err(error) = this.receive_statuses(&peer).await {
+                    debug!(%error, peer, "no database status from a peer");
+                }
+                this.update(|view| view.peers.remove(&peer));
+                false
             }
-            let expected: Vec<_> = self.view().expected().cloned().collect();
-            for peer in expected
-                .into_iter()
-                .filter(|peer| followed.insert(peer.clone()))
-            {
-                let this = self.clone();
-                tasks.spawn(async move {
-                    if let Err(error) = this.receive_statuses(&peer).await {
-                        debug!(%error, peer, "no database status from a peer");
-                    }
-                    this.update(|view| view.peers.remove(&peer));
-                    sleep(RECONNECT_DELAY).await;
-                    peer
-                });
-            }
-            sleep(TICK).await;
-        }
+        };
+        basic_writer::follow_peers(expected, follow).await;
     }
 
     async fn receive_statuses(&self, peer: &str) -> io::Result<()> {

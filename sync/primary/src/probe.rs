@@ -98,7 +98,7 @@ impl Primary {
             let interval = self.update(|view| {
                 let observation = outcome.ok().and_then(Result::ok);
                 // A stall does not depose a writer that no node can replace.
-                let is_alone = view.own.leading
+                let is_alone = view.own.is_leading()
                     && view
                         .record()
                         .is_some_and(|record| record.standbys.is_empty() || view.quorum.is_paused);
@@ -140,7 +140,8 @@ impl View {
             seen.received = None;
         }
         if let Some((seen, previous)) = seen.as_ref().zip(previous) {
-            self.local.has_reset_log |= self.own.leading && !seen.logged.covers(&previous.logged);
+            self.local.has_reset_log |=
+                self.own.is_leading() && !seen.logged.covers(&previous.logged);
             if seen.waiting.is_some() && seen.waiting == previous.waiting {
                 let log = self.member().zip(seen.received.as_ref());
                 self.held = log.map(|(member, log)| member.lineage.position(log));

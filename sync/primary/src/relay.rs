@@ -14,6 +14,7 @@ use basic_writer::Version;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -241,23 +242,26 @@ impl Primary {
     async fn pass_requests(
         &self,
         mut from: impl AsyncRead + Unpin,
-        mut to: impl AsyncWrite + Unpin,
+        mut to: OwnedWriteHalf,
     ) -> io::Result<()> {
-        let is_mysql = !self.0.config.endpoint().is_postgres;
+        let (is_mysql, port) = (
+            !self.0.config.endpoint().is_postgres,
+            to.local_addr()?.port(),
+        );
         let (mut buffer, mut is_replica) = (vec![0; BUFFER_BYTES], false);
         loop {
             let length = from.read(&mut buffer).await?;
             let chunk = &buffer[..length];
             is_replica |= is_mysql && replication::announces_replica(chunk);
+            // With TLS, only the server can tell.
+            let is_listed = is_mysql && self.0.access.borrow().replicas.contains(&port);
             if length == 0 {
                 return Ok(());
-            } else if is_replica && replication::is_confirmation(chunk) {
+            } else if is_listed || is_replica && replication::is_confirmation(chunk) {
                 // A replica outside the cluster must confirm nothing, and it sends nothing else any more.
                 return tokio::io::copy(&mut from, &mut tokio::io::sink())
                     .await
                     .map(drop);
-            } else if self.0.confirmations.are_overdue() {
-                self.await_commits_in_flight().await;
             }
             to.write_all(chunk).await?;
         }
@@ -286,6 +290,9 @@ impl Primary {
                 self.0.traffic.fetch_add(1, Relaxed);
                 if reports_cancelled_wait(&buffer[..length]) {
                     return to_client.shutdown().await;
+                }
+                if self.0.confirmations.are_overdue() {
+                    self.await_commits_in_flight().await;
                 }
                 let may_respond = gate
                     .wait_for(|access| !access.holding || access.serving != serving)
@@ -321,7 +328,7 @@ pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io
 }
 
 /// PostgreSQL names this routine in the warning that precedes the success of a commit whose wait was
-/// cancelled. Where the bytes are readable, that closes the gap until the probe notices the wait.
+/// cancelled. Where the bytes are readable, that also covers the moment before the standbys count as silent.
 fn reports_cancelled_wait(response: &[u8]) -> bool {
     const ROUTINE: &[u8] = b"\0RSyncRepWaitForLSN\0";
     const TAIL_BYTES: usize = 128;

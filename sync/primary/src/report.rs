@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use basic_sql::{Code, Error, Failover, NodeReport, Report, State, Topology};
 
-use crate::engine::Contents;
-use crate::view::{Goal, Route, View};
+use crate::view::{Route, View};
 
 const BACKLOG_NOTICE: Duration = Duration::from_secs(5);
 
@@ -57,7 +56,7 @@ impl View {
             let next = "it catches up by itself after a long statement; otherwise look for a lock on its server, such as a backup's";
             problems.push(Error::new(Code::Busy, message).next(next));
         }
-        if local.is_saturated && self.own.leading {
+        if local.is_saturated && self.own.is_leading() {
             let next = "every node's app uses the writer's server, so raise max_connections on all nodes, or shrink the apps' pools";
             problems.push(
                 Error::new(
@@ -98,30 +97,12 @@ impl View {
             Route::Refused(error) => Some(error),
             Route::Pending => self
                 .why_not_founded()
+                .or_else(|| {
+                    self.last_writer_without_record()
+                        .map(|_| self.lost_record())
+                })
                 .or_else(|| Failover::refusal(&self.quorum, self.election.waiting_for())),
         }
-    }
-
-    /// Why this node's data is not part of a cluster, if there is no writer to copy from.
-    fn why_not_founded(&self) -> Option<Error> {
-        let contents = self
-            .local
-            .contents
-            .filter(|_| self.member().is_none() && self.goal() == Goal::Wait)?;
-        let next = "start the other nodes with topology \"primary\", and check [peer] seeds and the firewall; `basic-agent database adopt --as-source` makes this node's data the cluster's";
-        let missing = Vec::from_iter(
-            self.expected()
-                .filter(|node| !self.peers.contains_key(*node))
-                .map(String::as_str),
-        );
-        let message = match (&self.isolation, self.record()) {
-            (Some(reason), None) => reason.clone(),
-            _ if !missing.is_empty() => format!("waiting for {}, to decide whose data is the cluster's", missing.join(", ")),
-            (_, None) => return None,
-            (_, Some(_)) if contents == Contents::Tables => "this node's data directory is not part of the cluster, or a server has run on it without the agent".to_owned(),
-            (_, Some(_)) => "this node's data directory has no tables, and no writer can provide a copy".to_owned(),
-        };
-        Some(Error::new(Code::Isolated, message).next(next))
     }
 
     fn node_report(&self, node: &str) -> NodeReport {

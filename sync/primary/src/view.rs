@@ -1,66 +1,20 @@
 //! What this node knows about every node's server, and what follows from it. No IO.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use basic_sql::{Code, Error, Failover, Membership, State};
-use basic_writer::{
-    Confirmation, Election, Health, Node, Phase, Position as _, Quorum, Record, Report, Reports,
-    STANDBYS_MAX, Version,
-};
-use serde::{Deserialize, Serialize};
+use basic_writer::{Confirmation, Election, Health, Node, Phase, Quorum, Record, Reports, Version};
 
 use crate::Config;
 use crate::directory::Member;
 use crate::engine::{Contents, Engine, Observation};
-use crate::history::{Lineage, Log, Position};
+use crate::history::{Log, Position};
 use crate::pages::Requests;
 use crate::probe::Backlog;
 use crate::server::ReconnectingSession;
-
-/// What a node streams to its peers.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Status {
-    /// `None` while it cannot store the writer record.
-    pub(crate) id: Option<u64>,
-    /// The newest record against whose predecessors it was fenced when it read `log`.
-    pub(crate) version: Option<Version>,
-    pub(crate) state: State,
-    pub(crate) engine: String,
-    pub(crate) has_snapshots: bool,
-    pub(crate) contents: Option<Contents>,
-    /// See [`Config::is_disposable`].
-    pub(crate) disposable: bool,
-    /// `None` unless its data directory is part of a cluster.
-    pub(crate) lineage: Option<Lineage>,
-    pub(crate) responds: bool,
-    pub(crate) log: Option<Log>,
-    /// The part of `log` that it has applied. An older agent does not report it.
-    pub(crate) applied: Option<Log>,
-    /// For how many seconds it has been applying what it had received.
-    pub(crate) backlog: u64,
-    pub(crate) oldest: Log,
-    pub(crate) intact: bool,
-    /// Its server is the writer's in the term of `version`, ...
-    pub(crate) leading: bool,
-    /// ... and accepts new clients.
-    pub(crate) open: bool,
-    pub(crate) preferred: bool,
-    pub(crate) leaving: bool,
-    pub(crate) waiting: bool,
-    pub(crate) sees_writer: bool,
-    /// Its app can reach the writer's server.
-    pub(crate) relaying: bool,
-    /// SQLite only: its proxy has requests at a draining writer, ...
-    pub(crate) busy: bool,
-    /// ... its last ticket, and on the writer the tickets that are durable.
-    pub(crate) ticket: u64,
-    pub(crate) acknowledged: BTreeMap<String, u64>,
-    pub(crate) problems: Vec<Error>,
-}
+use crate::status::{Candidacy, Role, Status};
 
 /// One observation, with what was in force before it was made.
 #[derive(Clone, Debug)]
@@ -128,11 +82,12 @@ pub(crate) struct Local {
     pub(crate) confirmers: Confirmation,
     pub(crate) service: Service,
     pub(crate) is_copying: bool,
-    pub(crate) has_stopped: bool,
     pub(crate) is_full: bool,
     /// The running server's program has been replaced.
     pub(crate) is_outdated: bool,
     pub(crate) is_saturated: bool,
+    /// The ports from which the relay has connected replicas outside the cluster to it.
+    pub(crate) replicas: BTreeSet<u16>,
     /// The last look at it timed out.
     pub(crate) is_silent: bool,
     pub(crate) oldest: Log,
@@ -161,6 +116,8 @@ pub(crate) struct Access {
     /// Its responses must wait.
     pub(crate) holding: bool,
     pub(crate) confirmers: Confirmation,
+    /// See [`Local::replicas`].
+    pub(crate) replicas: BTreeSet<u16>,
     /// The peers whose status arrives.
     pub(crate) peers: BTreeSet<String>,
 }
@@ -173,6 +130,22 @@ pub(crate) enum Route {
     Pending,
     Open(String),
     Refused(Error),
+}
+
+/// How far this node has come since its agent started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Startup {
+    Waiting,
+    /// A writer has been open, ...
+    Routed,
+    /// ... and this node has been that writer or a current standby.
+    Placed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Shutdown {
+    Requested,
+    Done,
 }
 
 pub(crate) struct View {
@@ -190,33 +163,21 @@ pub(crate) struct View {
     pub(crate) was_member: bool,
     pub(crate) own: Status,
     pub(crate) peers: BTreeMap<String, Status>,
+    /// The input of the election's last step.
+    pub(crate) reports: Reports<Position>,
     /// `None` until the relay has tried to listen.
     pub(crate) listening: Option<Result<(), Error>>,
     pub(crate) adoption: Option<Adoption>,
     /// Responses wait until this is durable, because a commit whose wait is cancelled reports success.
     pub(crate) held: Option<Position>,
     pub(crate) leaving: bool,
-    pub(crate) stopping: bool,
+    pub(crate) shutdown: Option<Shutdown>,
     pub(crate) requests: Requests,
     /// The app or a job that the agent has launched for the writer still runs.
     pub(crate) app_runs: bool,
     /// The names of the SQLite files in the app's directories.
     pub(crate) found_files: Arc<Vec<String>>,
-    /// Since the agent started, a writer has been open, ...
-    has_routed: bool,
-    /// ... and this node has been that writer or a current standby.
-    pub(crate) is_placed: bool,
-}
-
-impl Status {
-    pub(crate) fn position(&self) -> Option<Position> {
-        Some(self.lineage.as_ref()?.position(self.log.as_ref()?))
-    }
-
-    fn is_in(&self, record: &Record) -> bool {
-        self.version
-            .is_some_and(|version| version.same_term(&record.version))
-    }
+    pub(crate) startup: Startup,
 }
 
 impl Access {
@@ -259,24 +220,21 @@ impl View {
             was_member: false,
             own: Status::default(),
             peers: BTreeMap::new(),
+            reports: Reports::new(),
             listening: None,
             adoption: None,
             held: None,
             leaving: false,
-            stopping: false,
+            shutdown: None,
             requests: Requests::default(),
             app_runs: false,
             found_files: Arc::default(),
-            has_routed: false,
-            is_placed: false,
+            startup: Startup::Waiting,
         }
     }
 
     pub(crate) fn record(&self) -> Option<&Record> {
-        self.quorum
-            .record
-            .as_ref()
-            .filter(|record| record.phase != Phase::Retired)
+        self.quorum.record_in_use()
     }
 
     pub(crate) fn status(&self, node: &str) -> Option<&Status> {
@@ -291,7 +249,7 @@ impl View {
         self.local
             .member
             .as_ref()
-            .filter(|member| member.node == self.quorum.node.id)
+            .filter(|member| member.belongs_to(&self.quorum.node))
     }
 
     /// The other nodes with a database that have not left.
@@ -313,63 +271,50 @@ impl View {
             self.requests.end_term();
         }
         self.own = self.describe();
-        let reports = self.reports();
-        self.election.step(now, &self.quorum, &reports);
+        self.reports = self.collect_reports();
+        self.election.step(now, &self.quorum, &self.reports);
         if let Some(record) = &self.quorum.record {
-            self.requests
-                .acknowledge(|position| self.election.is_durable(record, &reports, Some(position)));
+            self.requests.acknowledge(|position| {
+                self.election
+                    .is_durable(record, &self.reports, Some(position))
+            });
         }
         self.own = self.describe();
         let Some(record) = self.record() else {
             return;
         };
-        let is_durable = self
-            .election
-            .is_durable(record, &reports, self.held.as_ref());
-        let is_open = matches!(self.route(), Route::Open(_));
-        // A rolling restart stops the next node once this one is ready, so it must be a standby by then.
-        let is_placed = is_open
-            && self.own.state == State::Ready
-            && (record.holders().any(|node| *node == self.quorum.node)
-                || record.standbys.len() >= STANDBYS_MAX);
+        let is_durable = (self.election).is_durable(record, &self.reports, self.held.as_ref());
+        let is_placed = self.own.state == State::Ready && record.has_placed(&self.quorum.node);
         self.held.take_if(|_| is_durable);
-        self.has_routed |= is_open;
-        self.is_placed |= is_placed;
+        if matches!(self.route(), Route::Open(_)) {
+            let reached = if is_placed {
+                Startup::Placed
+            } else {
+                Startup::Routed
+            };
+            self.startup = self.startup.max(reached);
+        }
     }
 
     pub(crate) fn goal(&self) -> Goal {
-        if self.stopping {
-            return Goal::Stop;
-        } else if self.adoption == Some(Adoption::AsSource) || self.may_found() {
-            return Goal::Found;
+        match self.election.goal() {
+            _ if self.shutdown.is_some() => Goal::Stop,
+            _ if self.adoption == Some(Adoption::AsSource) || self.may_found() => Goal::Found,
+            basic_writer::Goal::Lead => Goal::Lead,
+            basic_writer::Goal::Follow(source) => Goal::Follow {
+                source,
+                replace: self.adoption.is_some(),
+            },
+            _ => Goal::Wait,
         }
-        let Some(record) = self.record() else {
-            return Goal::Wait;
-        };
-        if self.election.preparing().is_some() || self.election.leads(&record.version) {
-            return Goal::Lead;
-        }
-        let source = match record.writer == self.quorum.node {
-            true => self.holder_ahead(record),
-            false => self.leader(record).map(|_| record.writer.name.clone()),
-        };
-        source.map_or(Goal::Wait, |source| Goal::Follow {
-            source,
-            replace: self.adoption.is_some(),
-        })
     }
 
     pub(crate) fn route(&self) -> Route {
         let Some(record) = self.record() else {
             return Route::Pending;
         };
-        let is_connected = |node: &Node| self.peers.contains_key(&node.name);
-        let can_confirm = match record.writer == self.quorum.node {
-            true => record.standbys.iter().any(is_connected),
-            false => is_connected(&record.writer),
-        };
         let refusal = || Failover::refusal(&self.quorum, self.election.waiting_for());
-        if !can_confirm && !self.quorum.has_majority() {
+        if self.quorum.is_cut_off(|node| self.peers.contains_key(node)) {
             let cut_off = || {
                 Error::new(
                     Code::NoWriter,
@@ -378,7 +323,9 @@ impl View {
             };
             Route::Refused(refusal().unwrap_or_else(cut_off))
         } else if record.phase == Phase::Open
-            && self.leader(record).is_some_and(|writer| writer.open)
+            && self
+                .leader(record)
+                .is_some_and(|writer| writer.role == Role::Open)
         {
             Route::Open(record.writer.name.clone())
         } else {
@@ -388,7 +335,7 @@ impl View {
 
     pub(crate) fn access(&self) -> Access {
         let route = self.route();
-        let serves = self.own.leading
+        let serves = self.own.is_leading()
             && self.local.service == Service::Serving
             && !matches!(route, Route::Refused(_));
         Access {
@@ -397,6 +344,7 @@ impl View {
             serving: self.term.zip(self.local.port).filter(|_| serves),
             holding: self.held.is_some() || self.local.has_reset_log,
             confirmers: self.local.confirmers.clone(),
+            replicas: self.local.replicas.clone(),
             peers: self.peers.keys().cloned().collect(),
         }
     }
@@ -404,6 +352,15 @@ impl View {
     /// Holds the responses until a standby has all that the server has written.
     pub(crate) fn hold(&mut self) {
         self.held = self.own.position();
+    }
+
+    /// Whether the standbys that are required have that much of this writer's log.
+    pub(crate) fn is_durable(&self, log: &Log) -> bool {
+        let position = self.member().map(|member| member.lineage.position(log));
+        (self.record()).is_some_and(|record| {
+            self.election
+                .is_durable(record, &self.reports, position.as_ref())
+        })
     }
 
     /// Whether the record names this node as an in-sync standby.
@@ -424,14 +381,11 @@ impl View {
     /// The writer's status, if its server leads in the record's term.
     pub(crate) fn leader(&self, record: &Record) -> Option<&Status> {
         let writer = self.status(&record.writer.name);
-        writer.filter(|writer| writer.leading && writer.is_in(record))
+        writer.filter(|writer| writer.is_leading() && writer.is_in(record))
     }
 
     pub(crate) fn successor(&self) -> Option<&String> {
-        match &self.record()?.phase {
-            Phase::Draining { successor } => Some(&successor.name),
-            _ => None,
-        }
+        Some(&self.record()?.successor()?.name)
     }
 
     /// Whether a peer has every acknowledged write. A standby may lack what only another has confirmed.
@@ -441,16 +395,7 @@ impl View {
             .is_some_and(|record| record.last_writer().name == node);
         self.peers
             .get(node)
-            .is_some_and(|peer| peer.leading || peer.intact && is_former)
-    }
-
-    /// Starts a new record with this node as the only holder of the data.
-    pub(crate) fn found(&mut self, now: Instant) {
-        let reports = self.reports();
-        let term = reports.values().map(|report| report.data_term).max();
-        let node = self.quorum.node.clone();
-        self.election
-            .appoint(node, term.unwrap_or(0), now, &self.quorum, &Reports::new());
+            .is_some_and(|peer| peer.is_leading() || peer.intact && is_former)
     }
 
     /// Hands over to `node` by a vote if that loses nothing, and otherwise overrides the voters.
@@ -460,12 +405,11 @@ impl View {
         may_override: bool,
         now: Instant,
     ) -> Result<(), Error> {
-        let reports = self.reports();
-        let able = reports
+        let able = self
+            .reports
             .get(node)
             .filter(|report| report.health == Health::Ready);
-        let (Some(id), Some(record)) = (able.and_then(|report| report.id), self.record().cloned())
-        else {
+        let Some(id) = self.record().and(able).and_then(|report| report.id) else {
             let is_known = self.status(node).is_some() || self.membership.others.contains_key(node);
             return Err(match is_known {
                 true => Error::new(
@@ -478,72 +422,15 @@ impl View {
             });
         };
         let (successor, is_open) = (Node::new(node, id), matches!(self.route(), Route::Open(_)));
-        let waiting_for = self.election.waiting_for();
-        if waiting_for.is_empty()
-            || is_open && (self.quorum.has_majority() || record.writer == successor)
+        let (quorum, reports) = (&self.quorum, &self.reports);
+        match self
+            .election
+            .designate(successor, is_open, may_override, now, quorum, reports)
         {
-            self.election
-                .hand_over(&record, successor, is_open, now, &reports);
-        } else if !may_override {
-            return Err(Failover::refusal(&self.quorum, waiting_for).expect("it waits for a node"));
-        } else {
-            tracing::warn!(writer = node, unreachable = ?waiting_for, "overriding the voters");
-            self.election
-                .appoint(successor, 0, now, &self.quorum, &reports);
+            true => Ok(()),
+            false => Err(Failover::refusal(quorum, self.election.waiting_for())
+                .expect("it waits for a node")),
         }
-        Ok(())
-    }
-
-    /// Whether a stopping node has passed on its roles, or cannot.
-    pub(crate) fn has_left(&self) -> bool {
-        let own = &self.quorum.node;
-        let is_needed =
-            |record: &Record| record.writer == *own || record.holders().any(|node| node == own);
-        let stays = |peer: &Status| peer.responds && peer.lineage.is_some() && !peer.leaving;
-        !self.record().is_some_and(is_needed)
-            || !self.quorum.has_majority()
-            || !self.peers.values().any(stays)
-    }
-
-    /// Whether no node's data is a cluster's, and this node's is the best to start one with.
-    fn may_found(&self) -> bool {
-        let rank =
-            |status: &Status| Some((status.contents?, !status.disposable, Reverse(status.id?)));
-        let Some(own) = rank(&self.own).filter(|_| self.isolation.is_none() && !self.leaving)
-        else {
-            return false;
-        };
-        let yields = |node: &String| {
-            let peer = self.peers.get(node).filter(|peer| peer.lineage.is_none());
-            peer.is_some_and(|peer| match self.record() {
-                Some(_) => peer.contents.is_some(),
-                None => peer.version.is_none() && rank(peer).is_some_and(|theirs| theirs < own),
-            })
-        };
-        // After another topology, or a start by hand, only the last writer can have all rows.
-        let is_entitled = self.record().is_none_or(|record| {
-            let has_data = own.0 == Contents::Tables
-                || record.version.term == 1 && record.phase != Phase::Open;
-            self.member().is_none() && record.writer == self.quorum.node && has_data
-        });
-        is_entitled && self.expected().all(yields)
-    }
-
-    /// A fenced holder of acknowledged writes that has more than this node.
-    fn holder_ahead(&self, record: &Record) -> Option<String> {
-        let own = self.own.position();
-        let positions = record.holders().filter_map(|node| {
-            let peer = self
-                .peers
-                .get(&node.name)
-                .filter(|peer| peer.is_in(record))?;
-            Some((&node.name, peer.position()?))
-        });
-        let (node, best) =
-            positions.max_by_key(|(_, position)| (position.term, position.log.total()))?;
-        // While its data is being replaced, it has no position.
-        let is_behind = own.map_or(self.local.is_copying, |own| !own.covers(&best));
-        (is_behind && matches!(record.phase, Phase::Fencing { .. })).then(|| node.clone())
     }
 
     fn describe(&self) -> Status {
@@ -593,6 +480,10 @@ impl View {
             contents: local.contents,
             disposable: self.config.is_disposable,
             lineage: self.member().map(|member| member.lineage.clone()),
+            former: local
+                .member
+                .as_ref()
+                .and_then(|member| member.former(&self.quorum.node)),
             responds: observation.is_some(),
             log: observation
                 .and_then(|seen| seen.received.clone())
@@ -601,16 +492,20 @@ impl View {
             backlog: local.backlog.age().as_secs(),
             oldest: local.oldest.clone(),
             intact,
-            leading,
-            open: leading
-                && local.service == Service::Serving
-                && record.is_some_and(|record| record.phase == Phase::Open),
-            preferred: self.membership.accepting && !local.is_full,
-            leaving: self.leaving,
+            role: match record.map(|record| &record.phase) {
+                _ if !leading => Role::Standby,
+                Some(Phase::Open) if local.service == Service::Serving => Role::Open,
+                _ => Role::Closed,
+            },
+            candidacy: match self.membership.accepting && !local.is_full {
+                _ if self.leaving => Candidacy::Leaving,
+                true => Candidacy::Preferred,
+                false => Candidacy::LastResort,
+            },
             waiting: !self.election.waiting_for().is_empty(),
             sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
             relaying: self.listening == Some(Ok(()))
-                && self.has_routed
+                && self.startup >= Startup::Routed
                 && !matches!(route, Route::Refused(_)),
             busy: self.requests.in_flight > 0 && self.successor().is_some(),
             ticket: self.requests.ticket,
@@ -619,25 +514,9 @@ impl View {
         }
     }
 
-    fn reports(&self) -> Reports<Position> {
-        let report = |status: &Status| {
-            let mut report = Report::default();
-            (report.id, report.version, report.position) =
-                (status.id, status.version, status.position());
-            if status.responds && status.lineage.is_some() {
-                report.health = Health::Ready;
-            }
-            if let Some(position) = &report.position {
-                report.data_term = if status.intact { position.term } else { 0 };
-                report.size = position.log.total();
-            }
-            report.is_empty = status.contents.is_some_and(|it| it != Contents::Tables);
-            report.has_backlog = status.backlog > 0;
-            (report.preferred, report.leaving) = (status.preferred, status.leaving);
-            (report.sees_writer, report.waiting) = (status.sees_writer, status.waiting);
-            report
-        };
-        let mut own = report(&self.own);
+    fn collect_reports(&self) -> Reports<Position> {
+        let mut own = self.own.report();
+        own.is_copying = self.local.is_copying;
         own.busy = self.local.service != Service::Closed;
         own.confirmation = match self.local.current() {
             Some(_) => self.local.stamp.confirmation.clone(),
@@ -646,7 +525,7 @@ impl View {
         let peers = self
             .peers
             .iter()
-            .map(|(node, peer)| (node.clone(), report(peer)));
+            .map(|(node, peer)| (node.clone(), peer.report()));
         peers.chain([(self.config.node.clone(), own)]).collect()
     }
 }

@@ -88,6 +88,8 @@ pub(crate) struct Maintenance {
     pub(crate) oldest: Log,
     /// It accepts no more connections from apps.
     pub(crate) is_saturated: bool,
+    /// The ports from which MySQL's replicas are connected.
+    pub(crate) replicas: BTreeSet<u16>,
     /// See [`Lineage::events`].
     pub(crate) events: BTreeMap<String, bool>,
 }

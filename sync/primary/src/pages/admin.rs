@@ -64,7 +64,7 @@ impl Primary {
         self.require_ready().map_err(io::Error::other)?;
         let (is_leading, found) = {
             let view = self.view();
-            (view.own.leading, view.found_files.clone())
+            (view.own.is_leading(), view.found_files.clone())
         };
         if is_leading {
             self.0.store.capture(&found)?;
@@ -90,7 +90,7 @@ impl Primary {
     /// # Errors
     /// If it is not, or `work` fails.
     pub fn change_sqlite_files(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        if !self.view().own.leading {
+        if !self.view().own.is_leading() {
             return Err(io::Error::other(
                 "only the writer can restore a SQLite file",
             ));

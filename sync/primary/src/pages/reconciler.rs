@@ -132,7 +132,7 @@ impl Reconciler {
                 warn!(
                     "a database file is missing or was replaced, so this node's data is no longer part of the cluster"
                 );
-                state.member.iter_mut().for_each(|member| member.node = 0);
+                state.member.iter_mut().for_each(Member::disown);
             }
             if let Some(member) = &mut state.member {
                 member.intact &= member.led || !config.has_files();
@@ -221,7 +221,7 @@ impl Reconciler {
         let (store, found) = (self.store.clone(), self.primary.view().found_files.clone());
         let captured = blocking(move || store.capture(&found)).await;
         if captured.is_err() && self.store.has_lost_file() {
-            self.remember(|state| state.member.iter_mut().for_each(|member| member.node = 0))?;
+            self.remember(|state| state.member.iter_mut().for_each(Member::disown))?;
         }
         captured
     }

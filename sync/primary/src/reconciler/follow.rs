@@ -16,7 +16,8 @@ use crate::engine::{Contents, Engine, Observation, Source};
 use crate::history::{Lineage, Log};
 use crate::peers::Purpose;
 use crate::server::ReconnectingSession;
-use crate::view::{Status, View};
+use crate::status::Status;
+use crate::view::View;
 
 /// A standby that receives nothing for this long is reported.
 const INTERRUPTION_NOTICE: Duration = Duration::from_secs(5);
@@ -131,7 +132,7 @@ impl Reconciler {
             delete(engine.directory().diverged()).await?;
             if let Some((fork, end)) = fork
                 .zip(end)
-                .filter(|_| theirs.leading && engine.can_rewind())
+                .filter(|_| theirs.is_leading() && engine.can_rewind())
             {
                 match self.rewind(&*engine, source, &lineage, &fork, &end).await {
                     Ok(()) => return Ok(()),
@@ -171,7 +172,7 @@ impl Reconciler {
                 .view()
                 .peers
                 .get(source)
-                .is_some_and(|peer| peer.leading);
+                .is_some_and(Status::is_leading);
             if !own.lineage.can_follow(&log, lineage) || own.has_unlogged_changes && is_writer {
                 warn!(source, "this node's data does not lead to the writer's");
                 return Ok(Ending::NeedsCopy(
@@ -253,7 +254,7 @@ impl Reconciler {
         // A directory whose rewind is interrupted is no node's, and gets a new copy.
         directory.rewinding().delete()?;
         directory.rewinding().create()?;
-        self.update_member(directory, |member| member.node = 0)?;
+        self.update_member(directory, Member::disown)?;
         let (listener, port) = listen().await?;
         tokio::select! {
             outcome = engine.rewind(port, fork, end) => outcome?,

@@ -16,6 +16,7 @@ use crate::directory::Previous;
 use crate::engine::{Contents, Engine};
 use crate::history::{Lineage, Log};
 use crate::server::ReconnectingSession;
+use crate::status::Role;
 use crate::view::{Service, View};
 use crate::{Result, TICK};
 
@@ -251,7 +252,7 @@ impl Reconciler {
 
     async fn collect_warnings(&self, server: &Server) {
         // Not during the failover itself, and not on the connection that a handover needs.
-        self.primary.until(|view| view.own.open).await;
+        self.primary.until(|view| view.own.role == Role::Open).await;
         loop {
             match server
                 .connection()

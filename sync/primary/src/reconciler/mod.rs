@@ -339,10 +339,12 @@ impl Reconciler {
                     oldest,
                     member,
                     is_saturated,
+                    replicas,
                     ..
                 } = &mut view.local;
                 (*oldest, *is_saturated) = (maintenance.oldest, maintenance.is_saturated);
-                view.own.leading
+                *replicas = maintenance.replicas;
+                view.own.is_leading()
                     && member
                         .as_ref()
                         .is_some_and(|member| member.lineage.events != maintenance.events)

@@ -38,7 +38,6 @@ pub(super) struct Connection {
 /// The writer's counters of semi-synchronous replication.
 struct Counters {
     is_on: bool,
-    standbys: u64,
     waiting: u64,
     confirmed: u64,
 }
@@ -143,7 +142,6 @@ impl Connection {
         let number = |end| value(end).parse().unwrap_or(0);
         Ok(Counters {
             is_on: value("_status") == "ON",
-            standbys: number("_clients"),
             waiting: number("_wait_sessions"),
             confirmed: number("_yes_tx"),
         })
@@ -189,21 +187,6 @@ impl Connection {
         let mut filters = [("binlog-do-db", only), ("binlog-ignore-db", ignored)].into_iter();
         let found = filters.find(|(_, names)| !names.is_empty());
         Ok(found.map(|(option, names)| settings::refusal(option, &names)))
-    }
-
-    /// The accounts of other replicas, if one of them is semi-synchronous.
-    async fn outside_replicas(&self) -> Result<Vec<String>> {
-        let confirming = self.counters().await?.standbys;
-        let sql =
-            "SELECT user FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'";
-        let is_own =
-            |user: &String| [ACCOUNT, self.engine.config.endpoint().user].contains(&user.as_str());
-        let (own, others): (Vec<_>, _) = self.column(sql).await?.into_iter().partition(is_own);
-        Ok(if confirming > own.len() as u64 {
-            others
-        } else {
-            Vec::new()
-        })
     }
 
     async fn trim_log(&self) -> Result<()> {
@@ -391,7 +374,10 @@ impl Session for Connection {
             )
         };
         let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist WHERE host LIKE '%:%'";
+        let ports = "SELECT SUBSTRING_INDEX(host, ':', -1) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'";
+        let ports = self.column(ports).await?;
         Ok(Maintenance {
+            replicas: ports.iter().flat_map(|port| port.parse()).collect(),
             is_saturated: self.column(saturated).await? == ["1"],
             events: events.map(state).collect(),
             oldest,
@@ -423,14 +409,9 @@ impl Session for Connection {
             "the writes of these sessions do not reach the standbys, because they have sql_log_bin = 0",
             "once they have ended, run `basic-agent database verify`",
         );
-        let replicas = advice(
-            &self.outside_replicas().await?,
-            "a replica outside the cluster is semi-synchronous, and over TLS it can confirm commits that no standby has; the replicas' accounts are",
-            "switch semi-synchronous replication off on that replica",
-        );
         let peers = "SELECT user FROM mysql.user WHERE plugin IN ('unix_socket', 'auth_socket')";
         let peers = socket_advice(&self.engine.config, &self.column(peers).await?);
-        Ok([memory, events, filters, unlogged, replicas, peers]
+        Ok([memory, events, filters, unlogged, peers]
             .into_iter()
             .flatten()
             .collect())

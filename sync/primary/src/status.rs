@@ -1,0 +1,188 @@
+//! What a node streams to its peers, as JSON, and what the state machine learns from it.
+
+use std::collections::BTreeMap;
+
+use basic_sql::{Error, State};
+use basic_writer::{Health, Record, Report, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::engine::Contents;
+use crate::history::{Lineage, Log, Position};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Status {
+    /// `None` while it cannot store the writer record.
+    pub(crate) id: Option<u64>,
+    /// The newest record against whose predecessors it was fenced when it read `log`.
+    pub(crate) version: Option<Version>,
+    pub(crate) state: State,
+    pub(crate) engine: String,
+    pub(crate) has_snapshots: bool,
+    pub(crate) contents: Option<Contents>,
+    /// See [`crate::Config::is_disposable`].
+    pub(crate) disposable: bool,
+    /// `None` unless its data directory is part of a cluster.
+    pub(crate) lineage: Option<Lineage>,
+    /// What its data was, before its node lost the writer record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) former: Option<Former>,
+    pub(crate) responds: bool,
+    pub(crate) log: Option<Log>,
+    /// The part of `log` that it has applied. An older agent does not report it.
+    pub(crate) applied: Option<Log>,
+    /// For how many seconds it has been applying what it had received.
+    pub(crate) backlog: u64,
+    pub(crate) oldest: Log,
+    pub(crate) intact: bool,
+    /// Its server's, in the term of `version`.
+    #[serde(flatten)]
+    pub(crate) role: Role,
+    #[serde(flatten)]
+    pub(crate) candidacy: Candidacy,
+    pub(crate) waiting: bool,
+    pub(crate) sees_writer: bool,
+    /// Its app can reach the writer's server.
+    pub(crate) relaying: bool,
+    /// SQLite only: its proxy has requests at a draining writer, ...
+    pub(crate) busy: bool,
+    /// ... its last ticket, and on the writer the tickets that are durable.
+    pub(crate) ticket: u64,
+    pub(crate) acknowledged: BTreeMap<String, u64>,
+    pub(crate) problems: Vec<Error>,
+}
+
+/// The last role of some data. Of all nodes' data, the greatest has every acknowledged write if it was the writer's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Former {
+    pub(crate) term: u64,
+    pub(crate) was_writer: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "RoleFields", into = "RoleFields")]
+pub(crate) enum Role {
+    #[default]
+    Standby,
+    /// The writer, before it has opened or during a handover.
+    Closed,
+    /// It accepts new clients.
+    Open,
+}
+
+/// Whether a node wants to be the writer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "CandidacyFields", into = "CandidacyFields")]
+pub(crate) enum Candidacy {
+    Preferred,
+    /// It is drained, or its disk is full.
+    #[default]
+    LastResort,
+    Leaving,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct RoleFields {
+    leading: bool,
+    open: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct CandidacyFields {
+    preferred: bool,
+    leaving: bool,
+}
+
+impl Status {
+    pub(crate) fn position(&self) -> Option<Position> {
+        Some(self.lineage.as_ref()?.position(self.log.as_ref()?))
+    }
+
+    pub(crate) fn is_leading(&self) -> bool {
+        self.role != Role::Standby
+    }
+
+    pub(crate) fn is_in(&self, record: &Record) -> bool {
+        self.version
+            .is_some_and(|version| version.same_term(&record.version))
+    }
+
+    pub(crate) fn report(&self) -> Report<Position> {
+        let mut report = Report::default();
+        (report.id, report.version, report.position) = (self.id, self.version, self.position());
+        if self.responds && self.lineage.is_some() {
+            report.health = Health::Ready;
+        }
+        if let Some(position) = &report.position {
+            report.data_term = if self.intact { position.term } else { 0 };
+            report.size = position.log.total();
+        }
+        report.is_empty = self.contents.is_some_and(|it| it != Contents::Tables);
+        (report.is_leading, report.has_backlog) = (self.is_leading(), self.backlog > 0);
+        report.preferred = self.candidacy == Candidacy::Preferred;
+        report.leaving = self.candidacy == Candidacy::Leaving;
+        (report.sees_writer, report.waiting) = (self.sees_writer, self.waiting);
+        report
+    }
+}
+
+impl From<RoleFields> for Role {
+    fn from(fields: RoleFields) -> Self {
+        match (fields.leading, fields.open) {
+            (false, _) => Self::Standby,
+            (true, false) => Self::Closed,
+            (true, true) => Self::Open,
+        }
+    }
+}
+
+impl From<Role> for RoleFields {
+    fn from(role: Role) -> Self {
+        Self {
+            leading: role != Role::Standby,
+            open: role == Role::Open,
+        }
+    }
+}
+
+impl From<CandidacyFields> for Candidacy {
+    fn from(fields: CandidacyFields) -> Self {
+        match (fields.leaving, fields.preferred) {
+            (true, _) => Self::Leaving,
+            (false, true) => Self::Preferred,
+            (false, false) => Self::LastResort,
+        }
+    }
+}
+
+impl From<Candidacy> for CandidacyFields {
+    fn from(candidacy: Candidacy) -> Self {
+        Self {
+            preferred: candidacy == Candidacy::Preferred,
+            leaving: candidacy == Candidacy::Leaving,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_states_are_sent_as_the_fields_that_earlier_releases_know() {
+        let fields = json!({"leading": true, "open": false, "preferred": false, "leaving": true});
+        let status: Status = serde_json::from_value(fields.clone()).unwrap();
+        assert_eq!(
+            (status.role, status.candidacy),
+            (Role::Closed, Candidacy::Leaving)
+        );
+        let sent = serde_json::to_value(status).unwrap();
+        for (name, value) in fields.as_object().unwrap() {
+            assert_eq!(sent[name], *value, "{name}");
+        }
+    }
+}
