@@ -21,6 +21,7 @@ pytest.register_assert_rewrite(
     "nodes",
     "recipes",
     "shops",
+    "stores",
     "support",
 )
 

@@ -3,8 +3,11 @@
 import os
 from pathlib import Path
 
+import pytest
+
 from history import SCHEMA, History
 from nodes import AGENT, ITEMS
+from stores import TOPOLOGIES, stack_of
 from support import wait
 
 
@@ -34,3 +37,29 @@ def test_rolling_upgrade_and_back(hosts):
     hosts.wait_rows("SELECT name, stock FROM items", [("apple", 1), ("pear", 2)])
     wait(lambda: all(host.status()["failover"]["fenced"] for host in hosts))
     roll(hosts, history, released)
+
+
+@pytest.mark.parametrize("topology", TOPOLOGIES)
+def test_a_mixed_cluster_fails_over(directory, engine, topology):
+    """From LAST_RELEASED_AGENT, with a directory and a job."""
+    with stack_of(directory, engine, topology) as stack:
+        hosts = stack.hosts
+        for host in hosts:
+            host.binary = Path(os.environ["LAST_RELEASED_AGENT"])
+        stack.start()
+        for host in reversed(hosts.roles()):
+            with stack.history.clients(hosts.without(host)):
+                host.stop()
+                host.binary = AGENT
+                host.start()
+                hosts.wait_redundant()
+            # Each version is the writer that fails, and takes over from the other.
+            for victim in {host, *[each for each in hosts if each.binary != AGENT][:1]}:
+                victim.cli("database writer", victim.name)
+                hosts.wait_redundant()
+                with stack.history.clients(hosts.without(victim)):
+                    victim.kill()
+                    stack.work(hosts.without(victim))
+                    victim.start()
+                    hosts.wait_redundant()
+        stack.check(hosts)
