@@ -21,17 +21,18 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server, or a set of SQLite files.
-pub(crate) trait Reconcile: Send {
-    /// It is called again if it returns.
-    fn reconcile(&mut self, goal: &Goal) -> impl Future<Output = Result<()>> + Send;
+/// Replicated data behind the writer's state machine: a server, or a set of SQLite files. It reports
+/// its position and health by storing samples in the view.
+pub(crate) trait Store: Send {
+    /// Follows a source, or is promoted. Dropping it fences the store. It is called again if it returns.
+    fn pursue(&mut self, goal: &Goal) -> impl Future<Output = Result<()>> + Send;
     /// Takes the database out of use.
     fn stop(&mut self) -> impl Future<Output = ()> + Send;
 }
 
 impl Primary {
     /// Returns once the database has stopped for good.
-    pub(crate) async fn reconcile(self, mut target: impl Reconcile) {
+    pub(crate) async fn reconcile(self, mut target: impl Store) {
         let (mut backoff, mut failed_at) = (BACKOFF_MIN, Instant::now());
         loop {
             let (goal, term) = self.update(|view| {
@@ -45,7 +46,7 @@ impl Primary {
             let outcome = tokio::select! {
                 biased;
                 () = self.until(is_outdated) => continue,
-                outcome = target.reconcile(&goal) => outcome,
+                outcome = target.pursue(&goal) => outcome,
             };
             if goal == Goal::Stop {
                 debug!(?outcome, "the database has stopped");

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use basic_agent_config::{ApplicationConfig, Config};
 use basic_agent_control::records::Records;

@@ -13,7 +13,8 @@ use basic_sql::{Code, Error};
 use tokio::time::timeout;
 
 use crate::history::Position;
-use crate::view::{Route, Status, View};
+use crate::status::Status;
+use crate::view::{Route, View};
 use crate::{Primary, Result};
 
 /// How long a response waits for a standby, or for the vote that drops it.

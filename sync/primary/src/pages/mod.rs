@@ -7,6 +7,7 @@
 //! - `source`, `copy`: one file on the writer, and on a standby.
 //! - `base`, `digest`: notice another program's write to the writer's file, and to a standby's.
 //! - `activity`: which of the writer's files may have changed.
+//! - `receipt`: a standby's position across a restart.
 //! - `store`, `transfer`: all files of a node, and the protocol between two.
 //! - `reconciler`: brings them to the view's goal.
 //! - `hold`: admits requests, and holds their responses.
@@ -18,6 +19,7 @@ mod base;
 mod copy;
 mod digest;
 mod hold;
+mod receipt;
 mod reconciler;
 mod source;
 mod store;

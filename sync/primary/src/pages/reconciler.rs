@@ -15,8 +15,8 @@ use tracing::{info, warn};
 use super::copy::{self, Fingerprint};
 use super::hold::{Capture, Tickets};
 use super::store::{Captured, MAIN, Remembered, Store};
-use super::{blocking, bridged, failure, source, transfer};
-use crate::control_loop::{Reconcile, different_data, random};
+use super::{blocking, bridged, failure, receipt, source, transfer};
+use crate::control_loop::{self, different_data, random};
 use crate::directory::{Directory, Member};
 use crate::engine::{Contents, Observation};
 use crate::history::{Lineage, Log};
@@ -43,8 +43,8 @@ pub(crate) struct Reconciler {
     state: Option<Remembered>,
 }
 
-impl Reconcile for Reconciler {
-    async fn reconcile(&mut self, goal: &Goal) -> Result<()> {
+impl control_loop::Store for Reconciler {
+    async fn pursue(&mut self, goal: &Goal) -> Result<()> {
         if self.primary.view().local.promoted.is_some() {
             // Its position counts again once the app can no longer change it.
             self.stop().await;
@@ -135,7 +135,12 @@ impl Reconciler {
                 state.member.iter_mut().for_each(Member::disown);
             }
             if let Some(member) = &mut state.member {
-                member.intact &= member.led || !config.has_files();
+                if !member.led && config.has_files() {
+                    let confirmed =
+                        receipt::confirmed(&self.store).filter(|it| *it >= state.sequence);
+                    self.store.set_sequence(confirmed.unwrap_or(state.sequence));
+                    member.intact &= confirmed.is_some();
+                }
                 if member.led && now != state.files {
                     self.store
                         .set(state.sequence + CRASH_ADVANCE, now.into_keys());
@@ -401,11 +406,14 @@ impl Reconciler {
             transfer::receive(&store, generation, socket, || applied.send_replace(()))
         });
         let noting = async {
-            let (mut due, mut observed) = (None, None);
+            let (mut due, mut observed, mut names) = (None, None, None);
             while rounds.changed().await.is_ok() {
                 let (sequence, began) = (self.store.sequence(), Instant::now());
                 let is_stored = (self.state.as_ref()).is_some_and(|it| it.sequence == sequence);
-                if due.is_none_or(|due| began >= due && !is_stored) {
+                // After a restart, the receipt counts only together with the names.
+                let current = self.store.names();
+                let is_renamed = names.replace(current.clone()) != Some(current);
+                if is_renamed || due.is_none_or(|due| began >= due && !is_stored) {
                     self.record_followed(source, &lineage)?;
                     due = Some(began + MAINTENANCE_INTERVAL);
                 }
@@ -479,7 +487,7 @@ impl Reconciler {
         self.remember(|state| (state.member, state.is_saved) = (None, true))
     }
 
-    /// Whether the sequence numbers may lie: this node's is stored only now and then, and a writer
+    /// Whether the sequence numbers may lie: this node's may be older than its files, and a writer
     /// that has crashed may have lost commits, or had its file put back to an earlier state.
     fn may_be_ahead(&self, member: &Member, source: &str) -> bool {
         let view = self.primary.view();

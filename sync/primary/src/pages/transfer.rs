@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::copy::{self, Copy, Fingerprint, Hash};
+use super::receipt::Receipt;
 use super::source::Snapshot;
 use super::store::Store;
 
@@ -113,6 +114,7 @@ pub(super) fn receive(
     let (mut copies, mut unsynced) = (BTreeMap::<String, Copy>::new(), BTreeSet::new());
     let (mut synced_at, mut checked_at, mut checked) = (Instant::now(), Instant::now(), 0);
     drop(store.close_in(generation)?);
+    let mut receipt = Receipt::open(store)?;
     wire.pull(None)?;
     loop {
         let step = wire.read()?;
@@ -156,19 +158,20 @@ pub(super) fn receive(
         for name in std::mem::take(&mut unsynced) {
             let synced = copies.get_mut(&name).map_or(Ok(()), Copy::sync);
             synced.map_err(|error| store.about(&name)(error))?;
+            receipt.note(store, &name);
         }
         synced_at = Instant::now();
         let must_pull = matches!(listing, Some((_, false)));
-        match listing {
-            Some((names, _)) => {
-                for deleted in store.names().iter().filter(|name| !names.contains(*name)) {
-                    copies.remove(deleted);
-                    retire(store, deleted).map_err(store.about(deleted))?;
-                }
-                store.set(sequence, names);
+        if let Some((names, _)) = listing {
+            for deleted in store.names().iter().filter(|name| !names.contains(*name)) {
+                copies.remove(deleted);
+                retire(store, deleted).map_err(store.about(deleted))?;
             }
-            None => store.set_sequence(sequence),
+            store.set(store.sequence(), names);
+            receipt.note_all(store);
         }
+        receipt.sync(sequence)?;
+        store.set_sequence(sequence);
         drop(access);
         applied();
         if checked_at.elapsed() >= POLL_TIMEOUT / 2 {
