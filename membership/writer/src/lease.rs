@@ -50,6 +50,11 @@ impl Lease {
         }
     }
 
+    /// The time before which this node must not leave the cluster, because nobody waits for one that has left.
+    pub fn unsure_until(&self) -> Instant {
+        self.unsure_until
+    }
+
     /// The time before which it must not be acquired.
     pub fn idle_until(&self) -> Instant {
         self.idle_until

@@ -120,6 +120,8 @@ impl Placement {
     pub async fn stop(&self) {
         self.stopped.cancel();
         let _ = self.lease.subscribe().wait_for(|it| !it.is_held()).await;
+        let unsure_until = self.lease.borrow().unsure_until();
+        sleep_until(unsure_until.into()).await;
     }
 
     /// Never returns.

@@ -387,7 +387,9 @@ impl World {
                 agent.register.set_stopping(false);
                 *stage = Stop::EndingJobs;
             }
-            Stop::EndingJobs if !agent.lease.is_held() => {
+            Stop::EndingJobs
+                if !agent.lease.is_held() && self.now >= agent.lease.unsure_until() =>
+            {
                 (*stage, *since) = (Stop::HandingOver, self.now)
             }
             Stop::HandingOver if is_joint || !agent.election.is_needed() => {
