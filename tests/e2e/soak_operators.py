@@ -7,14 +7,15 @@ import shutil
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 
 import psycopg
 import pytest
 
 import faults
 from engines import SERVERS
-from managed import ERRORS, deadline, freeze_agent, hang_disk, lose_power, program
+from managed import ERRORS, ManagedHosts, deadline, freeze_agent, hang_disk, lose_power, program
 from nodes import ITEMS
 from support import TIMEOUT, Process, holds, parallel, run, wait
 
@@ -174,8 +175,19 @@ def test_a_cancelled_commit_stays_invisible(managed):
             second.execute(insert)
 
 
+@contextmanager
+def hang_standbys(managed, writer):
+    first, second = managed.without(writer)
+    with hang_disk(managed, first, None), hang_disk(managed, second, None):
+        for host in (first, second):
+            status = [Path(f"/proc/{pid}/status") for pid in host.network.pids()]
+            wait(lambda files=status: all("TracerPid:\t0" not in it.read_text() for it in files))
+        yield
+
+
 @postgres_only
-def test_a_commit_that_a_signal_cancels_is_not_acknowledged(managed):
+@pytest.mark.parametrize("fault", [ManagedHosts.isolating, hang_standbys])
+def test_a_commit_that_a_signal_cancels_is_not_acknowledged(managed, fault):
     managed.start(*ITEMS)
     writer = managed.roles()[0]
     with (
@@ -186,15 +198,14 @@ def test_a_commit_that_a_signal_cancels_is_not_acknowledged(managed):
     ):
         # Without the warning, the response looks like any other, as it does with TLS.
         connection.execute("SET client_min_messages = error")
-        with managed.isolating(writer):
+        with fault(managed, writer):
             commit = pool.submit(connection.execute, "INSERT INTO items VALUES (9, 'plum', 0)")
             while not observe("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"):
                 assert not commit.done()
             # The guarantee does not cover the first 10 ms of the wait.
             time.sleep(0.03)
             faults.send([connection.info.backend_pid], signal.SIGINT)
-            with pytest.raises(psycopg.OperationalError):
-                commit.result()
+            holds(lambda: not commit.done(), 0.5)
 
 
 @postgres_only

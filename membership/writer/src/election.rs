@@ -43,8 +43,8 @@ pub struct Election<P> {
 
 enum Role<P> {
     Follower {
-        /// Since when the writer has been out of office.
-        vacant_since: Option<Instant>,
+        /// Since when the writer of that term has been out of office.
+        vacant_since: Option<(Version, Instant)>,
         /// Since when the writer has been handing over to this node.
         successor_since: Option<Instant>,
     },
@@ -339,7 +339,8 @@ impl<P: Position> Election<P> {
                     *vacant_since = None;
                     return None;
                 };
-                let due = *vacant_since.get_or_insert(now) + delay;
+                vacant_since.take_if(|(term, _)| !term.same_term(&record.version));
+                let due = vacant_since.get_or_insert((record.version, now)).1 + delay;
                 // A node that still hears the writer proposes nothing.
                 let is_absent = !inputs.reports.contains_key(&record.writer.name);
                 let best = inputs.best(|report| {

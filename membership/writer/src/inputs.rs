@@ -157,7 +157,16 @@ impl<P: Position> Inputs<'_, P> {
         missing.extend(self.undecided_holders());
         if !quorum.has_majority() {
             let absent = quorum.voters.difference(&quorum.connected);
-            missing.extend(absent.map(|node| node.name.clone()));
+            let absent = BTreeSet::from_iter(absent.map(|node| node.name.clone()));
+            // Voters that are gone for good are replaced once all other members are connected.
+            let is_gone = |name: &String| {
+                quorum.removed.contains(name)
+                    || quorum.connected.iter().any(|node| node.name == *name)
+            };
+            match absent.iter().all(is_gone) && !quorum.unheard.is_empty() {
+                true => missing.extend(quorum.unheard.iter().cloned()),
+                false => missing.extend(absent),
+            }
         }
         missing
     }
@@ -171,12 +180,16 @@ impl<P: Position> Inputs<'_, P> {
         let record = self.record;
         let is_fenced =
             |report: &Report<P>| report.id.is_some() && report.version == Some(record.version);
-        // Nothing can be fetched from a node that does not enter the term.
+        // A former writer that does not enter the term has nothing to fetch that the standbys lack.
         let may_enter =
             |report: &Report<P>| report.follows_record() && self.now < since + REPORT_DELAY;
         let position = |name: &String| {
             let report = self.reports.get(name);
-            let report = report.filter(|it| it.version == Some(record.version) || may_enter(it));
+            let report = report.filter(|it| {
+                *name != record.last_writer().name
+                    || it.version == Some(record.version)
+                    || may_enter(it)
+            });
             report?.position.as_ref()
         };
         if *record.last_writer() == self.quorum.node {

@@ -18,6 +18,8 @@ pub struct Quorum {
     pub connected: BTreeSet<Node>,
     /// The witnesses among those.
     pub witnesses: BTreeSet<String>,
+    /// The expected members that are not connected.
+    pub(crate) unheard: BTreeSet<String>,
     /// How many of the connected nodes are not stopping.
     pub(crate) staying: usize,
     /// The nodes that an operator has removed.

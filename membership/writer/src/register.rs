@@ -239,6 +239,7 @@ impl Register {
             voters: known.map(|known| known.voters.clone()).unwrap_or_default(),
             connected: self.nodes().map(|(node, _)| node).collect(),
             witnesses: witnesses.map(|(node, _)| node.name).collect(),
+            unheard: self.unheard().cloned().collect(),
             staying: self.nodes().filter(|(_, hello)| !hello.leaving).count(),
             removed: self.members.removed.clone(),
             failure: self.failure.clone(),
@@ -297,13 +298,13 @@ impl Register {
         applied.is_some_and(|applied| applied.voters.iter().all(|voter| voter.id == self.own.id))
     }
 
-    fn hears_all(&self) -> bool {
-        (self.members.expected.iter()).all(|node| self.peers.contains_key(node))
+    fn unheard(&self) -> impl Iterator<Item = &String> {
+        (self.members.expected.iter()).filter(|node| !self.peers.contains_key(*node))
     }
 
     /// Whether the peers have had time to tell a node that has just started that its state is out of date.
     fn has_listened(&self) -> bool {
-        self.hears_all() || self.ticks >= LISTENING_TICKS
+        self.unheard().next().is_none() || self.ticks >= LISTENING_TICKS
     }
 
     /// Adopts the newest state that a peer knows.
@@ -338,7 +339,12 @@ impl Register {
     /// Founds a new group if too many voters are gone for good. Any other node may know a newer record.
     fn replace_lost_group(&mut self) {
         self.learn();
-        let Some(known) = self.own.known.as_ref().filter(|_| self.hears_all()) else {
+        let Some(known) = self
+            .own
+            .known
+            .as_ref()
+            .filter(|_| self.unheard().next().is_none())
+        else {
             return;
         };
         let (mut lost, connected) = (0, self.quorum().connected);

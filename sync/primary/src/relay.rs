@@ -227,7 +227,8 @@ impl Primary {
         let closed = || Error::new(Code::NoWriter, "this node is not the writer");
         let mut access = self.0.access.subscribe();
         tokio::select! {
-            () = self.await_commits_in_flight() => {}
+            // After a failure, its responses are still checked.
+            _ = self.await_commits_in_flight() => {}
             () = async { drop(access.wait_for(|access| access.serving.is_none()).await) } => return Err(closed()),
         }
         let port = {
@@ -292,7 +293,9 @@ impl Primary {
                     return to_client.shutdown().await;
                 }
                 if self.0.confirmations.are_overdue() {
-                    self.await_commits_in_flight().await;
+                    self.await_commits_in_flight()
+                        .await
+                        .map_err(io::Error::other)?;
                 }
                 let may_respond = gate
                     .wait_for(|access| !access.holding || access.serving != serving)

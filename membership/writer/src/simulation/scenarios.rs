@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::checker::Violation;
+use super::host::Membership;
 use super::store::Kind;
-use super::{Harm, RESUMPTION_MAX, World, seconds};
+use super::{Harm, RESUMPTION_MAX, World, index, seconds};
 use crate::{Register, TICK};
 
 const SEEDS: std::ops::Range<u64> = 0..9;
@@ -187,6 +188,22 @@ fn the_standby_of_a_pair_names_the_writer_and_waits_for_an_operator() {
     world.recover();
     world.assert_correct(());
     assert_eq!(world.writer(), 1);
+}
+
+#[test]
+fn after_most_voters_were_removed_the_cluster_names_the_member_that_it_still_needs() {
+    let mut world = World::new(1, 4);
+    let voters = world.quorum().unwrap().voters.clone();
+    let is_voter = |at: &usize| voters.iter().any(|node| index(&node.name) == *at);
+    let other = (1..4).find(|at| !is_voter(at)).unwrap();
+    (1..4).for_each(|at| world.kill(at));
+    for at in (1..4).filter(is_voter) {
+        world.hosts[at].membership = Membership::Removed;
+    }
+    world.check_waits(0, &format!("n{other}"));
+    world.hosts[other].membership = Membership::Removed;
+    assert!(world.resumes_within(RESUMPTION_MAX));
+    world.assert_correct(());
 }
 
 #[test]

@@ -69,6 +69,8 @@ pub(crate) struct Observation {
     pub(crate) streaming: bool,
     /// If commits wait for a standby, a number that changes whenever one confirms something.
     pub(crate) waiting: Option<u64>,
+    /// How much of a writer's log an in-sync standby has on its disk, if the server knows that.
+    pub(crate) confirmed: Option<Log>,
     /// Why it does not receive the log, if the server reports a reason.
     pub(crate) interruption: Option<String>,
     /// Why it cannot continue without a new copy.

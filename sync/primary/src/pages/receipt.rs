@@ -1,9 +1,10 @@
 //! The sequence number that a standby has confirmed, so that it can succeed the writer after a restart.
 //!
-//! It is synced after the pages and before the confirmation. It counts only while the files are as the agent left
-//! them, which their change times tell: no program can set those. The file has the number, the newest of these times
-//! in seconds, both big-endian, and a hash of the files' names.
+//! It is synced after the pages and before the confirmation. It counts only while each database has the same inode,
+//! the same change time, which no program can set, and the same log, which may have grown. The file has the number
+//! and the logs' total length, both big-endian, and the sum of the databases' hashes.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -12,48 +13,50 @@ use super::store::Store;
 use super::{copy, sibling};
 
 const FILE_NAME: &str = "pages-confirmed";
-/// The agent may have written further pages for this many seconds before it stopped.
-const UNCONFIRMED_MAX: i64 = 2;
+/// It has the salts, which change whenever the log begins again.
+const LOG_HEADER_BYTES: usize = 32;
 
 pub(super) struct Receipt {
     file: File,
     stored: Vec<u8>,
-    changed: i64,
-    names: copy::Hash,
+    databases: BTreeMap<String, Evidence>,
+}
+
+/// The state of one database, or the sum of several.
+#[derive(Clone, Copy, Default)]
+struct Evidence {
+    identity: u128,
+    log_bytes: u64,
 }
 
 impl Receipt {
     pub(super) fn open(store: &Store) -> io::Result<Self> {
         fs::create_dir_all(store.directory())?;
-        let mut options = File::options();
-        let file = (options.write(true).create(true).truncate(false))
-            .open(store.directory().join(FILE_NAME))?;
+        let path = store.directory().join(FILE_NAME);
+        let file = (File::options().write(true).create(true).truncate(false)).open(path)?;
         File::open(store.directory())?.sync_all()?;
         Ok(Self {
             file,
             stored: Vec::new(),
-            changed: 0,
-            names: copy::Hash::default(),
+            databases: BTreeMap::new(),
         })
     }
 
-    /// Notes that the agent has written to one file.
+    /// Notes that the agent has written to one database.
     pub(super) fn note(&mut self, store: &Store, name: &str) {
-        self.changed = self.changed.max(change_time(store, name));
+        (self.databases).insert(name.to_owned(), Evidence::of(store, name));
     }
 
-    /// Notes the state of all files.
+    /// Notes the state of all.
     pub(super) fn note_all(&mut self, store: &Store) {
-        (self.changed, self.names) = survey(store);
+        self.databases.clear();
+        store.names().iter().for_each(|name| self.note(store, name));
     }
 
     pub(super) fn sync(&mut self, sequence: u64) -> io::Result<()> {
-        let bytes = [
-            &sequence.to_be_bytes()[..],
-            &self.changed.to_be_bytes(),
-            &self.names,
-        ]
-        .concat();
+        let all = Evidence::sum(self.databases.values().copied());
+        let mut bytes = [sequence, all.log_bytes].map(u64::to_be_bytes).concat();
+        bytes.extend(all.identity.to_be_bytes());
         if bytes != self.stored {
             self.file.write_all_at(&bytes, 0)?;
             self.file.sync_data()?;
@@ -67,60 +70,86 @@ impl Receipt {
 pub(super) fn confirmed(store: &Store) -> Option<u64> {
     let bytes = fs::read(store.directory().join(FILE_NAME)).ok()?;
     let (sequence, rest) = bytes.split_first_chunk()?;
-    let (left, names) = rest.split_first_chunk()?;
-    let (changed, current) = survey(store);
-    let since = changed.saturating_sub(i64::from_be_bytes(*left));
-    ((0..=UNCONFIRMED_MAX).contains(&since) && names == current)
-        .then_some(u64::from_be_bytes(*sequence))
+    let (log_bytes, identity) = rest.split_first_chunk()?;
+    let now = Evidence::sum(store.names().iter().map(|name| Evidence::of(store, name)));
+    let is_same =
+        identity == now.identity.to_be_bytes() && now.log_bytes >= u64::from_be_bytes(*log_bytes);
+    is_same.then_some(u64::from_be_bytes(*sequence))
 }
 
-fn survey(store: &Store) -> (i64, copy::Hash) {
-    let names = store.names();
-    let changed = names.iter().map(|name| change_time(store, name)).max();
-    (
-        changed.unwrap_or(0),
-        copy::hash(names.join("\0").as_bytes()),
-    )
-}
+impl Evidence {
+    fn of(store: &Store, name: &str) -> Self {
+        let path = store.path(name).and_then(fs::canonicalize);
+        let path = path.unwrap_or_default();
+        let file = path.metadata().ok();
+        let file = file.map(|file| (file.ino(), file.ctime(), file.ctime_nsec()));
+        let mut header = [0; LOG_HEADER_BYTES];
+        let log_bytes = File::open(sibling(&path, "-wal")).and_then(|log| {
+            log.read_exact_at(&mut header, 0)?;
+            Ok(log.metadata()?.len())
+        });
+        let identity = [format!("{name}\0{file:?}").as_bytes(), &header].concat();
+        Self {
+            identity: u128::from_be_bytes(copy::hash(&identity)),
+            log_bytes: log_bytes.unwrap_or(0),
+        }
+    }
 
-fn change_time(store: &Store, name: &str) -> i64 {
-    let path = store.path(name).and_then(fs::canonicalize);
-    let files = path
-        .iter()
-        .flat_map(|path| ["", "-wal"].map(|suffix| sibling(path, suffix)));
-    let times = files.filter_map(|file| Some(file.metadata().ok()?.ctime()));
-    times.max().unwrap_or(0)
+    fn sum(all: impl Iterator<Item = Self>) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            identity: sum.identity.wrapping_add(one.identity),
+            log_bytes: sum.log_bytes + one.log_bytes,
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
     use std::sync::Arc;
 
     use super::*;
     use crate::Config;
 
-    #[test]
-    fn it_counts_only_for_the_files_as_they_were_left() {
+    fn confirmed_after(change: impl Fn(&Path) -> io::Result<()>) -> Option<u64> {
         let home = tempfile::tempdir().unwrap();
         let mut config = Config::new("n", None, home.path().join("state"));
-        config
-            .directories
-            .insert("data".to_owned(), home.path().to_owned());
+        (config.directories).insert("data".to_owned(), home.path().to_owned());
         let store = Store::new(Arc::new(config));
-        fs::write(home.path().join("a"), "pages").unwrap();
-        store.set(0, ["data/a".to_owned()]);
-        assert_eq!(confirmed(&store), None);
-        let mut receipt = Receipt::open(&store).unwrap();
-        // As if the file had been changed later, had not, and had been put back from a snapshot.
-        for (shift, expected) in [(-3, None), (0, Some(7)), (1, None)] {
-            receipt.note_all(&store);
-            receipt.changed += shift;
-            receipt.sync(7).unwrap();
-            assert_eq!(confirmed(&store), expected, "{shift}");
+        for name in ["a", "a-wal", "b", "b-wal"] {
+            fs::write(home.path().join(name), [1; 100]).unwrap();
         }
-        receipt.note_all(&store);
-        receipt.sync(7).unwrap();
         store.set(0, ["data/a".to_owned(), "data/b".to_owned()]);
         assert_eq!(confirmed(&store), None);
+        let mut receipt = Receipt::open(&store).unwrap();
+        receipt.note_all(&store);
+        receipt.sync(7).unwrap();
+        change(&home.path().join("a")).unwrap();
+        confirmed(&store)
+    }
+
+    #[test]
+    fn it_counts_while_the_logs_have_only_grown() {
+        assert_eq!(confirmed_after(|_| Ok(())), Some(7));
+        let grow = |path: &Path| fs::write(sibling(path, "-wal"), [1; 200]);
+        assert_eq!(confirmed_after(grow), Some(7));
+    }
+
+    #[test]
+    fn it_does_not_count_once_a_database_or_its_log_was_replaced() {
+        let log = |path: &Path| sibling(path, "-wal");
+        let overwrite = |path: &Path| {
+            let time = || path.metadata().map(|it| (it.ctime(), it.ctime_nsec()));
+            // File times advance in ticks.
+            let before = time()?;
+            while time()? == before {
+                fs::write(path, [2; 100])?;
+            }
+            Ok(())
+        };
+        assert_eq!(confirmed_after(overwrite), None);
+        assert_eq!(confirmed_after(|path| fs::remove_file(log(path))), None);
+        assert_eq!(confirmed_after(|path| fs::write(log(path), [1; 50])), None);
+        assert_eq!(confirmed_after(|path| fs::write(log(path), [2; 200])), None);
     }
 }

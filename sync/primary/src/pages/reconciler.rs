@@ -366,10 +366,9 @@ impl Reconciler {
         let is_quiet = |view: &View| {
             let version = view.record().map(|record| record.version);
             view.requests.in_flight == 0
-                && view
-                    .peers
-                    .values()
-                    .all(|peer| peer.version == version && !peer.busy)
+                && view.peers.values().all(|peer| {
+                    !peer.busy && (peer.version == version || peer.id.is_none() || peer.waiting)
+                })
         };
         loop {
             primary.until(|view| view.successor().is_some()).await;

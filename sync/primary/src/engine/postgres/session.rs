@@ -26,9 +26,9 @@ const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c loc
 const OBSERVE: &str = "SELECT NOT standby, \
     (CASE WHEN NOT standby THEN applied WHEN received IS NOT NULL THEN greatest(received, applied) END - '0/0')::int8, \
     (applied - '0/0')::int8, (SELECT status = 'streaming' FROM pg_stat_get_wal_receiver()), \
-    CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') THEN \
-    (SELECT coalesce(max(flush_lsn) - '0/0', 0)::int8 FROM pg_stat_get_wal_senders() WHERE sync_priority > 0) END, \
-    CASE WHEN standby THEN pg_is_wal_replay_paused() END, current_setting('synchronous_standby_names') \
+    (SELECT coalesce(max(flush_lsn) - '0/0', 0)::int8 FROM pg_stat_get_wal_senders() WHERE sync_priority > 0), \
+    CASE WHEN standby THEN pg_is_wal_replay_paused() END, current_setting('synchronous_standby_names'), \
+    EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') \
     FROM (SELECT pg_is_in_recovery() AS standby, pg_last_wal_receive_lsn() AS received, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END AS applied) AS log";
 const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64)::int8 \
@@ -105,7 +105,8 @@ impl Session for Connection {
             received: number(1).map(Log::at),
             applied: Log::at(number(2).unwrap_or(0)),
             streaming: row.get::<_, Option<bool>>(3) == Some(true),
-            waiting: number(4),
+            waiting: number(4).filter(|_| row.get(7)),
+            confirmed: number(4).map(Log::at),
             is_paused: row.get::<_, Option<bool>>(5) == Some(true),
             requirement: row.get(6),
             ..Observation::default()
