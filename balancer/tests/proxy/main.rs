@@ -10,6 +10,7 @@ mod balancing;
 mod bodies;
 mod forwarding;
 mod harness;
+mod holds;
 mod http2;
 mod limits;
 mod probing;

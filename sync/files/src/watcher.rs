@@ -453,7 +453,9 @@ impl State {
         let is_pending = || self.open.contains_key(&key) || self.changes.contains_key(&key);
         // What a database's connections do all the time.
         let is_routine = match main_of(&key) {
-            Some(_) => flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE),
+            Some(_) => {
+                flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE | ReadFlags::ATTRIB)
+            }
             None => flags.contains(ReadFlags::CLOSE_WRITE) && !is_pending(),
         };
         if !(ignore.covers(&key) || is_routine && databases.is_exempt(&key)) {

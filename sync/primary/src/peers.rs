@@ -84,7 +84,7 @@ impl Primary {
                 .await
                 .map_err(io::Error::from)??;
             if matches!(request.purpose, Purpose::Watch) {
-                return self.send_statuses(stream).await;
+                return self.send_statuses(&peer, stream).await;
             }
             tokio::select! {
                 outcome = self.respond(&peer, request, stream) => outcome,
@@ -196,13 +196,13 @@ impl Primary {
         Ok(())
     }
 
-    async fn send_statuses(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
+    async fn send_statuses(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
         let mut statuses = self.0.status.subscribe();
         write(&mut stream, &Ok::<(), Error>(())).await?;
         loop {
             let status = statuses.borrow_and_update().clone();
             timeout(SILENCE_MAX, write(&mut stream, &status)).await??;
-            let _ = timeout(HEARTBEAT_INTERVAL, statuses.changed()).await;
+            let _ = timeout(HEARTBEAT_INTERVAL, self.news(peer, status, &mut statuses)).await;
         }
     }
 

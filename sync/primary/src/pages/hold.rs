@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_sql::{Code, Error};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::history::Position;
@@ -134,6 +135,29 @@ impl Primary {
                     writer,
                     admitted,
                 });
+            }
+        }
+    }
+
+    /// Waits for a status that `peer` needs before the next heartbeat. The position of SQLite files changes with every
+    /// commit, and only the writer waits for it.
+    pub(crate) async fn news(
+        &self,
+        peer: &str,
+        mut sent: Status,
+        statuses: &mut watch::Receiver<Status>,
+    ) {
+        while statuses.changed().await.is_ok() {
+            let is_bystander = self.holds_responses()
+                && matches!(&self.0.access.borrow().route, Route::Open(writer) if writer != peer);
+            let status = statuses.borrow_and_update();
+            if !is_bystander || sent.log.is_some() != status.log.is_some() {
+                return;
+            }
+            sent.log.clone_from(&status.log);
+            sent.applied.clone_from(&status.applied);
+            if sent != *status {
+                return;
             }
         }
     }
