@@ -2,12 +2,18 @@
 
 import os
 import sys
+from pathlib import Path
 
 import pytest
 
+import file_app
 import storage_app
 from differential import TABLE, pair_of, run_seed
+from history import SCHEMA, History
+from managed import kill_host
+from nodes import AGENT
 from support import parallel, run, wait
+from writer_app import inflict, writer_hosts
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
@@ -124,3 +130,22 @@ def test_databases_change_while_the_agents_are_stopped(directory):
         pair.wait_whole()
         pair.run(writer, "sql", "idle.db", fill(1))
         pair.kill_and_compare(pair.hosts.roles()[0])
+
+
+def test_sqlite_and_files_are_upgraded_node_by_node(directory):
+    history = History()
+    with writer_hosts(directory) as hosts:
+        for host in hosts:
+            host.binary = Path(os.environ["RELEASED_AGENT"])
+            file_app.replicate(host)
+        hosts.start(*SCHEMA)
+        for host in hosts[:2]:
+            host.stop()
+            host.binary = AGENT
+            host.start()
+            hosts.wait_redundant()
+        # Each version is the writer for the other's proxy and standby, and is then lost.
+        for writer in (hosts[0], hosts[2]):
+            if hosts.roles()[0] is not writer:
+                hosts.hand_over(writer)
+            inflict(hosts, history, None, [(kill_host, 0)])

@@ -201,7 +201,7 @@ def test_an_upload_that_only_looks_like_a_database_is_reported_and_stops_nothing
     hosts.start(*ITEMS)
     writer = hosts[0]
     apps = writer.get("/v1/apps").json()
-    (writer.files / "upload").write_bytes(b"SQLite format 3\0" + b"x" * 5000)
+    (writer.files / "upload").write_bytes(b"SQLite format 3\0xx\2\2" + b"x" * 5000)
     writer.wait_problem("uploads/upload", "not a database")
     assert writer.post("UPDATE items SET amount = 5").expect(200).node == writer.name
     assert writer.get("/v1/apps").json() == apps
