@@ -524,9 +524,7 @@ impl Store {
                 if state.replaced.remove(name) {
                     source.replaced = sequence;
                 }
-                if state.is_leading {
-                    source.watch(name, &self.activity);
-                }
+                source.watch(name, &self.activity);
                 state.files.insert(name.to_owned(), Some(Arc::new(source)));
                 state.rejected.remove(name);
                 self.open.lock().insert(name.to_owned());
