@@ -1,8 +1,14 @@
 """More seeds of test_differential.py, and what has broken other tools. `scripts/soak files`."""
 
+import json
 import os
+import shlex
+import sqlite3
 import sys
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
+from select import select
 
 import pytest
 
@@ -149,3 +155,25 @@ def test_sqlite_and_files_are_upgraded_node_by_node(directory):
             if hosts.roles()[0] is not writer:
                 hosts.hand_over(writer)
             inflict(hosts, history, None, [(kill_host, 0)])
+
+
+def test_the_end_of_a_response_waits_for_a_commit_after_its_head(directory):
+    with pair_of(directory, "writer") as pair:
+        pair.start()
+        writer, *standbys = pair.hosts.roles()
+        pair.run(writer, "sql", "a.db", TABLE)
+        wait(lambda: all((host.files / "a.db").exists() for host in standbys))
+        commit = shlex.join([sys.executable, "-c", CRASH, "a.db", fill(1)])
+        script = f"until [ -e ../go ]; do sleep 0.01; done; {commit}; touch ../done"
+        with writer.network, closing(HTTPConnection("127.0.0.1", writer.proxy, timeout=60)) as link:
+            link.request("POST", "/late", json.dumps(["shell", script]))
+            response = link.getresponse()
+            with ExitStack() as readers:
+                # A standby cannot update a file that another program has open.
+                for host in standbys:
+                    reader = readers.enter_context(closing(sqlite3.connect(host.files / "a.db")))
+                    assert reader.execute("SELECT * FROM t").fetchall() == []
+                writer.files.with_name("go").touch()
+                wait(writer.files.with_name("done").exists)
+                assert select([link.sock], [], [], 0.3)[0] == []
+            assert response.read() == b"null"
