@@ -34,9 +34,18 @@ pub(crate) struct Confirmations {
 
 impl Confirmations {
     pub(crate) fn are_overdue(&self) -> bool {
+        self.are_missing_for(SILENCE_MAX)
+    }
+
+    /// Makes them overdue at once, because a commit is known to have stopped waiting.
+    pub(crate) fn expire(&self) {
+        let now = Instant::now();
+        *self.unanswered.lock() = Some((now - SILENCE_MAX, now));
+    }
+
+    fn are_missing_for(&self, time: Duration) -> bool {
         let is_connected = Arc::strong_count(&self.unanswered) > 1;
-        !is_connected
-            || (self.unanswered.lock()).is_some_and(|(first, _)| first.elapsed() >= SILENCE_MAX)
+        !is_connected || (self.unanswered.lock()).is_some_and(|(first, _)| first.elapsed() >= time)
     }
 }
 
@@ -72,8 +81,7 @@ impl Primary {
         (Box::new(standby), Box::new(server))
     }
 
-    /// Returns once the commits that wait for a standby now have been confirmed, and, if the
-    /// standbys are silent, those that no longer wait too.
+    /// Returns once the commits so far have been confirmed.
     pub(crate) async fn await_commits_in_flight(&self) -> Result<()> {
         let (arrived, confirmations) = (Instant::now(), &self.0.confirmations);
         if self.0.access.borrow().confirmers == Confirmation::NotRequired {
@@ -100,7 +108,8 @@ impl Primary {
         session
             .with(|it| async move { it.await_confirmations().await })
             .await?;
-        if !self.0.confirmations.are_overdue() {
+        // A commit is sent before it begins to wait, and may already have stopped.
+        if !self.0.confirmations.are_missing_for(Duration::ZERO) {
             return Ok(());
         }
         let observe = || session.with(|it| async move { it.observe().await });

@@ -290,6 +290,7 @@ impl Primary {
                 let length = responses.read(&mut buffer).await?;
                 self.0.traffic.fetch_add(1, Relaxed);
                 if reports_cancelled_wait(&buffer[..length]) {
+                    self.0.confirmations.expire();
                     return to_client.shutdown().await;
                 }
                 if self.0.confirmations.are_overdue() {
