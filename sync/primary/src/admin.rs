@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use basic_sql::{Code, Difference, Error, Failover, Outcome, Plan, Report, State, Verification};
+use basic_sql::{
+    Code, Difference, Error, Failover, Outcome, Plan, Report, Restored, State, Verification,
+};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -311,12 +313,17 @@ impl basic_sql::Primary for Primary {
     }
 
     async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome> {
+        let Restored { tables, saved, .. } = self.restore_and_report(dump, delete_newer).await?;
+        Ok(Outcome { tables, saved })
+    }
+
+    async fn restore_and_report(&self, dump: File, delete_newer: bool) -> Result<Restored> {
         match self.0.config.has_server() {
             true => self.load(dump, delete_newer).await,
-            false => {
-                self.restore_pages(self.0.store.clone(), dump, delete_newer)
-                    .await
-            }
+            false => (self
+                .restore_pages(self.0.store.clone(), dump, delete_newer)
+                .await)
+                .map(Restored::from),
         }
     }
 }

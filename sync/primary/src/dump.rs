@@ -1,18 +1,56 @@
-//! Backups of the URL's database, as the output of the engine's own dump program between two marker lines.
+//! Backups of the URL's database, as an SQL script:
+//!
+//! ```text
+//! -- Basic Agent dump 2 of ENGINE
+//! -- the Definitions, as one line of JSON
+//! the output of the engine's own dump program
+//! -- End of the Basic Agent dump
+//! ```
+//!
+//! Version 1 has no definitions. Its script for PostgreSQL creates the roles itself.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::process::Stdio;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use basic_sql::{Code, Error, Outcome};
+use basic_sql::{Code, Error, Restored};
+use serde::{Deserialize, Serialize};
 
+use crate::accounts::{Account, Restoration};
 use crate::engine::{Engine, Session};
 use crate::{Primary, Result};
 
+const VERSION: u32 = 2;
 const TRAILER: &str = "\n-- End of the Basic Agent dump\n";
+const LINE_BYTES_MAX: u64 = 64 << 20;
+
+/// What the engine's dump of one database lacks.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Definitions {
+    pub(crate) accounts: Vec<Account>,
+    /// PostgreSQL's statements that create and configure the database: the text before and after its name.
+    pub(crate) database: Vec<(String, String)>,
+}
+
+/// What replaces the database.
+pub(crate) struct Replacement<'a> {
+    /// Positioned at the engine's dump.
+    pub(crate) script: File,
+    /// `None` for version 1.
+    pub(crate) wanted: Option<&'a Definitions>,
+    pub(crate) current: &'a Definitions,
+    pub(crate) saved: &'a SavedCopy,
+}
+
+/// The file that receives the database that a restore replaces.
+pub(crate) struct SavedCopy {
+    pub(crate) path: PathBuf,
+    preamble: String,
+}
 
 impl Primary {
     /// Returns what the dump lacks.
@@ -20,58 +58,51 @@ impl Primary {
         let (engine, session) = self.writer_session().await?;
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
-        file.write_all(self.header().as_bytes())?;
-        for tool in engine.dump()? {
-            tool.spawn(Stdio::null(), file.try_clone()?)?
-                .finish()
-                .await?;
-        }
+        file.write_all(self.preamble(&engine.definitions().await?)?.as_bytes())?;
+        engine.dump(file).await?;
         file.write_all(TRAILER.as_bytes())?;
         let omitted = |name| format!("the database {name} on the same server");
         Ok(others.iter().map(omitted).collect())
     }
 
-    pub(crate) async fn load(&self, mut dump: File, delete_newer: bool) -> Result<Outcome> {
-        self.check(&mut dump)?;
+    pub(crate) async fn load(&self, script: File, delete_newer: bool) -> Result<Restored> {
+        let this = self.clone();
+        // A client that disconnects must not end it halfway.
+        let loading = tokio::spawn(async move { this.replace_with(script, delete_newer).await });
+        (loading.await).map_err(|error| Error::new(Code::Other, error.to_string()))?
+    }
+
+    async fn replace_with(&self, mut script: File, delete_newer: bool) -> Result<Restored> {
+        let wanted = self.read_preamble(&mut script)?;
         let (engine, session) = self.writer_session().await?;
-        let has_tables = !session.tables().await?.is_empty();
-        if has_tables && !delete_newer {
-            return Err(self::has_tables());
+        if !delete_newer && !session.tables().await?.is_empty() {
+            return Err(has_tables());
         }
         session.create_database().await?;
-        let directory = &self.0.config.directory;
-        let saved = directory.join(format!(
-            "before-restore-{}.sql",
-            crate::directory::timestamp()
-        ));
-        if has_tables {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(directory)?;
-            let file = File::options()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(&saved)?;
-            self.dump(&file).await?;
-            file.sync_all()?;
-        }
-        let saved = has_tables.then_some(saved);
-        // A client that disconnects must not end it halfway.
-        let loading = tokio::spawn(engine.load()?.spawn(dump, Stdio::null())?.finish());
-        let loaded = loading
-            .await
-            .map_err(|error| Error::new(Code::Other, error.to_string()))?;
-        loaded.map_err(|error| match &saved {
-            Some(path) => error.next(format!(
-                "repeat the restore; the database as it was before is in {}",
-                path.display()
-            )),
-            None => error.next("repeat the restore with --all --force"),
-        })?;
-        let tables = BTreeSet::from_iter(session.tables().await?);
-        Ok(Outcome { tables, saved })
+        let current = engine.definitions().await?;
+        let name = format!("before-restore-{}.sql", crate::directory::timestamp());
+        let saved = SavedCopy {
+            path: self.0.config.directory.join(name),
+            preamble: self.preamble(&current)?,
+        };
+        let (own, accounts) = (self.0.config.endpoint().user, wanted.as_ref());
+        let accounts = accounts.map_or(&[][..], |it| &it.accounts);
+        let mut accounts = Restoration::begin(&*session, accounts, &current.accounts, own).await;
+        let replacement = Replacement {
+            script,
+            wanted: wanted.as_ref(),
+            current: &current,
+            saved: &saved,
+        };
+        let mut restored = Restored::default();
+        restored.omitted = engine.replace(replacement).await?;
+        restored.saved = Some(saved.path).filter(|path| path.exists());
+        // The replacement may have closed the first one.
+        let (_, session) = self.writer_session().await?;
+        restored.accounts = std::mem::take(&mut accounts.created);
+        restored.omitted.extend(accounts.finish(&*session).await);
+        restored.tables = BTreeSet::from_iter(session.tables().await?);
+        Ok(restored)
     }
 
     /// A session through this node's relay.
@@ -89,39 +120,81 @@ impl Primary {
         Ok((engine, session))
     }
 
-    fn header(&self) -> String {
+    fn header(&self, version: u32) -> String {
         let url = self.0.config.endpoint();
         match url.is_postgres {
-            true => "-- Basic Agent dump 1 of PostgreSQL\n".to_owned(),
+            true => format!("-- Basic Agent dump {version} of PostgreSQL\n"),
             // MySQL's dump names the database.
             false => format!(
-                "-- Basic Agent dump 1 of the MySQL database {:?}\n",
+                "-- Basic Agent dump {version} of the MySQL database {:?}\n",
                 url.name
             ),
         }
     }
 
-    fn check(&self, dump: &mut File) -> Result<()> {
-        let mut has = |at, text: &str| {
-            let mut found = vec![0; text.len()];
-            dump.seek(at)
-                .and_then(|_| dump.read_exact(&mut found))
-                .is_ok()
-                && found == text.as_bytes()
+    fn preamble(&self, definitions: &Definitions) -> Result<String> {
+        let json = serde_json::to_string(definitions)?;
+        Ok(format!("{}-- {json}\n", self.header(VERSION)))
+    }
+
+    /// Checks both ends of the script, and moves to the engine's dump.
+    fn read_preamble(&self, script: &mut File) -> Result<Option<Definitions>> {
+        let truncated = || {
+            Error::new(Code::Invalid, "the backup's database is truncated")
+                .next("use another backup")
         };
-        if !has(SeekFrom::Start(0), &self.header()) {
+        script.rewind()?;
+        let mut lines = BufReader::new((&*script).take(LINE_BYTES_MAX));
+        let (mut header, mut line) = (Vec::new(), Vec::new());
+        lines.read_until(b'\n', &mut header)?;
+        let mut definitions = None;
+        if header == self.header(VERSION).as_bytes() {
+            lines.read_until(b'\n', &mut line)?;
+            let json = line.strip_prefix(b"-- ").unwrap_or_default();
+            definitions = Some(serde_json::from_slice(json).map_err(|_| truncated())?);
+        } else if header != self.header(1).as_bytes() {
             return Err(Error::new(
                 Code::Invalid,
-                "the backup is of another topology, engine or database name",
+                "the backup is of another topology, engine or database name, or of a newer agent",
             )
             .next("restore it with the [database] settings that it was made with"));
-        } else if !has(SeekFrom::End(-(TRAILER.len() as i64)), TRAILER) {
-            return Err(
-                Error::new(Code::Invalid, "the backup's database is truncated")
-                    .next("use another backup"),
-            );
         }
-        Ok(dump.rewind()?)
+        let mut end = [0; TRAILER.len()];
+        let read = (script.seek(SeekFrom::End(-(TRAILER.len() as i64))))
+            .and_then(|_| script.read_exact(&mut end));
+        if read.is_err() || end != TRAILER.as_bytes() {
+            return Err(truncated());
+        }
+        script.seek(SeekFrom::Start((header.len() + line.len()) as u64))?;
+        Ok(definitions)
+    }
+}
+
+impl SavedCopy {
+    /// Makes the file durable with the dump that `write` appends, or leaves none.
+    pub(crate) async fn write<F>(&self, write: impl FnOnce(File) -> F) -> Result<()>
+    where
+        F: Future<Output = Result<()>>,
+    {
+        let directory = self
+            .path
+            .parent()
+            .ok_or_else(|| io::Error::other("no directory"))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
+        let mut file =
+            (File::options().write(true).create_new(true).mode(0o600)).open(&self.path)?;
+        let writing = async {
+            file.write_all(self.preamble.as_bytes())?;
+            write(file.try_clone()?).await?;
+            file.write_all(TRAILER.as_bytes())?;
+            file.sync_all()?;
+            Ok(File::open(directory)?.sync_all()?)
+        };
+        let written: Result<()> = writing.await;
+        written.inspect_err(|_| drop(std::fs::remove_file(&self.path)))
     }
 }
 
@@ -130,5 +203,5 @@ pub(crate) fn has_tables() -> Error {
         Code::Invalid,
         "a restore replaces the whole database, and this one has tables",
     )
-    .next("use --all --force, or --as-new --delete-newer; the current database is saved to a file first")
+    .next("use --all --force, or --as-new --delete-newer; the current database is saved to a file")
 }

@@ -16,6 +16,7 @@
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
+mod accounts;
 mod admin;
 mod cancellation;
 mod control_loop;

@@ -5,6 +5,7 @@ mod postgres;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use basic_writer::{Confirmation, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Directory;
+use crate::dump::{Definitions, Replacement};
 use crate::history::{Lineage, Log};
 use crate::server::{Launch, Launcher};
 use crate::tool::{self, Tool};
@@ -153,12 +155,14 @@ pub(crate) trait Engine: Send + Sync {
     fn snapshot(&self, _port: u16) -> Option<Tool> {
         None
     }
-    /// Programs whose output, in order, replaces the URL's database. They connect to the relay.
-    fn dump(&self) -> Result<Vec<Tool>>;
+    /// What [`Engine::dump`] lacks. Like the next two methods, it connects to the relay.
+    async fn definitions(&self) -> Result<Definitions>;
+    /// Appends the engine's dump of the URL's database.
+    async fn dump(&self, file: &File) -> Result<()>;
+    /// Replaces that database, and saves it with every commit if it has tables. Returns what it left undone.
+    async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>>;
     /// The interactive client, connected to the relay.
     fn shell(&self) -> Result<Tool>;
-    /// The program that runs a dump.
-    fn load(&self) -> Result<Tool>;
     /// The packet that tells a new client why it is refused.
     fn refusal(&self, message: &str) -> Vec<u8>;
 }
@@ -208,6 +212,8 @@ pub(crate) trait Session: Send + Sync {
     async fn databases(&self) -> Result<BTreeSet<String>>;
     /// Creates the URL's database if it is missing.
     async fn create_database(&self) -> Result<()>;
+    /// Runs statements whose effect is replicated.
+    async fn change(&self, sql: &str) -> Result<()>;
     /// The tables of the URL's database.
     async fn tables(&self) -> Result<Vec<String>>;
     /// A checksum of the rows of each of them.

@@ -74,6 +74,8 @@ pub struct Restored {
     pub saved: Option<PathBuf>,
     /// What was not restored, in words.
     pub omitted: Vec<String>,
+    /// The server's accounts that were missing, and were created.
+    pub accounts: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -175,7 +177,7 @@ impl Database {
                 || primary.report().writer.as_ref() == Some(&config.node);
             let replaces = mode.deletes()
                 || (matches!(mode, Restore::All { .. }) && may_look && !this.has_rows().await);
-            Ok(this.load(primary, file, replaces).await?.into())
+            this.load(primary, file, replaces).await
         });
         (restoring.await).map_err(|error| Error::new(Code::Other, error.to_string()))?
     }
@@ -343,7 +345,7 @@ impl From<Outcome> for Restored {
         Self {
             tables,
             saved,
-            omitted: Vec::new(),
+            ..Self::default()
         }
     }
 }

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use tempfile::SpooledTempFile;
 use tokio::sync::watch;
 
+use super::backup::Restored;
 use super::{Database, Failover, Report, Verification};
 use crate::error::{Code, Error, Result};
 use crate::replica::{Outcome, Plan};
@@ -34,6 +35,10 @@ pub trait Primary: Send + Sync {
     /// Appends a dump to `file`, and returns what it lacks.
     async fn backup(&self, file: &File) -> Result<Vec<String>>;
     async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome>;
+    /// Like [`Primary::restore`], and reports what it has left out.
+    async fn restore_and_report(&self, dump: File, delete_newer: bool) -> Result<Restored> {
+        self.restore(dump, delete_newer).await.map(Restored::from)
+    }
 }
 
 impl Database {
@@ -115,8 +120,10 @@ impl Database {
         primary: &dyn Primary,
         dump: SpooledTempFile,
         delete_newer: bool,
-    ) -> Result<Outcome> {
-        let outcome = primary.restore(dump.into_file()?, delete_newer).await?;
+    ) -> Result<Restored> {
+        let outcome = primary
+            .restore_and_report(dump.into_file()?, delete_newer)
+            .await?;
         // The dump may hold an earlier state of the capture, which the sinks have passed.
         if self.0.config.url.sqlite_path().is_none() {
             self.on_worker(|worker| worker.remove_capture()).await?;

@@ -93,6 +93,13 @@ impl Report {
     /// Notes the result, and prints at once where the old database is, in case a later step fails.
     pub(super) fn note_database(&mut self, mut restored: basic_sql::Restored, output: &mut Output) {
         restored.saved.iter().for_each(|path| saved(path, output));
+        if !restored.accounts.is_empty() {
+            let names = restored.accounts.join(", ");
+            output.remark(format_args!(
+                "database accounts created: {}",
+                Printable::plain(&names)
+            ));
+        }
         self.omitted.append(&mut restored.omitted);
         self.database = Some(restored);
     }

@@ -3,9 +3,11 @@
 //! The agent's settings are options and global variables, so a server that is started by hand has
 //! none of them.
 
+mod accounts;
 mod copy;
 mod gtid;
 mod relay_log;
+mod restore;
 mod session;
 mod standby;
 
@@ -21,6 +23,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 use super::settings::{self, Product};
 use super::{Contents, Engine, PID_FILE, Session, Source, Start, not_a_data_directory};
 use crate::directory::Directory;
+use crate::dump::{Definitions, Replacement};
 use crate::server::{Launch, Launcher};
 use crate::tool::{self, Tool};
 use crate::{Config, Result};
@@ -365,13 +368,21 @@ impl Engine for Mysql {
         .ok()
     }
 
-    fn dump(&self) -> Result<Vec<Tool>> {
+    async fn definitions(&self) -> Result<Definitions> {
         let url = self.config.endpoint();
-        let dump = self
-            .dumper(url.host, url.port)?
-            .args(["--single-transaction", "--add-drop-database"]);
-        let dump = dump.args((!self.is_mariadb).then_some("--set-gtid-purged=OFF"));
-        Ok(vec![dump.args(["--databases", "--", url.name])])
+        let session = session::Connection::open(self, url.host, url.port).await?;
+        Ok(Definitions {
+            accounts: session.accounts().await?,
+            ..Definitions::default()
+        })
+    }
+
+    async fn dump(&self, file: &File) -> Result<()> {
+        self.dump_database(&[], file.try_clone()?).await
+    }
+
+    async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>> {
+        self.replace_database(new).await.map(|()| Vec::new())
     }
 
     fn shell(&self) -> Result<Tool> {
@@ -382,11 +393,6 @@ impl Engine for Mysql {
             url.host,
             url.port,
         )
-    }
-
-    fn load(&self) -> Result<Tool> {
-        let url = self.config.endpoint();
-        self.log_in(self.client()?, url.host, url.port)
     }
 
     fn refusal(&self, message: &str) -> Vec<u8> {

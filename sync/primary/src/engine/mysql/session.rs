@@ -86,13 +86,13 @@ impl Connection {
         Ok(self.connection.lock().await.query(sql).await?)
     }
 
-    async fn table<const N: usize>(&self, sql: &str) -> Result<Vec<[String; N]>> {
+    pub(super) async fn table<const N: usize>(&self, sql: &str) -> Result<Vec<[String; N]>> {
         let texts = |row: &Row| std::array::from_fn(|index| text(row.as_ref(index)));
         Ok(self.rows(sql).await?.iter().map(texts).collect())
     }
 
     /// MariaDB's word, or MySQL's.
-    fn either<'a>(&self, mariadb: &'a str, mysql: &'a str) -> &'a str {
+    pub(super) fn either<'a>(&self, mariadb: &'a str, mysql: &'a str) -> &'a str {
         if self.engine.is_mariadb {
             mariadb
         } else {
@@ -422,6 +422,12 @@ impl Session for Connection {
         Ok(names
             .filter(|name| !SYSTEM_DATABASES.contains(&name.as_str()))
             .collect())
+    }
+
+    async fn change(&self, sql: &str) -> Result<()> {
+        self.run("SET sql_log_bin = 1").await?;
+        let changed = self.run(sql).await;
+        changed.and(self.run("SET sql_log_bin = 0").await)
     }
 
     /// A dump does that, and so does a new server.

@@ -4,11 +4,13 @@
 //! started by hand has none of them.
 
 mod copy;
+mod definitions;
+mod restore;
 mod session;
 mod unopened;
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +23,7 @@ use self::unopened::{Unopened, is_starting};
 use super::settings::{self, Product};
 use super::{Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start, not_a_data_directory};
 use crate::directory::Directory;
+use crate::dump::{Definitions, Replacement};
 use crate::history::Log;
 use crate::server::{Launch, Launcher};
 use crate::tool::{self, Tool};
@@ -43,8 +46,6 @@ const LIMITS: [(&str, &str); 5] = [
 ];
 /// Objects from this id on are users'.
 const FIRST_USER_OID: u32 = 16384;
-/// Creates the roles that are missing, and empties the database.
-const DUMP_PREAMBLE: &str = include_str!("preamble.sql");
 
 #[derive(Clone)]
 pub(super) struct Postgres {
@@ -373,32 +374,20 @@ impl Engine for Postgres {
         self.rewind_to(port, fork.total(), end.total()).await
     }
 
-    fn dump(&self) -> Result<Vec<Tool>> {
-        let preamble = self
-            .relay_client("psql")?
-            .args(["-XAtq", "-c", DUMP_PREAMBLE]);
-        let dump =
-            self.relay_client("pg_dump")?
-                .args(["--clean", "--if-exists", "--encoding=UTF8"]);
-        Ok(vec![
-            preamble.variable("PGCLIENTENCODING", Some("UTF8".to_owned())),
-            dump,
-        ])
+    async fn definitions(&self) -> Result<Definitions> {
+        self.read_definitions().await
+    }
+
+    async fn dump(&self, file: &File) -> Result<()> {
+        (self.dump_database(self.config.endpoint().name, file.try_clone()?)).await
+    }
+
+    async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>> {
+        self.replace_database(new).await
     }
 
     fn shell(&self) -> Result<Tool> {
         self.relay_client("psql")
-    }
-
-    fn load(&self) -> Result<Tool> {
-        let options = [
-            "-Xq",
-            "--single-transaction",
-            "--set=ON_ERROR_STOP=1",
-            "--set=VERBOSITY=terse",
-            "--file=-",
-        ];
-        Ok(self.relay_client("psql")?.args(options))
     }
 
     fn refusal(&self, message: &str) -> Vec<u8> {
@@ -449,6 +438,10 @@ fn write_standbys(directory: &Directory, confirmation: &Confirmation) -> Result<
         format!("synchronous_standby_names = '{names}'\n").as_bytes(),
     )?;
     Ok(names)
+}
+
+fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// A string in a settings file.

@@ -9,7 +9,7 @@ use basic_writer::Confirmation;
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
-use super::{Postgres, standby_name, write_standbys};
+use super::{Postgres, identifier, standby_name, write_standbys};
 use crate::engine::settings::{self, Rule};
 use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
 use crate::history::{Lineage, Log};
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(1);
 const RELOAD_MAX: Duration = Duration::from_secs(30);
 /// Settings of the server or the role must not end or flood this session.
-const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=0 -c search_path=pg_catalog \
+pub(super) const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=0 -c search_path=pg_catalog \
     -c log_statement=none -c log_min_duration_statement=-1 -c default_transaction_read_only=off -c jit=off \
     -c default_transaction_isolation=read\\ committed -c role=none -c exit_on_error=off";
 /// A standby has a received position only once it has replayed its own files and asked for more.
@@ -36,7 +36,7 @@ const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64):
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') AS first";
 const SATURATED: &str = "SELECT count(*) >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
     FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend'";
-const TABLES: &str =
+pub(super) const TABLES: &str =
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND oid >= 16384 AND relpersistence =";
 
 pub(super) struct Connection {
@@ -264,10 +264,16 @@ impl Session for Connection {
         Ok(self.column(sql).await?.into_iter().collect())
     }
 
+    async fn change(&self, sql: &str) -> Result<()> {
+        let sql = format!("SET LOCAL synchronous_commit = on; {sql}");
+        self.column("SET standard_conforming_strings = on").await?;
+        self.column(&sql).await.map(drop)
+    }
+
     async fn create_database(&self) -> Result<()> {
         if self.app().await?.is_none() {
-            let name = self.engine.config.endpoint().name.replace('"', "\"\"");
-            self.column(&format!("CREATE DATABASE \"{name}\"")).await?;
+            let name = identifier(self.engine.config.endpoint().name);
+            self.column(&format!("CREATE DATABASE {name}")).await?;
         }
         Ok(())
     }
@@ -292,7 +298,12 @@ impl Session for Connection {
     }
 }
 
-async fn connect(config: &Config, host: &str, port: u16, database: &str) -> Result<Client> {
+pub(super) async fn connect(
+    config: &Config,
+    host: &str,
+    port: u16,
+    database: &str,
+) -> Result<Client> {
     let mut options = tokio_postgres::Config::new();
     options
         .host(host)
@@ -329,7 +340,7 @@ async fn connect(config: &Config, host: &str, port: u16, database: &str) -> Resu
 }
 
 /// The first value of each row, as text.
-async fn column(client: &Client, sql: &str) -> Result<Vec<String>> {
+pub(super) async fn column(client: &Client, sql: &str) -> Result<Vec<String>> {
     let messages = client.simple_query(sql).await?;
     let values = messages.iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or_default().to_owned()),

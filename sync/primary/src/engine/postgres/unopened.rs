@@ -156,6 +156,10 @@ impl Session for Unopened {
         unopened()
     }
 
+    async fn change(&self, _: &str) -> Result<()> {
+        unopened()
+    }
+
     async fn create_database(&self) -> Result<()> {
         unopened()
     }

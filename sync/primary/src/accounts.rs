@@ -1,0 +1,137 @@
+//! The server's accounts in a backup, as the engine's own statements, and their restoration.
+//!
+//! A restore creates the accounts that are missing. One that exists keeps its password and privileges, so that a
+//! rollback neither locks the agent out nor revives a password that was changed.
+
+use serde::{Deserialize, Serialize};
+
+use crate::engine::Session;
+
+/// A user or a role.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Account {
+    /// As SQL writes it.
+    pub(crate) name: String,
+    /// The name with which it logs in, if the engine tells accounts apart by host.
+    pub(crate) user: Option<String>,
+    /// Creates it, with its password and limits. Empty for one of the engine's own, such as PUBLIC.
+    pub(crate) create: String,
+    pub(crate) grants: Vec<String>,
+    /// The defaults of its sessions, which an existing account receives too.
+    pub(crate) settings: Vec<String>,
+}
+
+/// A restore of accounts in progress.
+#[derive(Default)]
+pub(crate) struct Restoration<'a> {
+    pub(crate) created: Vec<String>,
+    omitted: Vec<String>,
+    /// A grant may need a table of the backup.
+    pending: Vec<Step<'a>>,
+}
+
+struct Step<'a> {
+    account: &'a Account,
+    sql: &'a str,
+    failure: String,
+}
+
+impl<'a> Restoration<'a> {
+    /// Does what is possible before the database is loaded. `own` is the user of the agent.
+    pub(crate) async fn begin(
+        session: &dyn Session,
+        wanted: &'a [Account],
+        current: &[Account],
+        own: &str,
+    ) -> Self {
+        let (mut this, mut missing, mut settings) = (Self::default(), Vec::new(), Vec::new());
+        for account in wanted {
+            let name = &account.name;
+            let is_own = match &account.user {
+                Some(user) => user == own || user.is_empty(),
+                None => *name == format!("\"{}\"", own.replace('"', "\"\"")),
+            };
+            match current.iter().find(|it| it.name == *name) {
+                Some(it) => {
+                    if !is_own && (&it.create, &it.grants) != (&account.create, &account.grants) {
+                        this.omitted.push(format!(
+                            "the password and privileges of {name}, which exists and keeps its own"
+                        ));
+                    }
+                    let changed = account
+                        .settings
+                        .iter()
+                        .filter(|sql| !it.settings.contains(sql));
+                    settings.extend(changed.map(|sql| Step::new(account, sql)));
+                }
+                None if is_own => this.omitted.push(format!(
+                    "the account {name}, which the server could choose instead of the agent's"
+                )),
+                None => missing.push(account),
+            }
+        }
+        let creatable = missing.iter().filter(|it| !it.create.is_empty());
+        let failed = run(
+            session,
+            creatable.map(|it| Step::new(it, &it.create)).collect(),
+        )
+        .await;
+        missing.retain(|it| failed.iter().all(|step| step.account.name != it.name));
+        this.omitted
+            .extend(failed.iter().map(|step| step.describe("the account")));
+        for account in missing {
+            this.created
+                .extend((!account.create.is_empty()).then(|| account.name.clone()));
+            let rest = account.grants.iter().chain(&account.settings);
+            settings.extend(rest.map(|sql| Step::new(account, sql)));
+        }
+        this.pending = run(session, settings).await;
+        this
+    }
+
+    /// Does the rest, and returns what was not restored.
+    pub(crate) async fn finish(mut self, session: &dyn Session) -> Vec<String> {
+        let failed = run(session, self.pending).await;
+        let describe = |step: &Step<'_>| step.describe("a privilege or setting of");
+        self.omitted.extend(failed.iter().map(describe));
+        self.omitted
+    }
+}
+
+impl<'a> Step<'a> {
+    fn new(account: &'a Account, sql: &'a str) -> Self {
+        Self {
+            account,
+            sql,
+            failure: String::new(),
+        }
+    }
+
+    fn describe(&self, what: &str) -> String {
+        format!("{what} {}: {}", self.account.name, self.failure)
+    }
+}
+
+/// Returns the steps that fail in any order. An account may name a role that comes after it.
+async fn run<'a>(session: &dyn Session, mut steps: Vec<Step<'a>>) -> Vec<Step<'a>> {
+    loop {
+        let (count, mut failed) = (steps.len(), Vec::new());
+        for step in steps {
+            if let Err(error) = session.change(step.sql).await {
+                // A syntax error quotes the statement, which may hold a password's hash.
+                let failure = error
+                    .message
+                    .split(" near ")
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned();
+                failed.push(Step { failure, ..step });
+            }
+        }
+        if failed.len() == count {
+            return failed;
+        }
+        steps = failed;
+    }
+}

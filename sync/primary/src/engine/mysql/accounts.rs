@@ -1,0 +1,64 @@
+//! Reads the accounts with `SHOW CREATE USER` and `SHOW GRANTS`. MySQL's dump program has no option for them.
+
+use super::session::Connection;
+use super::standby::ACCOUNT;
+use super::{identifier, literal};
+use crate::Result;
+use crate::accounts::Account;
+
+/// Every server has its own.
+const BUILT_IN: [&str; 5] = [
+    ACCOUNT,
+    "mariadb.sys",
+    "mysql.sys",
+    "mysql.session",
+    "mysql.infoschema",
+];
+/// The user, the host, whether it is a MariaDB role, and whether its password has expired by any rule.
+const MARIADB: &str = "SELECT user, host, JSON_EXTRACT(priv, '$.is_role') <=> 'true', changed = 0 \
+    OR (days > 0 AND changed + days * 86400 < UNIX_TIMESTAMP()) FROM (SELECT user, host, priv, \
+    JSON_VALUE(priv, '$.password_last_changed') + 0 AS changed, \
+    IFNULL(NULLIF(JSON_VALUE(priv, '$.password_lifetime') + 0, -1), @@default_password_lifetime) AS days \
+    FROM mysql.global_priv) AS accounts ORDER BY 1, 2";
+const MYSQL: &str = "SELECT user, host, 0, password_expired = 'Y' OR (days > 0 AND password_last_changed + INTERVAL days DAY < NOW()) \
+    FROM (SELECT *, IFNULL(password_lifetime, @@default_password_lifetime) AS days FROM mysql.user) AS accounts ORDER BY 1, 2";
+
+impl Connection {
+    pub(super) async fn accounts(&self) -> Result<Vec<Account>> {
+        self.run(self.either("DO 0", "SET print_identified_with_as_hex = ON"))
+            .await?;
+        let mut accounts = Vec::new();
+        for [user, host, is_role, has_expired] in self.table(self.either(MARIADB, MYSQL)).await? {
+            if BUILT_IN.contains(&user.as_str()) {
+                continue;
+            }
+            let mut account = Account::default();
+            if is_role != "1" {
+                account.name = format!("{}@{}", literal(&user), literal(&host));
+                let sql = format!("SHOW CREATE USER {}", account.name);
+                account.create = self.column(&sql).await?.join("; ");
+                account.user = Some(user);
+            } else if user == "PUBLIC" {
+                account.name = user;
+            } else {
+                account.name = identifier(&user);
+                account.create = format!("CREATE ROLE {}", account.name);
+            }
+            account.grants = self
+                .column(&format!("SHOW GRANTS FOR {}", account.name))
+                .await?;
+            if is_role == "1" {
+                // MariaDB also lists the privileges of the roles that a role has.
+                let own = format!(" TO {}", account.name);
+                account.grants.retain(|sql| sql.contains(&own));
+            } else if has_expired == "1" {
+                // Setting a password, as MariaDB's grants do, starts its lifetime again.
+                account
+                    .grants
+                    .push(format!("ALTER USER {} PASSWORD EXPIRE", account.name));
+            }
+            accounts.push(account);
+        }
+        Ok(accounts)
+    }
+}
