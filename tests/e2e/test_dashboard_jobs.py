@@ -34,6 +34,7 @@ def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):  # noqa: F81
     expect(ui.stat("Jobs")).to_have_text("2 (1 running, 1 failed)")
     expect(ui.stat("Nodes serving")).to_have_text("1 / 2")
     expect(ui.degraded()).to_have_text(["Jobs"])
+    expect(ui.card("Is my data safe?")).to_contain_text(re.compile("Latest backup.*In a directory"))
     ui.inspect("writer")
 
     ui.link("Backups").click()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
+use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
 use basic_agent_rollout::files::parse_env;
 
@@ -34,6 +35,21 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         core.replica.clone(),
         context.database.cloned(),
     );
+    let backups = backups.or_else(|| {
+        let loaded = context.reloader.loaded();
+        let offsite = loaded.borrow().application().offsite.clone();
+        let store = (core.replica.clone(), core.records.clone());
+        Backups::offsite((config, &offsite), node, store, context.database.cloned())
+    });
+    let (cluster, records) = (core.cluster.clone(), core.records.clone());
+    let safety = SafetyMonitor::new(
+        cluster,
+        records,
+        context.roles.writer.clone(),
+        backups.clone(),
+    );
+    tasks.spawn("data safety", safety.clone().run());
+    features.monitored.push(safety.clone());
     if let Some(backups) = &backups {
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
@@ -58,6 +74,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     features.routes.extend([
         api::nodes::backup_routes(ClusterBackups::new(backups.clone(), core.rpc.clone())),
         api::autopilot::routes(context.apps.clone(), backups, advisor),
+        api::autopilot::safety_routes(safety),
         api::discovery::routes(core.cluster.clone()),
     ]);
 }

@@ -32,6 +32,7 @@ pub mod proxy;
 pub mod quarantine;
 pub mod replication;
 pub mod restore;
+pub mod safety;
 pub mod series;
 pub mod settings;
 pub mod sinks;

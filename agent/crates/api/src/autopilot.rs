@@ -10,9 +10,11 @@ use basic_agent_api_types::autopilot::{
     AppProcess, AppProcesses, AppRestart, BackupReport, ScalingAdvice,
 };
 use basic_agent_api_types::inspection::Inspection;
+use basic_agent_api_types::safety::Safety;
 use basic_agent_autopilot::apps::{Apps, RestartError};
 use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::inspection::Inspections;
+use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -50,6 +52,19 @@ pub fn inspection_routes(inspections: Arc<Inspections>) -> OpenApiRouter {
 #[utoipa::path(get, path = "/v1/inspection", responses((status = 200, body = Inspection)))]
 async fn inspection(State(inspections): State<Arc<Inspections>>) -> Json<Inspection> {
     Json(inspections.report())
+}
+
+/// The route of the data's safety.
+pub fn safety_routes(monitor: Arc<SafetyMonitor>) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(safety))
+        .with_state(monitor)
+}
+
+/// Returns how many hosts may fail now, the cluster's newest backup, and the last change of writer.
+#[utoipa::path(get, path = "/v1/safety", responses((status = 200, body = Safety)))]
+async fn safety(State(monitor): State<Arc<SafetyMonitor>>) -> Json<Safety> {
+    Json(monitor.report())
 }
 
 /// Lists the app process of every node.

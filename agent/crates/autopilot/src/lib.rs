@@ -3,6 +3,7 @@
 //! [`process`] knows nothing of the cluster. [`supervisor`] uses it to run this node's app, and [`apps`] drains and
 //! restarts the app of any node. [`database_server`] and [`jobs`] use it too, and [`placement`] keeps the jobs
 //! and the app on the writer. [`inspection`] reports the app's state that is not replicated.
+//! [`backups`] go to a directory or to [`offsite`] storage, and [`safety`] sums up how safe the data is.
 
 pub mod apps;
 pub mod backups;
@@ -10,8 +11,10 @@ pub mod cluster_backups;
 pub mod database_server;
 pub mod inspection;
 pub mod jobs;
+pub mod offsite;
 pub mod placement;
 pub mod process;
+pub mod safety;
 pub mod scaling;
 pub mod supervisor;
 pub mod systemd;

@@ -17,9 +17,9 @@ use crate::{CliError, block_on};
 #[derive(Debug, Args)]
 pub(super) struct Show {
     #[command(flatten)]
-    client: ClientArgs,
+    pub(super) client: ClientArgs,
     #[command(flatten)]
-    format: FormatArgs,
+    pub(super) format: FormatArgs,
 }
 
 impl Show {

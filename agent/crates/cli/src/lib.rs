@@ -48,6 +48,7 @@ mod reload;
 mod restart;
 mod run;
 mod running;
+mod safety;
 mod service;
 mod settings;
 mod setup;
@@ -289,7 +290,7 @@ impl Cli {
             Command::Backup(backup) => backup.execute(&environment, output),
             Command::Restore(restore) => {
                 let client = Client::new(restore.client.api(&environment)?);
-                block_on(restore.execute(&client, output))
+                block_on(restore.execute(&client, &environment, output))
             }
             Command::Drain(decide) => decide_by(decide, Verb::Drain, &environment, output),
             Command::Undrain(decide) => decide_by(decide, Verb::Undrain, &environment, output),

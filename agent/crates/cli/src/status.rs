@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
+use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status as Report;
 use clap::Args;
 
@@ -48,9 +49,20 @@ impl Status {
         }
         let status: Report = response.json()?;
         if !self.format.json {
-            // An older agent has no such route.
+            // An older agent has neither route.
             let inspection = client.get(Target::new("/v1/inspection")).await.ok();
             let inspection = inspection.and_then(|response| response.json().ok());
+            let safety = client.get(Target::new("/v1/safety")).await.ok();
+            let safety = safety.and_then(|response| response.json::<Safety>().ok());
+            if let Some(safety) = safety {
+                let refusal = status.writes_refused.as_deref();
+                output.text(&crate::safety::line(
+                    &safety,
+                    refusal,
+                    SystemTime::now(),
+                    output,
+                ))?;
+            }
             output.text(&describe(
                 &status,
                 &inspection.unwrap_or_default(),

@@ -14,7 +14,7 @@ use crate::hook::{CommandLine, strings, texts};
 use crate::schema::FlagShape;
 use crate::value::{Choice, Setting, ValueError};
 
-/// Further keys of `[app]`, and `[jobs]`. Most are read only at startup.
+/// Further keys of `[app]` and `[backup]`, and `[jobs]`. Most are read only at startup.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct ApplicationConfig {
@@ -40,6 +40,8 @@ pub struct ApplicationConfig {
     pub pauses_on_migrations: bool,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
+    /// The keys of `[backup]` for off-site storage.
+    pub offsite: crate::OffsiteConfig,
 }
 
 impl ApplicationConfig {

@@ -16,6 +16,11 @@ const FILE_MAX: u64 = 4096;
 /// The key in a file: a line of 32 characters or more, of any kind, without the white space around it.
 /// The error completes the sentence "the key file ...".
 pub fn read_backup_key(path: &Path) -> Result<BackupKey, &'static str> {
+    read_backup_secret(path).map(|secret| BackupKey::derive(&secret))
+}
+
+/// Like [`read_backup_key`], and returns the text from which keys are derived.
+pub fn read_backup_secret(path: &Path) -> Result<String, &'static str> {
     let file = File::open(path);
     let file =
         file.map_err(|_| "cannot be read; `(umask 077; openssl rand -hex 32 > FILE)` creates one")?;
@@ -35,5 +40,5 @@ pub fn read_backup_key(path: &Path) -> Result<BackupKey, &'static str> {
     if text.chars().count() < CHARS_MIN {
         return Err("has fewer than 32 characters; `openssl rand -hex 32` generates a key");
     }
-    Ok(BackupKey::derive(text))
+    Ok(text.to_owned())
 }

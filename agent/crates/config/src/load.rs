@@ -1,6 +1,7 @@
 //! Merges the sources, reads each key once and collects all errors.
 
 mod application;
+mod backup;
 mod database;
 mod observe;
 mod sink;
@@ -10,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::application::ApplicationConfig;
-use super::autopilot::{BackupConfig, ScalingConfig};
+use super::autopilot::ScalingConfig;
 use super::check;
 use super::environment::Environment;
 use super::family::{Family, Named};
@@ -282,12 +283,7 @@ impl Reader {
                 retry_interval: self.required(&schema::sync::RETRY_INTERVAL),
                 task_timeout: self.required(&schema::sync::TASK_TIMEOUT),
             },
-            backup: BackupConfig {
-                dir: self.optional(&schema::backup::DIR),
-                interval: self.required(&schema::backup::INTERVAL),
-                keep: self.required(&schema::backup::KEEP),
-                key_file: self.optional(&schema::backup::KEY_FILE),
-            },
+            backup: self.backup(),
             scaling: ScalingConfig {
                 concurrency: self.optional(&schema::scaling::CONCURRENCY),
                 latency: self.optional(&schema::scaling::LATENCY),

@@ -65,9 +65,12 @@ export const Backups = ({ cluster }: ClusterProps) => (
 );
 
 function Configured({ schedules }: Props) {
-  const files = schedules
-    .flatMap(({ node, files }) => files.map((file) => ({ node, ...file })))
-    .sort((a, b) => Date.parse(b.taken) - Date.parse(a.taken));
+  // Nodes that share an off-site storage list the same backups.
+  const listed = schedules.flatMap(({ directory, files }) =>
+    files.map((file) => [`${directory}/${file.name}`, { node: file.name.replace(/-[^-]*$/, ""), ...file }] as const),
+  );
+  const files = [...new Map(listed).values()].sort((a, b) => Date.parse(b.taken) - Date.parse(a.taken));
+  const offsite = schedules.find(({ directory }) => directory.startsWith("s3://"))?.directory;
   const failing = schedules.filter(({ error }) => error).length;
   const isCurrent = schedules.some((schedule) => schedule.files.length && !isOverdue(schedule));
   const encrypted = schedules.some((schedule) => schedule.encrypted);
@@ -103,7 +106,7 @@ function Configured({ schedules }: Props) {
           <p>
             {t("Keep a copy of the cluster secret and any backup key on another machine. To restore on a new host:")}
           </p>
-          <Snippet text={`basic-agent restore --all FILE${encrypted ? " --key-file KEY" : ""}`} />
+          <Snippet text={`basic-agent restore --all ${offsite ?? "FILE"}${encrypted ? " --key-file KEY" : ""}`} />
         </div>
       </Card>
     </>
@@ -128,7 +131,7 @@ const Schedules = ({ schedules }: Props) => (
         ],
         ["Directory", ({ directory }) => directory],
         ["Interval", ({ interval_ms }) => duration(interval_ms)],
-        ["Kept", ({ files, keep }) => `${files.length}/${keep}`],
+        ["Kept", ({ files, keep }) => (files.length > keep ? files.length : `${files.length}/${keep}`)],
         ["Encrypted", ({ encrypted }) => t(encrypted ? "Yes" : "No")],
         ["Next run", ({ next }) => <Time at={next} />],
         [

@@ -10,6 +10,7 @@ import { Empty, Loaded, Unreachable } from "../ui/states";
 import { SeriesCharts, useSeries } from "./charts";
 import { FindingList, useFindings } from "./findings";
 import { JobStat } from "./jobs";
+import { Safety } from "./safety";
 import { Topology } from "./topology";
 import { useIdleServers } from "./traffic-split";
 import { WriterStats } from "./writer";
@@ -30,6 +31,7 @@ export function Overview({ cluster }: ClusterProps) {
   const serving = servers.filter((node) => node.serving).length;
   return (
     <>
+      <Safety />
       <div class="stats">
         <Stat label="Nodes serving" bad={!serving} warn={isDegraded}>
           {serving} <small>/ {servers.length}</small>

@@ -63,6 +63,7 @@ const CLUSTER_READS: &[&str] = &[
     "migration",
     "nodes",
     "proxy",
+    "safety",
     "scaling",
     "series",
     "settings",

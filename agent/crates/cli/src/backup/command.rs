@@ -11,6 +11,7 @@ use super::super::flags::{ClientArgs, FormatArgs};
 use super::super::output::Output;
 use super::super::{CliError, block_on};
 use super::destination::Destination;
+use super::storage::{List, Release};
 use super::survey::{Survey, moment};
 use super::verify::Verify;
 use super::{ArchiveError, key};
@@ -29,7 +30,9 @@ pub(crate) struct Backup {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List this node's scheduled backups.
-    List(crate::autopilot::Show),
+    List(List),
+    /// Let another cluster store its backups under an off-site prefix, after the one that owned it was lost. Deletes no backup.
+    Release(Release),
     /// Read a whole backup, verify its checksums and summarise its contents. Needs no agent.
     Verify(Verify),
 }
@@ -70,13 +73,9 @@ impl Backup {
         output: &mut Output,
     ) -> Result<(), CliError> {
         match self.action {
-            Some(Action::List(show)) => show.execute(
-                "/v1/backups",
-                crate::autopilot::backups,
-                environment,
-                output,
-            ),
-            Some(Action::Verify(verify)) => verify.execute(output),
+            Some(Action::List(list)) => list.execute(environment, output),
+            Some(Action::Release(release)) => release.execute(environment, output),
+            Some(Action::Verify(verify)) => block_on(verify.execute(environment, output)),
             None => {
                 let client = Client::new(self.take.client.api(environment)?);
                 block_on(self.take.execute(&client, output))

@@ -18,6 +18,7 @@ mod restore;
 mod rollback;
 mod sides;
 mod source;
+mod storage;
 mod survey;
 mod verify;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::restore::Restored;
-use basic_sync::backup::{BackupKey, Sealer};
+use basic_sync::backup::Sealer;
 use bytes::Bytes;
 use clap::Args;
 use tokio::sync::mpsc;
@@ -26,11 +26,12 @@ use super::super::output::Output;
 use super::super::user::user;
 use super::attachments::{Attachments, Report, Summary};
 use super::preflight::Receiver;
+use super::rollback;
 use super::source::Source;
+use super::storage::{Located, Settings};
 use super::survey::Survey;
-use super::{key, rollback};
 use basic_agent_api_types::BACKUP_TYPE;
-use basic_agent_config::Printable;
+use basic_agent_config::{Environment, Printable};
 
 /// The timeout for sending one frame, and for the response after the last.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +62,7 @@ const ONLY_MERGED: [(&str, &str); 2] = [
 /// Flags of `restore`.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup file.
+    /// The backup file; or s3://BUCKET/PREFIX for the newest off-site backup, with /backups/NAME for another.
     #[arg(value_name = "FILE")]
     pub(super) file: PathBuf,
     /// The key file that the backup was encrypted with.
@@ -75,7 +76,7 @@ pub(crate) struct Restore {
     /// database and files are saved before they are replaced.
     #[arg(long)]
     force: bool,
-    /// Merge: restore missing data without overwriting newer data (the default).
+    /// Merge: restore missing data without overwriting newer data (the default). A database that has tables is not restored.
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
     /// Roll back: overwrite every document, database row and file with its version in the backup. Data deleted since the
@@ -103,10 +104,17 @@ impl Restore {
     pub(crate) async fn execute(
         self,
         client: &Client,
+        environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let key = self.key_file.as_deref().map(key::read).transpose()?;
-        let source = Source::open(&self.file, key.as_ref())?;
+        let settings = Settings {
+            config: self.client.config.clone(),
+            key_file: self.key_file.as_deref(),
+            environment,
+        };
+        let file = settings.locate(&self.file, output).await?;
+        let key = &file.key;
+        let source = Source::open(&file.path, key.as_ref())?;
         let words = Attribution {
             by: self.by.clone().or_else(user),
             why: self.why.clone(),
@@ -123,7 +131,7 @@ impl Restore {
             (checked?, None)
         };
         let attachments = Attachments {
-            file: &self.file,
+            file: &file.path,
             key: key.as_ref(),
             words: &words,
             client,
@@ -144,7 +152,7 @@ impl Restore {
             report.print(done.summary(self.format.json), output)?;
             done.check()?;
         } else {
-            let sent = self.send(key.as_ref(), client, output).await;
+            let sent = self.send(&file, client, output).await;
             output.end_progress();
             self.print(&sent?, &survey, &report, output)?;
         }
@@ -205,11 +213,11 @@ impl Restore {
     /// Decrypts the file and uploads it.
     async fn send(
         &self,
-        key: Option<&BackupKey>,
+        file: &Located,
         client: &Client,
         output: &mut Output,
     ) -> Result<Response, CliError> {
-        let mut source = Source::open(&self.file, key)?;
+        let mut source = Source::open(&file.path, file.key.as_ref())?;
         let mut sealer = Sealer::plain();
         let (bytes, taken) = mpsc::channel(2);
         let by = self.by.clone().or_else(user);
@@ -267,6 +275,9 @@ impl Restore {
             left_out,
             ..
         } = response.json()?;
+        if survey.database && report.database.is_none() {
+            output.text("THE DATABASE WAS NOT RESTORED: a merge leaves it as it is. To roll it back, repeat the command with --as-new --delete-newer; on new hosts, use --all\n")?;
+        }
         let text = format!(
             "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",
             Printable::plain(&self.file.to_string_lossy())

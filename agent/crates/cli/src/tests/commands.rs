@@ -83,6 +83,25 @@ fn status_says_that_all_is_well() {
 }
 
 #[test]
+fn status_begins_with_the_datas_safety_and_an_outage_with_its_cause() {
+    for (facts, expected) in [
+        (
+            r#""redundancy":"automatic","hosts_may_fail":1,"backups":"scheduled","backup_taken":"2999-01-01T00:00:00Z""#,
+            "data: 1 host may fail without losing a commit; the newest backup is 0s old (off-site)\n",
+        ),
+        (
+            r#""outage":"no majority","redundancy":"none","hosts_may_fail":0,"backups":"none""#,
+            "data: OUTAGE: no majority; no host may fail; no backups are scheduled\n",
+        ),
+    ] {
+        let body = format!(r#"{{{facts},"backup_is_offsite":true,"backup_omits":false}}"#);
+        let server = Server::answering(json("200 OK", &body));
+        let status = run(&["status", "--api", &server.url()]).stdout;
+        assert!(status.starts_with(expected), "{status}");
+    }
+}
+
+#[test]
 fn status_does_not_call_a_peer_connected_that_is_not_heard() {
     let server = Server::answering(json(
         "200 OK",

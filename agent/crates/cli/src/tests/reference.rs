@@ -20,6 +20,8 @@ const COMMON: [&str; 9] = [
     "tenant",
     "ca-file",
 ];
+/// The page says that they go with `--api`.
+const CREDENTIALS: [&str; 4] = ["token", "token-file", "tenant", "ca-file"];
 
 #[test]
 fn the_command_reference_is_current() {
@@ -82,8 +84,11 @@ fn section(command: &Command, level: &str) -> String {
         text += "\n| Argument | Meaning |\n|---|---|\n";
         text.extend(own.into_iter().map(row));
     }
-    if !common.is_empty() {
-        let flags: Vec<_> = common.into_iter().filter_map(Arg::get_long).collect();
+    let mut flags: Vec<_> = common.into_iter().filter_map(Arg::get_long).collect();
+    if flags.contains(&"api") && CREDENTIALS.iter().all(|flag| flags.contains(flag)) {
+        flags.retain(|flag| !CREDENTIALS.contains(flag));
+    }
+    if !flags.is_empty() {
         text += &format!("\nCommon options: `--{}`.\n", flags.join("`, `--"));
     }
     text.extend(subcommands(command).map(|sub| section(sub, "###")));

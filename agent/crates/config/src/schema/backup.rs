@@ -4,8 +4,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{AnyKey, Initial, Key, KeyId};
+use crate::offsite::{Endpoint, Region, StorageUrl};
 
-pub(super) static KEYS: &[&dyn AnyKey] = &[&DIR, &INTERVAL, &KEEP, &KEY_FILE];
+pub(super) static KEYS: &[&dyn AnyKey] = &[
+    &DIR,
+    &INTERVAL,
+    &KEEP,
+    &KEY_FILE,
+    &URL,
+    &ENDPOINT,
+    &REGION,
+    &CREDENTIALS_FILE,
+    &RETENTION,
+];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {
@@ -19,7 +30,7 @@ pub(crate) static DIR: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/var/lib/basic-agent/backups",
     },
-    "Directory for this node's scheduled backups. Without it, none is taken.",
+    "Directory for this node's scheduled backups. Without it or url, none is taken.",
 );
 
 pub(crate) static INTERVAL: Key<Duration> = Key::new(
@@ -32,7 +43,7 @@ pub(crate) static INTERVAL: Key<Duration> = Key::new(
 pub(crate) static KEEP: Key<u16> = Key::new(
     id("keep"),
     Initial::Default("7"),
-    "Number of scheduled backups that are retained.",
+    "Number of scheduled backups that are retained. With url, younger ones than retention stay too.",
 )
 .within(1, 10_000);
 
@@ -43,3 +54,40 @@ pub(crate) static KEY_FILE: Key<PathBuf> = Key::new(
     },
     "File with a key of at least 32 characters that encrypts scheduled backups.",
 );
+
+pub(crate) static URL: Key<StorageUrl> = Key::new(
+    id("url"),
+    Initial::Unset {
+        example: "s3://bucket/prefix",
+    },
+    "S3-compatible storage for the cluster's scheduled backups, instead of dir. Needs key_file and credentials_file.",
+);
+
+pub(crate) static ENDPOINT: Key<Endpoint> = Key::new(
+    id("endpoint"),
+    Initial::Unset {
+        example: "https://s3.example.org",
+    },
+    "Address of the storage, without the bucket. Without it, Amazon S3 is used.",
+);
+
+pub(crate) static REGION: Key<Region> = Key::new(
+    id("region"),
+    Initial::Default("us-east-1"),
+    "Region of the bucket.",
+);
+
+pub(crate) static CREDENTIALS_FILE: Key<PathBuf> = Key::new(
+    id("credentials_file"),
+    Initial::Unset {
+        example: "/etc/basic-agent/storage.credentials",
+    },
+    "File with the storage's aws_access_key_id and aws_secret_access_key, one NAME = VALUE per line.",
+);
+
+pub(crate) static RETENTION: Key<Duration> = Key::new(
+    id("retention"),
+    Initial::Default("7days"),
+    "How long backups in url are retained.",
+)
+.within(Duration::from_secs(1), Duration::from_secs(3660 * 86_400));

@@ -1,6 +1,7 @@
 //! Configuration tests: error messages and source precedence.
 
 mod application;
+mod backup;
 mod collection_refusals;
 mod collections;
 mod database;

@@ -1,0 +1,64 @@
+//! `/v1/safety`: what the loss of a host, or a mistake, would cost now.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// How safe the data is, as one node sees it. Times are in RFC 3339 format.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Safety {
+    /// Why this node accepts no writes to the database.
+    pub outage: Option<String>,
+    /// What the failure of a host would mean.
+    pub redundancy: Redundancy,
+    /// How many hosts may fail at once, in the sense of `redundancy`.
+    pub hosts_may_fail: usize,
+    /// The state of the scheduled backups.
+    pub backups: BackupState,
+    /// When the newest scheduled backup began.
+    pub backup_taken: Option<String>,
+    /// Whether that backup is in S3-compatible storage.
+    pub backup_is_offsite: bool,
+    /// Whether `backup list` names something that it omits.
+    pub backup_omits: bool,
+    /// When the writer took over from another node, by failover or handover, if that is known.
+    pub writer_changed: Option<String>,
+}
+
+/// What the failure of a host would mean.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[schema(as = safety::Redundancy)]
+pub enum Redundancy {
+    /// No acknowledged write to the database is lost, and another node takes over.
+    Automatic,
+    /// No acknowledged write to the database is lost, but an operator may have to choose the writer.
+    Manual,
+    /// The writes that it has not yet replicated are lost.
+    Asynchronous,
+    /// The database is shared, and the agent does not replicate it.
+    External,
+    /// No other host is known to be up to date.
+    #[default]
+    #[serde(other)]
+    None,
+}
+
+/// The state of the scheduled backups of all nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[schema(as = safety::BackupState)]
+pub enum BackupState {
+    /// They are on schedule, or the first is not yet late.
+    Scheduled,
+    /// The latest attempt of every node failed.
+    Failing,
+    /// They are late, or the nodes that took them are gone.
+    Stopped,
+    /// No node has a schedule.
+    #[default]
+    #[serde(other)]
+    None,
+}

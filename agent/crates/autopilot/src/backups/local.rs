@@ -1,0 +1,235 @@
+//! Scheduled backups in a directory, where every node keeps its own.
+//!
+//! The schedule follows the names of the files, `NODE-TIME.backup`, so it survives restarts. Old files are deleted only
+//! once a new one is durable, and only those of the same data directory and database: an empty replacement must not
+//! delete the backups of the original.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
+use basic_agent_config::{BackupConfig, Config, read_backup_key};
+use basic_membership::replace::replace;
+use basic_sql::Position;
+use basic_sync::backup::{Reader, Sealer};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use super::{Contents, TIME_FORMAT};
+
+/// In the data directory.
+const SERIES_FILE: &str = "backups.json";
+/// In the backup directory. It is missing below an empty mount point.
+const MARKER_FILE: &str = ".basic-agent";
+
+/// All methods block.
+#[derive(Debug)]
+pub(super) struct Local {
+    pub(super) directory: PathBuf,
+    series: PathBuf,
+    node: String,
+    config: BackupConfig,
+}
+
+/// The backups that a new one supersedes.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Series {
+    /// Identifies the history of their rows.
+    position: Position,
+    /// Newest first.
+    names: Vec<String>,
+    /// What each lacks, by name.
+    omitted: BTreeMap<String, Vec<String>>,
+    /// The directory in which the marker file was created.
+    marked: Option<PathBuf>,
+}
+
+impl Local {
+    /// `None` without `[backup] dir`.
+    pub(super) fn new(config: &Config, node: &str) -> Option<Self> {
+        Some(Self {
+            directory: config.backup.dir.clone()?,
+            series: config.node.data_dir.join(SERIES_FILE),
+            node: node.to_owned(),
+            config: config.backup.clone(),
+        })
+    }
+
+    /// This node's backups, newest first.
+    pub(super) fn kept(&self) -> Vec<KeptBackup> {
+        let mut series = self.stored_series();
+        let describe = |file: BackupFile| {
+            let mut kept = KeptBackup::default();
+            (kept.omitted, kept.file) = (series.omitted.remove(&file.name), file);
+            kept
+        };
+        self.files().into_iter().map(describe).collect()
+    }
+
+    pub(super) fn store(&self, contents: Contents, position: Position) -> io::Result<()> {
+        let series = self.stored_series();
+        self.prepare_directory(&series)?;
+        let name = self.name(Timestamp::now());
+        let partial = format!("{}.backup.partial", self.node);
+        // A crash may have left one.
+        let _ = fs::remove_file(self.directory.join(&partial));
+        let mut file = tempfile::Builder::new()
+            .prefix(&partial)
+            .rand_bytes(0)
+            .tempfile_in(&self.directory)?;
+        let omitted = self.write(file.as_file_mut(), contents)?;
+        file.persist(self.directory.join(&name))?;
+        File::open(&self.directory)?.sync_all()?;
+        info!(name, "scheduled backup completed");
+        if !omitted.is_empty() {
+            warn!(name, ?omitted, "the scheduled backup omits some data");
+        }
+        self.rotate(series, (name, omitted), position)
+    }
+
+    /// Backups below an empty mount point would be lost with the host, unnoticed.
+    fn prepare_directory(&self, series: &Series) -> io::Result<()> {
+        let marker = self.directory.join(MARKER_FILE);
+        if fs::exists(&marker)? {
+            return Ok(());
+        } else if series.marked.as_ref() == Some(&self.directory) {
+            return Err(io::Error::other(format!(
+                "the directory is unmounted or was replaced; mount it, or create the file {} to use it as it is",
+                marker.display()
+            )));
+        }
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)?;
+        File::create(marker).map(drop)
+    }
+
+    fn stored_series(&self) -> Series {
+        let json = fs::read(&self.series).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    fn rotate(
+        &self,
+        mut series: Series,
+        (newest, omitted): (String, Vec<String>),
+        position: Position,
+    ) -> io::Result<()> {
+        let is_continued = series.position.shares_lineage(&position);
+        let is_superseded = |name: &String| is_continued && series.names.contains(name);
+        let files: Vec<_> = self.files().into_iter().map(|file| file.name).collect();
+        let older = files
+            .iter()
+            .filter(|name| **name != newest && is_superseded(name));
+        let mut names = vec![newest.clone()];
+        names.extend(older.cloned());
+        series.omitted.retain(|name, _| files.contains(name));
+        series.omitted.insert(newest, omitted);
+        for expired in expire(&mut names, self.config.keep.into(), &series.omitted) {
+            fs::remove_file(self.directory.join(expired))?;
+        }
+        (series.position, series.names) = (position, names);
+        series.marked = Some(self.directory.clone());
+        replace(&self.series, &serde_json::to_vec(&series)?)
+    }
+
+    /// Returns what the backup omits.
+    fn write(&self, file: &mut File, mut contents: Contents) -> io::Result<Vec<String>> {
+        let mut sealer = self.sealer()?;
+        file.write_all(&sealer.header())?;
+        // Reading the stream verifies it, and splits it into frames to encrypt.
+        let mut reader = Reader::new(None);
+        while let Some(bytes) = contents.next_bytes()? {
+            reader.push(&bytes);
+            while let Some(piece) = reader.next_piece().map_err(io::Error::other)? {
+                let frame = sealer.frame(piece.frame.kind, piece.frame.packed());
+                file.write_all(&frame.map_err(io::Error::other)?)?;
+            }
+        }
+        reader.finish().map_err(io::Error::other)?;
+        file.sync_all().map(|()| contents.omitted().to_vec())
+    }
+
+    fn sealer(&self) -> io::Result<Sealer> {
+        let Some(path) = &self.config.key_file else {
+            return Ok(Sealer::plain());
+        };
+        let key = read_backup_key(path).map_err(|fault| {
+            io::Error::other(format!("the key file {} {fault}", path.display()))
+        })?;
+        Sealer::sealed(&key).map_err(io::Error::other)
+    }
+
+    fn name(&self, taken: Timestamp) -> String {
+        format!("{}-{}.backup", self.node, taken.strftime(TIME_FORMAT))
+    }
+
+    /// The files that this node's schedule named, newest first.
+    fn files(&self) -> Vec<BackupFile> {
+        let entries = fs::read_dir(&self.directory)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let own = entries.filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            let taken: Timestamp = name
+                .strip_suffix(".backup")?
+                .rsplit('-')
+                .next()?
+                .parse()
+                .ok()?;
+            let bytes = entry.metadata().ok()?.len();
+            (name == self.name(taken)).then(|| BackupFile {
+                name,
+                bytes,
+                taken: taken.to_string(),
+            })
+        });
+        let mut files: Vec<_> = own.collect();
+        files.sort_by(|a, b| b.name.cmp(&a.name));
+        files
+    }
+}
+
+/// Takes the backups beyond `keep` out of `names`, except the newest that omits less than all that stay.
+fn expire(
+    names: &mut Vec<String>,
+    keep: usize,
+    omitted: &BTreeMap<String, Vec<String>>,
+) -> Vec<String> {
+    let mut expired = names.split_off(names.len().min(keep));
+    let gaps = |name: &String| omitted.get(name).map(Vec::len);
+    let fewest = names.iter().filter_map(gaps).min();
+    if let Some(at) = expired
+        .iter()
+        .position(|name| gaps(name).is_some() && gaps(name) < fewest)
+    {
+        names.push(expired.remove(at));
+    }
+    expired
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_backups_do_not_expire_the_last_complete_one() {
+        let mut names: Vec<_> = ["e", "d", "c", "b", "a"].map(String::from).into();
+        let gaps = |name: &String| {
+            (
+                name.clone(),
+                vec![String::new(); usize::from(name.as_str() > "b")],
+            )
+        };
+        let omitted = names.iter().map(gaps).collect();
+        assert_eq!(expire(&mut names, 2, &omitted), ["c", "a"]);
+        assert_eq!(names, ["e", "d", "b"]);
+    }
+}

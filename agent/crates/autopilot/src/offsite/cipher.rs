@@ -1,0 +1,99 @@
+//! Encrypts objects with XChaCha20-Poly1305.
+//!
+//! ```text
+//!  1  the format, 1
+//!  8  identifies the key, to tell a wrong key from corruption
+//! 24  a random nonce
+//!  …  the ciphertext and its tag. The object's name is the associated data, so objects cannot be swapped
+//! ```
+
+use std::io;
+
+use basic_sync::backup::BackupKey;
+use chacha20poly1305::aead::{Aead as _, Payload};
+use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
+
+use super::index::Id;
+use super::{Error, Result};
+
+const FORMAT: u8 = 1;
+const HEAD_BYTES: usize = 9;
+const NONCE_BYTES: usize = 24;
+/// How much longer an object is than its content.
+pub(super) const OVERHEAD: usize = HEAD_BYTES + NONCE_BYTES + 16;
+
+pub(super) struct Cipher {
+    aead: XChaCha20Poly1305,
+    head: [u8; HEAD_BYTES],
+    id_key: [u8; 32],
+    /// Encrypts a downloaded file.
+    pub(super) file_key: BackupKey,
+}
+
+impl Cipher {
+    pub(super) fn new(secret: &str) -> Self {
+        let derive = |context| blake3::derive_key(context, secret.as_bytes());
+        let mut head = [FORMAT; HEAD_BYTES];
+        head[1..].copy_from_slice(&derive("basic-agent off-site v1: key id")[..HEAD_BYTES - 1]);
+        Self {
+            aead: XChaCha20Poly1305::new(&derive("basic-agent off-site v1: sealing key").into()),
+            head,
+            id_key: derive("basic-agent off-site v1: chunk ids"),
+            file_key: BackupKey::derive(secret),
+        }
+    }
+
+    /// Keyed, so that the storage cannot confirm a guess of the content.
+    pub(super) fn id(&self, content: &[u8]) -> Id {
+        Id(*blake3::keyed_hash(&self.id_key, content).as_bytes())
+    }
+
+    pub(super) fn seal(&self, name: &str, msg: &[u8]) -> io::Result<Vec<u8>> {
+        let (mut nonce, aad) = ([0; NONCE_BYTES], name.as_bytes());
+        getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
+        let sealed = self.aead.encrypt(&nonce.into(), Payload { msg, aad });
+        let sealed = sealed.map_err(|_| io::Error::other("the object is too long to encrypt"))?;
+        Ok([&self.head[..], &nonce, &sealed].concat())
+    }
+
+    pub(super) fn open(&self, name: &str, object: &[u8]) -> Result<Vec<u8>> {
+        let (corrupt, aad) = (|| Error::Corrupt(name.to_owned()), name.as_bytes());
+        let (head, rest) = object
+            .split_first_chunk::<HEAD_BYTES>()
+            .ok_or_else(corrupt)?;
+        let (nonce, msg) = rest
+            .split_first_chunk::<NONCE_BYTES>()
+            .ok_or_else(corrupt)?;
+        let opened = self.aead.decrypt(nonce.into(), Payload { msg, aad });
+        opened.map_err(|_| match head[0] == FORMAT && *head != self.head {
+            true => Error::WrongKey,
+            false => corrupt(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_opens_only_unchanged_under_its_name_with_its_key() {
+        let cipher = Cipher::new("one");
+        let mut object = cipher.seal("a", b"content").unwrap();
+        assert_eq!(object.len(), 7 + OVERHEAD);
+        assert_eq!(cipher.open("a", &object).unwrap(), b"content");
+        assert!(matches!(
+            Cipher::new("two").open("a", &object),
+            Err(Error::WrongKey)
+        ));
+        assert!(matches!(cipher.open("b", &object), Err(Error::Corrupt(_))));
+        for length in 0..object.len() {
+            assert!(matches!(
+                cipher.open("a", &object[..length]),
+                Err(Error::Corrupt(_))
+            ));
+        }
+        object[OVERHEAD] ^= 1;
+        assert!(matches!(cipher.open("a", &object), Err(Error::Corrupt(_))));
+    }
+}

@@ -1,0 +1,69 @@
+//! Lets one node at a time write and delete, because an upload relies on chunks that retention could remove.
+//!
+//! A node writes its lock and then lists all locks. Of two nodes, at least one sees the other and withdraws. Ages are
+//! compared by the storage's clock.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Error, Repository, Result};
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// The holder stops this long after it began its last successful renewal.
+const HELD_MAX: Duration = Duration::from_secs(60);
+/// Other nodes ignore an older lock. By then the holder's last request has timed out too.
+const STALE_SECONDS: i64 = 150;
+
+impl Repository {
+    /// Runs `work` under the lock. `None` if another node holds it.
+    pub(crate) async fn locked<T>(
+        &self,
+        holder: &str,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<Option<T>> {
+        let (name, began) = (format!("locks/{holder}"), Instant::now());
+        self.put_json(&name, &holder).await?;
+        let holding = async {
+            match self.is_alone(holder).await? {
+                true => work.await.map(Some),
+                false => Ok(None),
+            }
+        };
+        let outcome = tokio::select! {
+            biased;
+            lost = self.renew(&name, began) => Err(lost),
+            outcome = holding => outcome,
+        };
+        // A lock that stays becomes stale.
+        let _ = self.delete(&name).await;
+        outcome
+    }
+
+    async fn is_alone(&self, holder: &str) -> Result<bool> {
+        let mut locks = self.list("locks").await?;
+        let unlisted =
+            || Error::Storage("it does not list an object that was just written".to_owned());
+        let now = locks.remove(holder).ok_or_else(unlisted)?.last_modified;
+        for (name, lock) in locks {
+            if (now - lock.last_modified).num_seconds() < STALE_SECONDS {
+                return Ok(false);
+            }
+            self.delete(&format!("locks/{name}")).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns once the lock may be lost.
+    async fn renew(&self, name: &str, mut renewed: Instant) -> Error {
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            let began = Instant::now();
+            match timeout_at(renewed + HELD_MAX, self.put_json(name, &())).await {
+                Ok(Ok(())) => renewed = began,
+                Ok(Err(error)) => return error,
+                Err(_) => return Error::Storage("it is too slow to renew the lock".to_owned()),
+            }
+        }
+    }
+}

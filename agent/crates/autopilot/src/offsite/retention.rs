@@ -1,0 +1,102 @@
+//! Deletes expired backups, and then the chunks that no backup uses.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use jiff::Timestamp;
+
+use super::{CONCURRENCY, Error, Repository, Result, Summary};
+
+impl Repository {
+    /// Runs under the lock, once the backup `newest` is stored. No chunk is deleted unless every index is readable.
+    pub(crate) async fn prune(&self, newest: &str, keep: usize, retention: Duration) -> Result<()> {
+        let mut catalog = self.catalog().await?;
+        if let Some(error) = catalog.unreadable.pop() {
+            return Err(error);
+        } else if catalog.backups.iter().all(|(name, _)| name != newest) {
+            return Err(Error::Missing(format!("backups/{newest}")));
+        }
+        let limit = Timestamp::now()
+            .checked_sub(retention)
+            .unwrap_or(Timestamp::MIN);
+        let (kept, expired) = expire(catalog.backups, keep, limit);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        for name in expired {
+            self.delete(&format!("backups/{name}")).await?;
+        }
+        let mut unused = self.chunks().await?;
+        for summary in &kept {
+            let entries = self.index(summary).await?.into_iter().map(|(_, id)| id);
+            for id in entries.chain(summary.index.iter().copied()) {
+                unused.remove(&id);
+            }
+        }
+        stream::iter(unused)
+            .map(|(id, _)| async move { self.delete(&id.object()).await })
+            .buffer_unordered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+}
+
+/// Splits backups, newest first, into those that stay and the names of the others. One expires only if it is older than
+/// `limit`, `keep` newer ones of the same cluster and database stay, and one of those omits no more than it does.
+fn expire(
+    backups: Vec<(String, Summary)>,
+    keep: usize,
+    limit: Timestamp,
+) -> (Vec<Summary>, Vec<String>) {
+    let (mut kept, mut expired) = (Vec::<Summary>::new(), Vec::new());
+    for (name, summary) in backups {
+        let successors = kept.iter().filter(|it| {
+            it.owner == summary.owner && it.position.shares_lineage(&summary.position)
+        });
+        let is_superseded = summary.taken < limit
+            && successors.clone().count() >= keep
+            && successors
+                .clone()
+                .any(|it| it.omitted.len() <= summary.omitted.len());
+        match is_superseded {
+            true => expired.push(name),
+            false => kept.push(summary),
+        }
+    }
+    (kept, expired)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each backup is its owner and the number of its omissions, newest first. The first `young` are not yet due.
+    fn expired(backups: &[(&str, usize)], keep: usize, young: i64) -> Vec<String> {
+        let time = |age: i64| Timestamp::from_second(-age).unwrap();
+        let backups = (0..).zip(backups).map(|(age, (owner, omitted))| {
+            let summary = Summary {
+                owner: (*owner).to_owned(),
+                taken: time(age),
+                omitted: vec![String::new(); *omitted],
+                ..Summary::default()
+            };
+            (age.to_string(), summary)
+        });
+        expire(backups.collect(), keep, time(young - 1)).1
+    }
+
+    #[test]
+    fn a_backup_expires_only_beyond_both_the_age_and_the_count() {
+        assert_eq!(expired(&[("a", 0); 4], 1, 3), ["3"]);
+        assert_eq!(expired(&[("a", 0); 4], 2, 0), ["2", "3"]);
+    }
+
+    #[test]
+    fn the_last_backup_of_a_former_cluster_and_the_last_complete_one_stay() {
+        assert_eq!(expired(&[("b", 0), ("a", 0), ("a", 0)], 1, 0), ["2"]);
+        assert_eq!(
+            expired(&[("a", 1), ("a", 1), ("a", 0), ("a", 0)], 1, 0),
+            ["1", "3"]
+        );
+    }
+}

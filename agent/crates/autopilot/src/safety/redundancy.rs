@@ -1,0 +1,106 @@
+//! Judges what the failure of a host would mean. No IO.
+
+use std::collections::BTreeSet;
+
+use basic_agent_api_types::database::DatabaseStatus;
+use basic_agent_api_types::safety::Redundancy;
+use basic_sql::{Code, Error, State, Topology};
+
+/// The members whose heartbeats are current.
+pub(super) struct Live {
+    pub(super) own: String,
+    pub(super) nodes: BTreeSet<String>,
+    /// How many of them have caught up and are not witnesses.
+    pub(super) replicas: usize,
+}
+
+/// Also returns how many hosts may fail.
+pub(super) fn judge(status: &DatabaseStatus, live: &Live) -> (Redundancy, usize) {
+    let (report, failover) = (&status.report, &status.failover);
+    let ready = (report.nodes.iter())
+        .filter(|it| it.state == State::Ready && live.nodes.contains(&it.node));
+    let ready = BTreeSet::from_iter(ready.map(|it| &it.node));
+    let copies = match report.mode {
+        Topology::Shared => return (Redundancy::External, 0),
+        _ if outage(status, live).is_some() => 0,
+        // An acknowledged write is on the writer and on any one of the standbys, so all of them must be there.
+        Topology::Primary | Topology::Replicated if failover.fenced => {
+            let mut holders = failover.standbys.iter().chain(&report.writer);
+            if failover.standbys.is_empty() || !holders.all(|node| ready.contains(node)) {
+                return (Redundancy::None, 0);
+            }
+            let voters = failover
+                .voters
+                .iter()
+                .filter(|node| live.nodes.contains(*node));
+            let is_automatic = voters.count() > failover.voters.len() / 2 + 1
+                && own_problems(status, live).all(|problem| problem.code != Code::Redundancy);
+            return (
+                if is_automatic {
+                    Redundancy::Automatic
+                } else {
+                    Redundancy::Manual
+                },
+                1,
+            );
+        }
+        Topology::Primary => 0,
+        Topology::Replicated => ready.len(),
+        _ => live.replicas,
+    };
+    match copies {
+        0 | 1 => (Redundancy::None, 0),
+        _ => (Redundancy::Asynchronous, copies - 1),
+    }
+}
+
+/// Why this node accepts no writes.
+pub(super) fn outage(status: &DatabaseStatus, live: &Live) -> Option<String> {
+    let refusal =
+        own_problems(status, live).find(|it| matches!(it.code, Code::NoWriter | Code::Isolated));
+    let lost = status
+        .report
+        .writer
+        .as_ref()
+        .filter(|writer| status.failover.fenced && !live.nodes.contains(*writer));
+    (refusal.map(|it| it.message.clone()))
+        .or_else(|| lost.map(|writer| format!("the writer {writer} does not respond")))
+}
+
+fn own_problems<'a>(status: &'a DatabaseStatus, live: &'a Live) -> impl Iterator<Item = &'a Error> {
+    let own = status.report.nodes.iter().filter(|it| it.node == live.own);
+    own.flat_map(|it| &it.problems)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The writer is `a`, and each letter is a node.
+    fn check(standbys: &str, voters: &str, live: &str) -> (Redundancy, usize) {
+        let names = |letters: &str| Vec::from_iter(letters.chars().map(String::from));
+        let nodes = ["a", "b", "c"].map(|node| json!({"node": node, "state": "ready"}));
+        let failover =
+            json!({"fenced": true, "standbys": names(standbys), "voters": names(voters)});
+        let status =
+            json!({"mode": "primary", "writer": "a", "nodes": nodes, "failover": failover});
+        let live = Live {
+            own: "b".to_owned(),
+            nodes: names(live).into_iter().collect(),
+            replicas: 3,
+        };
+        judge(&serde_json::from_value(status).unwrap(), &live)
+    }
+
+    #[test]
+    fn a_host_may_fail_only_while_the_writer_and_all_standbys_are_there() {
+        assert_eq!(check("bc", "abc", "abc"), (Redundancy::Automatic, 1));
+        assert_eq!(check("b", "abc", "ab"), (Redundancy::Manual, 1));
+        assert_eq!(check("b", "a", "ab"), (Redundancy::Manual, 1));
+        for (standbys, live) in [("bc", "ab"), ("bc", "bc"), ("", "abc")] {
+            assert_eq!(check(standbys, "abc", live), (Redundancy::None, 0));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The first line of `status`: whether the data is safe.
+
+use std::time::SystemTime;
+
+use basic_agent_api_types::safety::{BackupState, Redundancy, Safety};
+
+use crate::output::{Colour, Output, counted, shown};
+use crate::time::age_of;
+
+/// `refusal` is why the agent's own store refuses writes, if it does.
+pub(super) fn line(
+    safety: &Safety,
+    refusal: Option<&str>,
+    now: SystemTime,
+    output: &Output,
+) -> String {
+    let outage = safety.outage.as_deref().or(refusal);
+    let outage = outage.map(|cause| (Some(Colour::Bad), format!("OUTAGE: {}", shown(cause))));
+    let changed = safety
+        .writer_changed
+        .as_ref()
+        .and_then(|time| age_of(time, now));
+    let changed = changed.map(|age| (None, format!("the writer last changed {age} ago")));
+    let parts = outage
+        .into_iter()
+        .chain([redundancy(safety), backups(safety, now)])
+        .chain(changed);
+    let parts: Vec<_> = parts
+        .map(|(colour, text)| output.paint(colour, &text))
+        .collect();
+    format!("data: {}\n", parts.join("; "))
+}
+
+fn redundancy(safety: &Safety) -> (Option<Colour>, String) {
+    let hosts = counted(safety.hosts_may_fail, "host");
+    let (colour, text) = match safety.redundancy {
+        Redundancy::Automatic => (
+            Some(Colour::Good),
+            format!("{hosts} may fail without losing a commit"),
+        ),
+        Redundancy::Manual => (
+            Some(Colour::Doubtful),
+            format!("{hosts} may fail without losing a commit, but failover may need an operator"),
+        ),
+        Redundancy::Asynchronous => (
+            None,
+            format!("{hosts} may fail, but the latest writes can be lost"),
+        ),
+        Redundancy::External => (
+            None,
+            "the shared database is not replicated by the agent".to_owned(),
+        ),
+        _ => (Some(Colour::Doubtful), "no host may fail".to_owned()),
+    };
+    (colour, text)
+}
+
+fn backups(safety: &Safety, now: SystemTime) -> (Option<Colour>, String) {
+    let age = safety
+        .backup_taken
+        .as_ref()
+        .and_then(|time| age_of(time, now));
+    let newest = age.map(|age| {
+        let place = if safety.backup_is_offsite {
+            "off-site"
+        } else {
+            "in a directory"
+        };
+        let omits = if safety.backup_omits {
+            ", with omissions"
+        } else {
+            ""
+        };
+        format!("the newest backup is {age} old ({place}{omits})")
+    });
+    let colour = if newest.is_some() {
+        Colour::Good
+    } else {
+        Colour::Doubtful
+    };
+    let newest = newest.unwrap_or_else(|| "there is no backup yet".to_owned());
+    match safety.backups {
+        BackupState::Scheduled => (Some(colour), newest),
+        BackupState::Failing => (
+            Some(Colour::Bad),
+            format!("backups are failing, and {newest}"),
+        ),
+        BackupState::Stopped => (
+            Some(Colour::Bad),
+            format!("backups have stopped, and {newest}"),
+        ),
+        _ => (
+            Some(Colour::Doubtful),
+            "no backups are scheduled".to_owned(),
+        ),
+    }
+}

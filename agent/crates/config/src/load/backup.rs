@@ -1,0 +1,73 @@
+//! Reads `[backup]`.
+
+use super::{Reader, Sources};
+use crate::autopilot::BackupConfig;
+use crate::offsite::OffsiteConfig;
+use crate::problem::ConfigErrors;
+use crate::schema::backup as keys;
+
+impl Sources {
+    /// Reads only `[backup]`, for a command that reaches the storage without an agent.
+    ///
+    /// # Errors
+    /// A file that cannot be read or is not TOML, and whatever is wrong with `[backup]`.
+    pub fn offsite(&self) -> Result<OffsiteConfig, ConfigErrors> {
+        let mut reader = Reader::new(self.read());
+        reader.backup();
+        ConfigErrors::of(reader.problems).map_or(Ok(reader.application.offsite), Err)
+    }
+}
+
+impl Reader {
+    /// Also fills in `application.offsite`.
+    pub(super) fn backup(&mut self) -> BackupConfig {
+        let config = BackupConfig {
+            dir: self.optional(&keys::DIR),
+            interval: self.required(&keys::INTERVAL),
+            keep: self.required(&keys::KEEP),
+            key_file: self.optional(&keys::KEY_FILE),
+        };
+        let offsite = OffsiteConfig {
+            url: self.optional(&keys::URL),
+            endpoint: self.optional(&keys::ENDPOINT).map(|endpoint| endpoint.0),
+            region: self.required(&keys::REGION).0,
+            credentials_file: self.optional(&keys::CREDENTIALS_FILE),
+            key_file: config.key_file.clone(),
+            retention: self.required(&keys::RETENTION),
+        };
+        let has_retention = self
+            .assignments
+            .iter()
+            .any(|it| it.key.id() == keys::RETENTION.id());
+        if let Some(url) = &offsite.url {
+            let faults = [
+                (
+                    config.dir.is_some(),
+                    "possible together with [backup] dir; set that on another node",
+                ),
+                (
+                    config.key_file.is_none(),
+                    "possible without [backup] key_file, because off-site backups are always encrypted",
+                ),
+                (
+                    offsite.credentials_file.is_none(),
+                    "possible without [backup] credentials_file",
+                ),
+                (
+                    self.is_witness,
+                    "allowed on a witness, which has neither the database nor the files",
+                ),
+            ];
+            for (_, expected) in faults.into_iter().filter(|(applies, _)| *applies) {
+                self.refuse(keys::URL.id(), url.to_string(), expected);
+            }
+        } else if has_retention && config.dir.is_some() {
+            let value = humantime::format_duration(offsite.retention).to_string();
+            let expected =
+                "possible with [backup] dir, whose backups are retained by count; set keep instead";
+            self.refuse(keys::RETENTION.id(), value, expected);
+        }
+        self.application.offsite = offsite;
+        config
+    }
+}

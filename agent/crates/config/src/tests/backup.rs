@@ -1,0 +1,54 @@
+//! The keys of `[backup]` for off-site storage.
+
+use super::Given;
+
+const FILES: &str = "key_file = 'k'\ncredentials_file = 'c'";
+
+#[test]
+fn unusable_storage_settings_are_refused_without_showing_secrets() {
+    for (keys, expected) in [
+        (
+            "url = 's3://b/p'\ncredentials_file = 'c'".to_owned(),
+            "always encrypted",
+        ),
+        (
+            "url = 's3://b/p'\nkey_file = 'k'".to_owned(),
+            "credentials_file",
+        ),
+        (
+            format!("url = 's3://b/p'\ndir = 'd'\n{FILES}"),
+            "together with [backup] dir",
+        ),
+        (
+            format!("url = 's3://b/../p'\n{FILES}"),
+            "s3://bucket/prefix",
+        ),
+        (
+            format!("url = 's3://id:hunter2@b/p'\n{FILES}"),
+            "s3://bucket/prefix",
+        ),
+        (
+            format!("url = 's3://b'\n{FILES}\n[node]\nwitness = true"),
+            "witness",
+        ),
+        (
+            "endpoint = 'https://id:hunter2@host'".to_owned(),
+            "user name",
+        ),
+        (
+            "endpoint = 'https://host/bucket'".to_owned(),
+            "without a path",
+        ),
+        ("dir = 'd'\nretention = '1day'".to_owned(), "set keep"),
+        ("continuous = true".to_owned(), "continuous"),
+    ] {
+        let problems = Given::nothing()
+            .file(format!("[backup]\n{keys}"))
+            .problems()
+            .concat();
+        assert!(
+            problems.contains(expected) && !problems.contains("hunter2"),
+            "{keys}: {problems}"
+        );
+    }
+}

@@ -1,0 +1,383 @@
+"""Off-site backups against SeaweedFS, and rarer restores of the primary topology."""
+
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import ssl
+import threading
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect
+
+from engines import SERVERS
+from managed import dump
+from nodes import ITEMS
+from seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
+from support import holds, request, run, wait
+from test_dashboard import browser, ui  # noqa: F401
+
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def storage(root):
+    with closing(SeaweedFS(root / "seaweedfs")) as storage:
+        yield storage
+
+
+class Site:
+    """A prefix of its own, with its key and credentials."""
+
+    def __init__(self, storage, proxy, directory):
+        self.storage, self.proxy, self.prefix = storage, proxy, f"backups/{directory.name}"
+        self.url = f"s3://bucket/{self.prefix}"
+        self.key, self.credentials = directory / "key", directory / "credentials"
+        for file in (self.key, self.credentials):
+            file.touch(0o600)
+        self.key.write_text("k" * 32)
+        self.log_in(SECRET)
+
+    def log_in(self, secret):
+        text = f"[default]\naws_access_key_id = {ACCESS_KEY}\naws_secret_access_key = {secret}\n"
+        self.credentials.write_text(text)
+
+    def configure(self, nodes, **settings):
+        files = {"key_file": str(self.key), "credentials_file": str(self.credentials)}
+        defaults = {"url": self.url, "endpoint": self.proxy.url, "interval": "2s"}
+        nodes.configure("backup", **files | defaults | settings)
+
+    def objects(self, folder):
+        return self.storage.sizes(f"{self.prefix}/{folder}")
+
+    def backups(self):
+        """Oldest first."""
+        return sorted((key.split("/")[-1] for key in self.objects("backups")), key=time_of)
+
+    def wait_fresh(self):
+        """Returns a backup that began after this call."""
+        for _ in range(2):
+            last = max(map(time_of, self.backups()), default="")
+            name = wait(lambda at: [n for n in self.backups() if time_of(n) > at][0], last)
+        return name
+
+
+def time_of(name):
+    return name.split("-")[-1]
+
+
+@pytest.fixture
+def site(storage, directory):
+    with closing(Proxy(storage)) as proxy:
+        yield Site(storage, proxy, directory)
+
+
+def with_files(node, megabytes):
+    uploads = node.config.with_name("uploads")
+    uploads.mkdir()
+    node.settings["app"]["directories"] = {"uploads": str(uploads)}
+    for number in range(megabytes):
+        (uploads / f"m{number}").write_bytes(random.randbytes(MIB))
+    return uploads
+
+
+def contents(directory):
+    return {file.name: file.read_bytes() for file in directory.iterdir() if file.is_file()}
+
+
+def wait_status(node, text):
+    def says():
+        status = node.cli("status", code=None)
+        assert text in status, status
+        return status
+
+    return wait(says)
+
+
+def put(node, key):
+    assert request(node.api, f"/v1/data/notes/{key}", {"a": 1}, method="PUT").status < 300
+
+
+def test_a_new_cluster_recovers_from_the_storage_and_takes_it_over(cluster, site):
+    node = cluster[0]
+    uploads = with_files(node, 3)
+    site.configure(cluster, keep=1, retention="1s")
+    cluster.start(*ITEMS, nodes=1)
+    put(node, "kept")
+    site.wait_fresh()
+    wait_status(node, "old (off-site")
+    node.agent.kill(signal.SIGTERM)
+    node.kill()
+    files, last = contents(uploads), site.backups()[-1]
+    node.db.wipe()
+    for lost in (node.data, uploads):
+        shutil.rmtree(lost)
+    uploads.mkdir()
+    # The lock of a node that was stopped during a backup would only delay the test.
+    for lock in site.objects("locks"):
+        site.storage.send("DELETE", lock)
+
+    cluster.start(nodes=1)
+    wait_status(node, "belongs to another cluster")
+    assert site.backups()[-1] == last and last in node.cli("backup list", site.url)
+    node.cli("restore --all", site.url)
+    cluster.wait_items([node], apple=1, pear=2)
+    assert contents(uploads) == files
+    node.get("/v1/data/notes/kept").expect(200)
+    node.cli("backup release", site.url)
+    first = site.wait_fresh()
+    wait(lambda: first not in site.backups())
+    assert "and the directories" in node.cli("backup verify", f"{site.url}/backups/{last}")
+
+
+def test_unchanged_files_are_stored_once_and_deleted_ones_expire(agents, site):
+    node = agents[0]
+    uploads = with_files(node, 24)
+    site.configure(agents, keep=2, retention="1s")
+    agents.start(nodes=1)
+    site.wait_fresh()
+    before = len(site.proxy.chunks)
+    (uploads / "a-first").write_bytes(random.randbytes(1000))
+    site.wait_fresh()
+    assert sum(size for _, size in site.proxy.chunks[before:]) < 5 * MIB
+    assert sum(site.objects("chunks").values()) > 24 * MIB
+    for file in uploads.glob("m1*"):
+        file.unlink()
+    wait(lambda: sum(site.objects("chunks").values()) < 14 * MIB)
+    node.agent.kill(signal.SIGTERM)
+    assert len(site.backups()) in (2, 3)
+    for name in site.backups()[-2:]:
+        node.cli("backup verify", f"{site.url}/backups/{name}")
+
+
+def test_an_interrupted_upload_resumes(agents, site):
+    node, proxy = agents[0], site.proxy
+    with_files(node, 16)
+    proxy.fault = lambda _, path: "/chunks/" in path and len(proxy.chunks) > 8 and (507, "Full")
+    site.configure(agents)
+    agents.start(nodes=1)
+    wait_status(node, "the storage failed: Full")
+    assert site.backups() == []
+    node.kill()
+    proxy.fault = lambda *_: None
+    node.start()
+    wait(lambda: site.backups()[0])
+    assert sum(size for _, size in proxy.chunks) < 19 * MIB
+    node.cli("backup verify", site.url)
+
+
+def test_one_node_takes_each_backup_and_another_takes_over(agents, site):
+    site.configure(agents, interval="4s", keep=100)
+    agents.start()
+    wait(lambda: site.backups()[3])
+    times = list(map(time_of, site.backups()))
+    assert len(set(times)) == len(times)
+
+    # A node hangs while it holds the lock, just before its backup is complete.
+    def stop_holder(method, path):
+        if method == "PUT" and (found := re.search(r"/backups/(n\d)-", path)):
+            site.proxy.fault = lambda *_: None
+            stopped.append(path.split("/")[-1])
+            victims.extend(node for node in agents if node.name == found[1])
+            victims[0].agent.child.send_signal(signal.SIGSTOP)
+            return 500, "InternalError"
+
+    victims, stopped, site.proxy.fault = [], [], stop_holder
+    wait(lambda: victims[0])
+    had = site.backups()
+    holds(lambda: site.backups() == had, 130)
+    assert not site.wait_fresh().startswith(victims[0].name)
+    # When it wakes, it must not complete a backup whose chunks may have been deleted.
+    victims[0].agent.child.send_signal(signal.SIGCONT)
+    wait(lambda: "renew the lock" in victims[0].agent.tail(200))
+    assert stopped[0] not in site.backups()
+    victims[0].cli("backup verify", site.url)
+
+
+def test_faults_of_the_storage_are_reported_and_stop_no_write(agents, site):
+    node, proxy, hang = agents[0], site.proxy, threading.Event()
+    site.configure(agents, keep=1, retention="1s")
+    agents.start(nodes=1)
+    site.wait_fresh()
+
+    def check(text):
+        assert SECRET not in wait_status(node, text)
+        put(node, "meanwhile")
+        assert site.backups()
+        proxy.fault = lambda *_: None
+        site.log_in(SECRET)
+        site.key.write_text("k" * 32)
+        wait_status(node, "all is well")
+
+    site.log_in("wrong")
+    check("SignatureDoesNotMatch")
+    site.credentials.write_text("")
+    check("needs the lines aws_access_key_id")
+    site.key.write_text("x" * 32)
+    check("encrypted with another key")
+    proxy.fault = lambda *_: (503, "SlowDown")
+    check("backups are failing")
+    proxy.fault = lambda _, path: "list-type" in path and (200, "ListsNothing")
+    check("does not list an object that was just written")
+    proxy.fault = lambda method, path: (
+        method == "DELETE" and "/locks/" not in path and (403, "AccessDenied")
+    )
+    check("expired backups are not deleted")
+    proxy.fault = lambda *_: hang.wait(120) and None
+    wait_status(node, "error: scheduled backups have stopped")
+    put(node, "meanwhile")
+    hang.set()
+    wait_status(node, "all is well")
+    proxy.close()
+    wait_status(node, "Connection refused")
+
+
+def test_a_corrupt_object_changes_nothing_and_is_replaced(agents, site, directory):
+    node = agents[0]
+    uploads = with_files(node, 4)
+    site.configure(agents, interval="1s", keep=1000)
+    agents.start(nodes=1)
+    name = site.wait_fresh()
+    backup, files = f"{site.url}/backups/{name}", contents(uploads)
+    node.agent.kill(signal.SIGTERM)
+    node.settings["backup"]["interval"] = "1h"
+    agents.start(nodes=1)
+    chunks = {key: size for key, size in site.objects("chunks").items() if size > 100_000}
+    for key, size in chunks.items():
+        (directory / "junk").write_bytes(b"\0" * size)
+        site.storage.send("PUT", key, "--upload-file", directory / "junk")
+    (uploads / "m0").write_text("newer")
+    assert "is corrupt; nothing was changed" in node.cli("restore --as-new", backup, code=1)
+    assert "is missing" in node.cli("restore", f"{site.url}/backups/n1-20200101T000000Z", code=1)
+    assert "there is no backup" in node.cli("restore", f"{site.url}/other", code=1)
+    (directory / "other.key").touch(0o600)
+    (directory / "other.key").write_text("x" * 32)
+    wrong = ("--key-file", directory / "other.key")
+    assert "another key" in node.cli("restore --as-new", site.url, *wrong, code=1)
+    assert (uploads / "m0").read_text() == "newer"
+
+    node.agent.kill(signal.SIGTERM)
+    # A sample is random, so only a wrong size is certain to be noticed at once.
+    for key in chunks:
+        site.storage.send("PUT", key, "--data-binary", "short")
+    (uploads / "m0").write_bytes(files["m0"])
+    node.settings["backup"]["interval"] = "1s"
+    agents.start(nodes=1)
+    site.wait_fresh()
+    node.cli("backup verify", site.url)
+
+
+def test_https_needs_a_trusted_certificate(agents, site, directory, monkeypatch):
+    node, key, certificate = agents[0], directory / "tls.key", directory / "tls.crt"
+    options = "req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1"
+    options += " -addext basicConstraints=CA:FALSE"
+    run("openssl", *options.split(), "-keyout", key, "-out", certificate)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
+    with closing(Proxy(site.storage, tls)) as proxy:
+        site.configure(agents, endpoint=proxy.url)
+        agents.start(nodes=1)
+        wait_status(node, "UnknownIssuer")
+        node.kill()
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+        node.start()
+        wait_status(node, "old (off-site")
+        node.cli("backup verify", site.url)
+
+
+def test_an_unreadable_backup_stops_retention_but_no_backup(agents, site):
+    node = agents[0]
+    site.storage.send("PUT", f"{site.prefix}/backups/n1-20200101T000000Z", "--data-binary", "x")
+    site.configure(agents, keep=1, retention="1s")
+    agents.start(nodes=1)
+    wait_status(node, "n1-20200101T000000Z is corrupt")
+    first = site.wait_fresh()
+    holds(lambda: first in site.backups(), 4)
+    assert "choose a backup" in node.cli("restore", site.url, code=1)
+    listed = node.cli("backup list --json", site.url, code=1)
+    assert json.JSONDecoder().raw_decode(listed)[0]["files"]
+
+
+@pytest.mark.one_engine
+def test_status_and_the_dashboard_follow_a_failover_and_an_outage(cluster, site, ui):  # noqa: F811
+    def look(name, english, chinese):
+        expect(ui.card("Is my data safe?")).to_contain_text(english)
+        ui.inspect(f"{name}-en")
+        ui.button("中文").click()
+        expect(ui.card("数据安全吗？")).to_contain_text(chinese)
+        ui.inspect(f"{name}-zh")
+        ui.button("English").click()
+
+    site.configure(cluster, interval="1h")
+    cluster.start(*ITEMS, require_majority=True)
+    writer, second, last = cluster.roles()
+    wait_status(last, "data: 1 host may fail without losing a commit; the newest backup is")
+    ui.open(last)
+    look("safe", "another node takes over", "异地存储")
+    ui.link("Backups").click()
+    expect(ui.card("Backups kept").locator("tbody tr")).to_have_count(1)
+    ui.inspect("offsite")
+    ui.link("Overview").click()
+    writer.kill()
+    wait_status(last, "may need an operator")
+    wait_status(last, "the writer last changed")
+    second.kill()
+    wait_status(last, "data: OUTAGE: writes are refused because")
+    look("outage", "Outage: writes are refused", "服务中断：写入被拒绝")
+
+
+@pytest.mark.engines(*SERVERS)
+def test_a_backup_of_the_release_restores(managed):
+    host, backup = managed[0], managed.directory / "released.backup"
+    current, host.binary = host.binary, Path(os.environ["RELEASED_AGENT"])
+    managed.start(*ITEMS, "CREATE VIEW names AS SELECT name FROM items", nodes=1)
+    host.cli("backup --output", backup)
+    before = dump(host.db)
+    host.stop()
+    host.binary = current
+    managed.start(nodes=2)
+    host.db.sql("DELETE FROM items", "CREATE TABLE newer (id INT)")
+    host.cli("restore --as-new --delete-newer", backup)
+    managed.wait_dump(before, managed[:2])
+
+
+@pytest.mark.engines("postgres")
+def test_the_database_named_postgres_is_replaced_too(managed):
+    host, backup = managed[0], managed.directory / "postgres.backup"
+    for each in managed:
+        each.settings["database"]["url"] = each.db.url.replace("/app", "/postgres")
+    managed.start(nodes=2)
+    host.db.sql(*ITEMS, database=None)
+    host.cli("backup --output", backup)
+    host.db.sql("DELETE FROM items", database=None)
+    host.cli("restore --as-new --delete-newer", backup)
+    managed.wait_redundant(managed[:2])
+    assert managed.roles()[0] is host
+    wait(lambda: len(managed[1].own().db.sql("SELECT * FROM items", database=None)) == 2)
+
+
+@pytest.mark.engines("postgres")
+def test_a_dump_that_fails_leaves_the_database_as_it_was(managed):
+    host, backup = managed[0], managed.directory / "failing.backup"
+    limit = "ALTER TABLE items ADD CHECK (amount < 100 OR current_database() = 'app')"
+    managed.start(*ITEMS, limit, "UPDATE items SET amount = 100", nodes=1)
+    host.cli("backup --output", backup)
+    host.add_item("plum")
+    assert "as it was" in host.cli("restore --as-new --delete-newer", backup, code=1)
+    managed.wait_items([host], apple=100, pear=100, plum=0)
+    assert host.db.column("SELECT datname FROM pg_database WHERE oid >= 16384") == ["app"]
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_dropped_table_returns_although_its_view_is_invalid(managed):
+    host, backup = managed[0], managed.directory / "view.backup"
+    view = "CREATE VIEW names AS SELECT name FROM items"
+    managed.start(*ITEMS, view, "CREATE TABLE other (id INT)", nodes=1)
+    host.cli("backup --output", backup)
+    host.db.sql("DROP TABLE items")
+    host.cli("restore --as-new --delete-newer", backup)
+    assert sorted(host.db.column("SELECT name FROM names")) == ["apple", "pear"]
