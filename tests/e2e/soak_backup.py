@@ -8,17 +8,19 @@ import shutil
 import signal
 import ssl
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
+from itertools import count
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
 from engines import SERVERS
-from managed import dump
+from managed import ERRORS, dump
 from nodes import ITEMS
 from seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
-from support import holds, request, run, wait
+from support import holds, repeating, request, run, wait
 from test_dashboard import browser, ui  # noqa: F401
 
 MIB = 1 << 20
@@ -351,10 +353,25 @@ def test_the_database_named_postgres_is_replaced_too(managed):
     for each in managed:
         each.settings["database"]["url"] = each.db.url.replace("/app", "/postgres")
     managed.start(nodes=2)
-    host.db.sql(*ITEMS, database=None)
+    sql, numbers, committed = partial(host.db.sql, database=None), count(), set()
+    sql(*ITEMS, "CREATE TABLE orders (ref TEXT)", "ALTER DATABASE postgres SET work_mem = '7MB'")
     host.cli("backup --output", backup)
-    host.db.sql("DELETE FROM items", database=None)
-    host.cli("restore --as-new --delete-newer", backup)
+    sql("DELETE FROM items", "CREATE TABLE newer (id INT)", "ALTER DATABASE postgres RESET ALL")
+
+    def sell():
+        ref = f"order-{next(numbers)}"
+        with suppress(*ERRORS):
+            sql(f"INSERT INTO orders VALUES ('{ref}')")
+            committed.add(ref)
+
+    with repeating(sell, sell) as progress:
+        progress()
+        host.cli("restore --as-new --delete-newer", backup)
+        progress()
+    [saved] = host.data.glob("database/before-restore-*")
+    found = re.findall(r"order-\d+", saved.read_text() + str(sql("SELECT ref FROM orders")))
+    assert committed and committed <= set(found)
+    assert sql("SELECT current_setting('work_mem'), to_regclass('newer')") == [("7MB", None)]
     managed.wait_redundant(managed[:2])
     assert managed.roles()[0] is host
     wait(lambda: len(managed[1].own().db.sql("SELECT * FROM items", database=None)) == 2)

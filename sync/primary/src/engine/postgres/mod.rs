@@ -5,6 +5,7 @@
 
 mod copy;
 mod definitions;
+mod in_place;
 mod restore;
 mod session;
 mod unopened;

@@ -14,6 +14,7 @@ use super::session::{OPTIONS, TABLES, column, connect};
 use super::{Postgres, identifier};
 use crate::Result;
 use crate::dump::Replacement;
+use crate::tool::Tool;
 
 /// The database that is being loaded.
 const STAGING: &str = "basic_agent_restore";
@@ -32,6 +33,9 @@ impl Postgres {
         let (admin, saved) = (self.administer().await?, new.saved);
         if column(&admin, &format!("SELECT pg_try_advisory_lock({LOCK})")).await? != ["t"] {
             return Err(Error::new(Code::Busy, "another restore is running").next("wait for it"));
+        }
+        if self.config.endpoint().name == "postgres" {
+            return self.replace_in_place(new).await;
         }
         let old = format!(
             "basic_agent_replaced_{}",
@@ -69,15 +73,22 @@ impl Postgres {
         Ok(saving.await.err().map(kept).into_iter().collect())
     }
 
-    /// A connection to a database that is not renamed.
+    /// Runs its input. The database's own settings, such as a read-only default, do not affect it.
+    pub(super) fn loader(&self, database: &str) -> Result<Tool> {
+        let options = [
+            "-Xq",
+            "--set=ON_ERROR_STOP=1",
+            "--set=VERBOSITY=terse",
+            "--file=-",
+        ];
+        Ok((self.relay_client("psql")?.args(options))
+            .variable("PGDATABASE", Some(database.to_owned()))
+            .variable("PGOPTIONS", Some(OPTIONS.to_owned())))
+    }
+
     async fn administer(&self) -> Result<Client> {
         let url = self.config.endpoint();
-        let other = if url.name == "postgres" {
-            "template1"
-        } else {
-            "postgres"
-        };
-        let client = connect(&self.config, url.host, url.port, other).await?;
+        let client = connect(&self.config, url.host, url.port, "postgres").await?;
         column(&client, "SET standard_conforming_strings = on").await?;
         Ok(client)
     }
@@ -86,17 +97,7 @@ impl Postgres {
         for (before, after) in &new.wanted.unwrap_or(new.current).database {
             column(admin, &format!("{before} {STAGING} {after}")).await?;
         }
-        let options = [
-            "-Xq",
-            "--single-transaction",
-            "--set=ON_ERROR_STOP=1",
-            "--set=VERBOSITY=terse",
-            "--file=-",
-        ];
-        // The new database's own settings, such as a read-only default, must not affect the load.
-        let load = (self.relay_client("psql")?.args(options))
-            .variable("PGDATABASE", Some(STAGING.to_owned()))
-            .variable("PGOPTIONS", Some(OPTIONS.to_owned()));
+        let load = self.loader(STAGING)?.args(["--single-transaction"]);
         load.spawn(new.script, Stdio::null())?.finish().await?;
         // A dump has no statistics, and the app's first queries would be planned without them.
         let url = self.config.endpoint();
