@@ -35,10 +35,9 @@ impl Reader {
             key_file: config.key_file.clone(),
             retention: self.required(&keys::RETENTION),
         };
-        let has_retention = self
-            .assignments
-            .iter()
-            .any(|it| it.key.id() == keys::RETENTION.id());
+        // `config show` prints the default too, and its output must load.
+        let retention = humantime::format_duration(offsite.retention).to_string();
+        let has_retention = keys::RETENTION.default() != Some(retention.as_str());
         if let Some(url) = &offsite.url {
             let faults = [
                 (
@@ -62,10 +61,9 @@ impl Reader {
                 self.refuse(keys::URL.id(), url.to_string(), expected);
             }
         } else if has_retention && config.dir.is_some() {
-            let value = humantime::format_duration(offsite.retention).to_string();
             let expected =
                 "possible with [backup] dir, whose backups are retained by count; set keep instead";
-            self.refuse(keys::RETENTION.id(), value, expected);
+            self.refuse(keys::RETENTION.id(), retention, expected);
         }
         self.application.offsite = offsite;
         config
