@@ -174,19 +174,11 @@ impl Traffic {
             .as_ref()
             .map(|placement| placement.is_probed());
         let is_probed = is_probed.filter(|is_probed| !*is_probed.borrow());
-        let targets = Targets::new(
-            app.clone(),
-            config.proxy.app_networks.clone(),
-            core.connector.clone(),
-            tokio::runtime::Handle::current(),
-        )
-        // A direct response would cost a second round trip to its agent.
-        .through_agents(holds.is_some() && config.app.advertise.is_none());
         let (registry, probe) = start_routing(
             settings,
             &core,
             &proxy,
-            (&balancer, targets),
+            &balancer,
             (app, is_probed),
             &database,
             tasks,
@@ -354,7 +346,7 @@ fn start_routing(
     settings: &watch::Receiver<Arc<Config>>,
     core: &Core,
     proxy: &Proxy,
-    (balancer, targets): (&Balancer, Targets),
+    balancer: &Balancer,
     (app, is_probed): (Target, Option<watch::Receiver<bool>>),
     database: &Option<Database>,
     tasks: &mut Tasks,
@@ -395,7 +387,12 @@ fn start_routing(
             registry.clone(),
             balancer.clone(),
             replica.clone(),
-            targets,
+            Targets::new(
+                app.clone(),
+                settings.borrow().proxy.app_networks.clone(),
+                core.connector.clone(),
+                tokio::runtime::Handle::current(),
+            ),
             database.clone(),
         ),
     );

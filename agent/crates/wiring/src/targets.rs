@@ -3,7 +3,7 @@
 //! The local app is reached directly. A member's app is reached at its announced address, but only if that is on
 //! the member's host or in an allowed network. Otherwise one faulty member could redirect every proxy's requests
 //! anywhere. Each member is validated independently. If a member announces no address, its app is local to its host
-//! and is reached through its agent (`tunnel/`). So is an app whose responses its agent has to release.
+//! and is reached through its agent (`tunnel/`).
 //!
 //! A server without an agent is reached at its registered address, if that is allowed (`servers/address.rs`).
 
@@ -29,7 +29,6 @@ pub struct Targets {
     /// Networks in which apps may be, besides their members' hosts.
     allowed: Vec<IpNet>,
     tunnels: Tunnels,
-    always_tunnels: bool,
     names: Names,
     /// Rejected addresses that have already been logged.
     refused: HashSet<(NodeId, String)>,
@@ -42,18 +41,8 @@ impl Targets {
             own,
             allowed,
             tunnels: Tunnels::new(connector, runtime),
-            always_tunnels: false,
             names: Names::default(),
             refused: HashSet::new(),
-        }
-    }
-
-    /// Sets whether members' apps are reached through their agents even if they announce an address.
-    #[must_use]
-    pub fn through_agents(self, always_tunnels: bool) -> Self {
-        Self {
-            always_tunnels,
-            ..self
         }
     }
 
@@ -62,8 +51,7 @@ impl Targets {
         if member.is_self {
             return Some(self.own.clone());
         }
-        let announced = member.metadata.app.address.as_deref();
-        let Some(announced) = announced.filter(|_| !self.always_tunnels) else {
+        let Some(announced) = member.metadata.app.address.as_deref() else {
             return Some(self.tunnels.to(member));
         };
         let address = self.look_up(announced)?;
