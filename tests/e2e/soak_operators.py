@@ -63,6 +63,17 @@ def test_a_writer_whose_disk_hangs_is_replaced(managed):
     managed.wait_items(apple=5, pear=5)
 
 
+@postgres_only
+def test_ending_the_agents_sessions_changes_no_writer(managed):
+    managed.start(*ITEMS)
+    writer = managed.roles()[0]
+    term = writer.status()["failover"]["term"]
+    others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    for _ in range(10):
+        writer.db.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}")
+        holds(lambda: writer.status()["failover"]["term"] == term, 0.3)
+
+
 def test_a_pause_keeps_a_failed_writer(managed):
     managed.start(*ITEMS)
     writer, other, _ = managed.roles()

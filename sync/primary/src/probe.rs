@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt as _;
 use tokio::time::timeout;
 
 use crate::engine::Observation;
@@ -88,7 +89,9 @@ impl Primary {
     async fn observe(&self, connection: &ReconnectingSession, port: u16, responded: &mut Instant) {
         loop {
             let stamp = self.view().local.stamp.clone();
-            let observing = connection.with(|session| async move { session.observe().await });
+            let observe = || connection.with(|session| async move { session.observe().await });
+            // An administrator may have ended the session, which says nothing about the server.
+            let observing = observe().or_else(|_| observe());
             let outcome = timeout(RESPONSE_TIMEOUT, observing).await;
             let has_timed_out = outcome.is_err();
             match &outcome {
