@@ -153,7 +153,7 @@ impl Repository {
                 // It has just expired.
                 Err(Error::Missing(_)) => {}
                 Err(error @ (Error::Corrupt(_) | Error::WrongKey)) => {
-                    catalog.unreadable.push(error)
+                    catalog.unreadable.push(error);
                 }
                 Err(error) => return Err(error),
             }
