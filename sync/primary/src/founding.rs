@@ -107,10 +107,13 @@ mod tests {
     use crate::directory::Member;
     use crate::history::{Lineage, Log};
 
-    /// The views of nodes that have lost their records. Each has the term and the role of its data, if it was a cluster's.
-    fn views(data: [Option<(u64, bool)>; 3]) -> Vec<View> {
+    /// The term of a node's data and whether it was the writer's, if it was a cluster's.
+    type Data = Option<(u64, bool)>;
+
+    /// The views of nodes that have lost their records.
+    fn views(data: [Data; 3]) -> Vec<View> {
         let (names, now) = (["a", "b", "c"], Instant::now());
-        let view = |(id, (name, data)): (u64, (&str, Option<(u64, bool)>))| {
+        let view = |(id, (name, data)): (u64, (&str, Data))| {
             let mut quorum = Quorum::default();
             quorum.node = Node::new(name, id);
             let mut view = View::new(Arc::new(Config::new(name, None, "/".into())), quorum, now);

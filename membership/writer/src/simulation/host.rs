@@ -390,7 +390,7 @@ impl World {
             Stop::EndingJobs
                 if !agent.lease.is_held() && self.now >= agent.lease.unsure_until() =>
             {
-                (*stage, *since) = (Stop::HandingOver, self.now)
+                (*stage, *since) = (Stop::HandingOver, self.now);
             }
             Stop::HandingOver if is_joint || !agent.election.is_needed() => {
                 agent.register.leave();
