@@ -13,6 +13,8 @@ from support import run, wait
 WORDPRESS_SETTINGS = f"""<?php
 define('DB_PASSWORD', '{PASSWORD}');
 define('DISABLE_WP_CRON', true);
+// A run that dies with its host keeps the lock until it expires, by default after a minute.
+define('WP_CRON_LOCK_TIMEOUT', 20);
 define('AUTOMATIC_UPDATER_DISABLED', true);
 define('WP_HTTP_BLOCK_EXTERNAL', true);
 """
