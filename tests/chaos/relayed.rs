@@ -63,7 +63,12 @@ async fn a_server_that_only_its_own_host_reaches_takes_requests_until_it_dies() 
     let endpoints = status["proxy"]["endpoints"].to_string();
     let expected = format!("the agent of n2 at {}", world.layout(2).peer());
     assert!(endpoints.contains(&expected), "{endpoints}");
-    assert_eq!(status["findings"].to_string(), "[]");
+    // These describe the machine that runs the test.
+    let ignored = ["stalled", "disk-nearly-full", "file-limit"];
+    for finding in status["findings"].as_array().unwrap() {
+        let code = finding["code"].as_str().unwrap();
+        assert!(ignored.contains(&code), "{finding}");
+    }
 
     let [gets, posts] = requests_around(&world, || world.kill_app(2)).await;
     assert_none_lost("GET", &gets);

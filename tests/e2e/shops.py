@@ -6,7 +6,7 @@ import sys
 import tomllib
 
 from nodes import AGENT
-from support import Process, free_ports, request, run, wait
+from support import Process, cluster_findings, free_ports, request, run, wait
 
 SECRET = "hunter2-walrus"
 # `{setup}` runs once, and `{serve}` for each request. A PUT stores its body, and a GET returns it.
@@ -81,10 +81,7 @@ class Host:
         wait(lambda: request(self.api, "/readyz").expect(200))
 
     def findings(self):
-        """Without those that describe the machine that runs the test."""
-        ignored = ("stalled", "disk-nearly-full", "file-limit")
-        findings = request(self.api, "/v1/status").json()["findings"]
-        return [each for each in findings if each["code"] not in ignored]
+        return cluster_findings(self.api)
 
     def inspection(self):
         return request(self.api, "/v1/inspection").json()

@@ -176,3 +176,18 @@ def request(port, path, body=None, headers=None, method=None, timeout=TIMEOUT):
         connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
         response = connection.getresponse()
         return Response(response.status, response.read().decode(), response.headers)
+
+
+def cluster_findings(port):
+    """An agent's findings, without those that describe the machine that runs the test."""
+    ignored = ("stalled", "disk-nearly-full", "file-limit")
+    findings = request(port, "/v1/status").json()["findings"]
+    return [each for each in findings if each["code"] not in ignored]
+
+
+def wait_no_findings(port):
+    def has_none():
+        findings = cluster_findings(port)
+        assert not findings, findings
+
+    wait(has_none)

@@ -11,7 +11,7 @@ import pytest
 from engines import SERVERS
 from launching import supervise
 from nodes import AGENT, ITEMS
-from support import free_ports, holds, run, wait
+from support import free_ports, holds, run, wait, wait_no_findings
 
 sqlite_only = pytest.mark.engines("sqlite")
 APP_USER, AGENT_USER = 61001, 61002
@@ -142,7 +142,8 @@ def test_a_dead_node_is_unreachable_and_a_dead_witness_has_no_database(cluster):
     witness.write_config()
     witness.agent.start(AGENT, "run", "--config", witness.config)
     wait(lambda: len(first.status()["failover"]["voters"]) == 3)
-    wait(lambda: "all is well" in witness.cli("status"))
+    wait(lambda: witness.get("/v1/status").json()["ready"])
+    wait_no_findings(witness.api)
     assert not any(word in witness.cli("status") for word in ("probed", "not configured"))
     wait(lambda: witness.get("/v1/status").json()["sync"]["written"] > 0)
     wait(lambda: len({node.get("/v1/status").json()["sync"]["digest"] for node in cluster}) == 1)

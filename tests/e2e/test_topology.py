@@ -4,7 +4,7 @@ import pytest
 
 from engines import SERVERS
 from nodes import ITEMS
-from support import wait
+from support import wait, wait_no_findings
 
 
 def assert_mode(node, mode):
@@ -87,5 +87,5 @@ def test_plan_and_uninstall_work_without_an_agent(cluster):
 def test_an_unfenced_pair_is_healthy_and_hears_of_the_witness(cluster):
     cluster.start(nodes=2)
     for node in cluster[:2]:
-        wait(lambda node=node: node.get("/v1/status").json()["findings"] == [])
+        wait_no_findings(node.api)
         assert "witness" in node.cli("status") and "witness" in node.cli("doctor", code=None)
