@@ -181,12 +181,13 @@ impl<P: Position> Inputs<'_, P> {
         let is_fenced =
             |report: &Report<P>| report.id.is_some() && report.version == Some(record.version);
         // A former writer that does not enter the term has nothing to fetch that the standbys lack.
+        // A standby whose disk takes no writes cannot enter it, and counts as absent.
         let may_enter =
             |report: &Report<P>| report.follows_record() && self.now < since + REPORT_DELAY;
         let position = |name: &String| {
             let report = self.reports.get(name);
             let report = report.filter(|it| {
-                *name != record.last_writer().name
+                *name != record.last_writer().name && it.id.is_some()
                     || it.version == Some(record.version)
                     || may_enter(it)
             });

@@ -39,8 +39,9 @@ impl Quorum {
     /// unless it is a writer that no other node could replace.
     pub fn id(&self) -> Option<u64> {
         let is_irreplaceable = self.record.as_ref().is_some_and(|record| {
+            let is_only_holder = record.holders().all(|holder| *holder == self.node);
             record.writer == self.node
-                && (record.standbys.is_empty() || self.voters.len() == 1 || self.is_paused)
+                && (is_only_holder || self.voters.len() == 1 || self.is_paused)
         });
         let is_able = self.failure.is_none() && (self.stall.is_none() || is_irreplaceable);
         is_able.then_some(self.node.id)

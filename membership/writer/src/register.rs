@@ -90,6 +90,8 @@ pub struct Register {
     /// The greeting as last sent, and the proposal as last submitted. Ticks clear them.
     sent: Option<Hello>,
     submitted: Option<Version>,
+    /// Raft's messages, which may be sent once the state is saved.
+    outbox: Vec<(String, Message)>,
 }
 
 impl Register {
@@ -124,6 +126,7 @@ impl Register {
             ticks: 0,
             sent: None,
             submitted: None,
+            outbox: Vec::new(),
         })
     }
 
@@ -209,12 +212,13 @@ impl Register {
         {
             self.raft.campaign().expect("a single voter can campaign");
         }
-        let mut messages = self.run_raft();
+        self.run_raft();
         if self.raft.raft.state == StateRole::Leader {
             self.submit();
             self.change_voters();
-            messages.extend(self.run_raft());
+            self.run_raft();
         }
+        let messages = std::mem::take(&mut self.outbox);
         if !self.save(save) {
             return Vec::new();
         }
@@ -225,7 +229,7 @@ impl Register {
                 (self.members.expected.iter().chain(self.peers.keys())).collect();
             outgoing.extend(peers.into_iter().map(|peer| (peer.clone(), hello.clone())));
         }
-        outgoing.extend(messages.iter().filter_map(|message| self.address(message)));
+        outgoing.extend(messages);
         outgoing
     }
 
@@ -261,6 +265,13 @@ impl Register {
         times.get(voters.len() / 2).copied()
     }
 
+    /// Orders the states that nodes know, including those that differ only in their voters.
+    #[cfg(test)]
+    pub(crate) fn progress(&self) -> Option<(Group, u64)> {
+        let known = self.own.known.as_ref()?;
+        Some((known.group(), known.index))
+    }
+
     fn node(&self) -> Node {
         Node::new(&self.name, self.own.id)
     }
@@ -285,6 +296,8 @@ impl Register {
         }
         // An error means that the sender is not a voter, or that there is no leader.
         let _ = self.raft.step(message);
+        // The next message may make this node the leader, and the library then panics on pending entries.
+        self.run_raft();
     }
 
     fn vote_as_new_node(&mut self, index: u64) {
@@ -434,7 +447,7 @@ impl Register {
     }
 
     /// Runs Raft as if its state were already saved. The caller saves before it reveals any result.
-    fn run_raft(&mut self) -> Vec<eraftpb::Message> {
+    fn run_raft(&mut self) {
         let mut messages = Vec::new();
         while self.raft.has_ready() {
             let mut ready = self.raft.ready();
@@ -460,13 +473,13 @@ impl Register {
                 self.raft
                     .report_snapshot(message.to, SnapshotStatus::Finish);
             }
+            self.outbox.extend(self.address(message));
         }
         if let Some(applied) = &self.raft.store().applied
             && applied.is_newer_than(self.own.known.as_ref())
         {
             self.own.known = Some(applied.clone());
         }
-        messages
     }
 
     fn apply(&mut self, entries: Vec<Entry>) {

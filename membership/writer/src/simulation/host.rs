@@ -11,6 +11,7 @@ use super::store::{End, Running, Store};
 use super::{Harm, STEPS_PER_TICK, World, index, seconds};
 use crate::disk::STALL_MIN;
 use crate::driver::JOINT_STOP_WINDOW;
+use crate::record::Group;
 use crate::register::SILENCE_MAX;
 use crate::*;
 
@@ -52,6 +53,7 @@ pub(super) struct Agent {
     pub(super) register: Register,
     /// The state that its voter last published, and its time.
     pub(super) quorum: Quorum,
+    pub(super) progress: Option<(Group, u64)>,
     observed: Instant,
     /// Its voter has been waiting for a sync since then, with these messages to send.
     pub(super) saving: Option<(Instant, Vec<(String, Message)>)>,
@@ -166,6 +168,7 @@ impl World {
             let quorum = register.quorum();
             Agent {
                 lease: Lease::new(self.now, &quorum),
+                progress: register.progress(),
                 register,
                 quorum,
                 observed: self.now,
@@ -249,7 +252,7 @@ impl World {
         began: Instant,
         sent: Vec<(String, Message)>,
     ) {
-        agent.quorum = agent.register.quorum();
+        (agent.quorum, agent.progress) = (agent.register.quorum(), agent.register.progress());
         agent.observed = agent.register.heard(began).unwrap_or(agent.observed);
         for (name, message) in sent {
             let to = index(&name);

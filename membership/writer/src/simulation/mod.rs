@@ -112,8 +112,7 @@ impl World {
     /// The newest state that a running node knows.
     fn quorum(&self) -> Option<&Quorum> {
         let agents = self.hosts.iter().filter_map(|host| host.agent.as_ref());
-        let known = agents.map(|agent| &agent.quorum);
-        known.max_by_key(|quorum| quorum.record.as_ref().map(|record| record.version))
+        Some(&agents.max_by_key(|agent| agent.progress)?.quorum)
     }
 
     fn record(&self) -> Option<&Record> {

@@ -87,6 +87,48 @@ fn writes_resume_within_ten_seconds_of_any_one_disk_hanging() {
 }
 
 #[test]
+fn a_takeover_does_not_wait_for_a_hung_standby_that_is_ahead() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 3);
+        let term = world.record().unwrap().version.term;
+        world.hand_over(1);
+        let has_prepared = |world: &World| world.hosts[1].store.log.last().unwrap().term > term;
+        assert!(world.run_until(seconds(5), has_prepared));
+        world.hang_disk(1);
+        world.agent(1).saving = Some((world.now, Vec::new()));
+        // The others must not fetch that entry before the stall is noticed.
+        for is_down in [true, false] {
+            (world.hosts[0].store.is_down, world.hosts[2].store.is_down) = (is_down, is_down);
+            world.run(seconds(7));
+        }
+        assert!(world.resumes_within(RESUMPTION_MAX), "{seed}");
+        world.assert_correct(seed);
+    }
+}
+
+#[test]
+fn a_successor_whose_disk_hangs_is_replaced_by_the_writer_that_wrote_alone() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 3);
+        (1..3).for_each(|at| world.hosts[at].store.is_down = true);
+        world.run(seconds(8));
+        assert_eq!(world.shape(), (3, 0));
+        world.hosts[1].store.is_down = false;
+        world.hosts[1].store.backlog_until = world.now + seconds(3);
+        let now = world.now;
+        let agent = world.agent(1);
+        let record = agent.quorum.record.as_ref().unwrap();
+        let takeover = record.taken_over(agent.quorum.node.clone(), record.version.term + 1);
+        agent.election.submit(takeover, now);
+        world.run(seconds(1));
+        world.hang_disk(1);
+        assert_eq!(world.writer(), 1);
+        assert!(world.resumes_within(RESUMPTION_MAX), "{seed}");
+        world.assert_correct(seed);
+    }
+}
+
+#[test]
 fn a_writer_is_replaced_only_if_most_voters_have_lost_it() {
     let (harm, expected) = (Harm::AnyNodeVetoesFailover, Violation::WritesDoNotResume);
     check(5, harm, expected, |world, variant| {
