@@ -17,9 +17,6 @@ use tokio::time::interval;
 
 use crate::support::{LIMIT, agent};
 
-/// The limit on an agent's resident memory with ten thousand clients.
-const RESIDENT_MAX: u64 = 150 << 20;
-
 /// Sends requests through node 1's proxy, and counts the responses from each node.
 async fn spread(cluster: &Cluster, requests: u32) -> BTreeMap<String, u32> {
     const CLIENTS: usize = 50;
@@ -149,7 +146,9 @@ async fn ten_thousand_clients_that_stay_cost_little_memory() {
         mebibytes(with_clients),
         mebibytes(before)
     );
-    assert!(with_clients <= RESIDENT_MAX, "{with_clients} bytes");
+    // The total also counts the program's code, whose size depends on the build.
+    let growth = with_clients.saturating_sub(before);
+    assert!(growth <= 80 << 20, "{growth} bytes");
     // The connections still work.
     for client in clients.iter_mut().step_by(100) {
         let request = b"GET /health HTTP/1.1\r\nHost: app.example\r\n\r\n";
