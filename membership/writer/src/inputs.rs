@@ -55,7 +55,8 @@ impl<P: Position> Inputs<'_, P> {
             Some(report) => {
                 let cannot_collect =
                     report.health == Health::Alone && self.record.last_writer() != writer;
-                let is_stuck = is_fencing && (report.waiting || cannot_collect);
+                let lacks_space = report.is_full && self.reports.values().any(Report::can_commit);
+                let is_stuck = is_fencing && (report.waiting || cannot_collect || lacks_space);
                 let is_out = report.id != Some(writer.id) || report.health == Health::Down;
                 // A writer that can still be heard may itself hear too few, or be stuck in a sync.
                 let is_behind = report.version < Some(self.record.version);
@@ -84,15 +85,16 @@ impl<P: Position> Inputs<'_, P> {
         2 * self.quorum.voters.iter().filter(has_lost).count() > self.quorum.voters.len()
     }
 
-    /// The node that could take over and has the most merit, and then the most data.
+    /// The node that could take over and has space, then the most merit, and then the most data.
     pub(crate) fn best<M: Ord>(&self, merit: impl Fn(&Report<P>) -> M) -> Option<Node> {
         let able = self.reports.iter().filter(|(_, report)| report.is_able());
-        let (name, report) =
-            able.max_by_key(|(name, report)| (merit(report), report.size, Reverse(*name)))?;
+        let (name, report) = able.max_by_key(|(name, report)| {
+            (!report.is_full, merit(report), report.size, Reverse(*name))
+        })?;
         Some(Node::new(name, report.id?))
     }
 
-    /// The node to which the writer should hand over, if it is drained, unhealthy or stopping.
+    /// The node to which the writer should hand over, if it is drained, unhealthy, full or stopping.
     pub(crate) fn replacement(&self) -> Option<Node> {
         let own = self.own;
         if own.health != Health::Ready || (own.preferred && !own.leaving) {
@@ -101,7 +103,8 @@ impl<P: Position> Inputs<'_, P> {
         let is_better = |report: &Report<P>| report.preferred && !report.has_backlog;
         let best =
             self.best(|report| (is_better(report), !report.has_backlog, report.data_term))?;
-        (own.leaving || is_better(self.report(&best)?)).then_some(best)
+        let report = self.report(&best)?;
+        (own.leaving || is_better(report) || own.is_full && !report.is_full).then_some(best)
     }
 
     /// The holders that do not satisfy `counts`, unless those that do have every acknowledged write.

@@ -45,6 +45,8 @@ pub struct Report<P> {
     pub size: u64,
     /// It is healthy and not drained.
     pub preferred: bool,
+    /// Its store's disk is full, so that its commits may wait for ever.
+    pub is_full: bool,
     /// It would need seconds to apply what it has received, before it could accept writes.
     pub has_backlog: bool,
     /// It is stopping.
@@ -76,6 +78,11 @@ impl<P> Report<P> {
     /// Whether it could take over.
     pub(crate) fn is_able(&self) -> bool {
         self.follows_record() && self.health == Health::Ready && !self.leaving
+    }
+
+    /// Whether it could take over, and has the space to write.
+    pub(crate) fn can_commit(&self) -> bool {
+        self.is_able() && !self.is_full
     }
 
     /// Its position, if it is `node` and has entered the record's term.

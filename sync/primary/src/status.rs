@@ -40,6 +40,8 @@ pub(crate) struct Status {
     pub(crate) role: Role,
     #[serde(flatten)]
     pub(crate) candidacy: Candidacy,
+    /// The disk of its data is full. An older agent does not report it.
+    pub(crate) full: bool,
     pub(crate) waiting: bool,
     pub(crate) sees_writer: bool,
     /// Its app can reach the writer's server.
@@ -122,6 +124,7 @@ impl Status {
         report.is_empty = self.contents.is_some_and(|it| it != Contents::Tables);
         (report.is_leading, report.has_backlog) = (self.is_leading(), self.backlog > 0);
         report.preferred = self.candidacy == Candidacy::Preferred;
+        report.is_full = self.full;
         report.leaving = self.candidacy == Candidacy::Leaving;
         (report.sees_writer, report.waiting) = (self.sees_writer, self.waiting);
         report

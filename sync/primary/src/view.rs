@@ -502,6 +502,7 @@ impl View {
                 true => Candidacy::Preferred,
                 false => Candidacy::LastResort,
             },
+            full: local.is_full,
             waiting: !self.election.waiting_for().is_empty(),
             sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
             relaying: self.listening == Some(Ok(()))

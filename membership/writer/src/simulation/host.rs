@@ -298,6 +298,7 @@ impl World {
         let mut report = Report {
             id: agent.quorum.id(),
             preferred: !host.is_drained && !host.disk.is_full,
+            is_full: host.disk.is_full && !host.is_old,
             leaving: matches!(stage, Some(Stop::HandingOver | Stop::Resigning))
                 && !agent.quorum.is_frozen,
             sees_writer: record.is_some_and(|record| {
@@ -309,6 +310,7 @@ impl World {
         report.has_backlog &= !host.is_old;
         match self.harm {
             Some(Harm::TrustsStaleRecord) => report.is_empty = true,
+            Some(Harm::IgnoresFullDisk) => report.is_full = false,
             Some(Harm::WaitsForAbsentRequests) => report.busy = true,
             Some(Harm::AnyNodeVetoesFailover) => {
                 let writer = record.map_or(at, |record| index(&record.writer.name));

@@ -35,6 +35,7 @@ enum Harm {
     TrustsStaleRecord,
     RenewsFromCachedQuorum,
     IgnoresHungDisk,
+    IgnoresFullDisk,
     AnyNodeVetoesFailover,
     LeavesOneByOne,
     WaitsForAbsentRequests,
@@ -159,9 +160,15 @@ impl World {
 
     /// While the faults stay as they are, writes resume if a healthy majority holds the acknowledged ones.
     fn check_liveness(&mut self, time: Duration) {
-        if !self.resumes_within(time) && self.has_able_majority() {
+        if !self.resumes_within(time) && self.has_able_majority() && !self.hides_full_disk() {
             self.checker.note(Violation::WritesDoNotResume);
         }
+    }
+
+    /// Whether the writer's disk is full, and its agent is too old to report that.
+    fn hides_full_disk(&self) -> bool {
+        let writer = &self.hosts[self.writer()];
+        writer.is_old && writer.disk.is_full
     }
 
     /// Whether most voters are healthy, hear each other, and include the last writer or all standbys.

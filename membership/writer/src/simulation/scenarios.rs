@@ -25,6 +25,14 @@ fn check(size: usize, harm: Harm, expected: Violation, scenario: impl Fn(&mut Wo
 }
 
 impl World {
+    /// That node proposes itself, whatever the writer's state.
+    fn take_over(&mut self, at: usize) {
+        let (now, agent) = (self.now, self.agent(at));
+        let record = agent.quorum.record.as_ref().unwrap();
+        let takeover = record.taken_over(agent.quorum.node.clone(), record.version.term + 1);
+        agent.election.submit(takeover, now);
+    }
+
     /// No write is acknowledged, and that node names the one that it waits for.
     fn check_waits(&mut self, at: usize, absent: &str) {
         self.run(seconds(2));
@@ -87,6 +95,36 @@ fn writes_resume_within_ten_seconds_of_any_one_disk_hanging() {
 }
 
 #[test]
+fn a_writer_with_a_full_disk_hands_over_even_to_a_drained_node() {
+    let (harm, expected) = (Harm::IgnoresFullDisk, Violation::WritesDoNotResume);
+    check(3, harm, expected, |world, _| {
+        (1..3).for_each(|at| world.hosts[at].is_drained = true);
+        world.run(seconds(1));
+        world.hosts[0].disk.is_full = true;
+        world.run(seconds(1));
+        world.check_liveness(RESUMPTION_MAX);
+    });
+}
+
+#[test]
+fn a_successor_whose_disk_fills_while_it_collects_is_replaced() {
+    let (harm, expected) = (Harm::IgnoresFullDisk, Violation::WritesDoNotResume);
+    check(3, harm, expected, |world, _| {
+        world.cut.extend([(0, 1), (2, 1)]);
+        world.run(seconds(3));
+        // It stores the takeover, but cannot yet fetch what it has missed.
+        world.cut.clear();
+        world.hosts[1].store.next_sync = world.now + seconds(5);
+        world.run(seconds(1));
+        world.take_over(1);
+        world.run(seconds(2));
+        assert_eq!(world.writer(), 1);
+        world.hosts[1].disk.is_full = true;
+        world.check_liveness(RESUMPTION_MAX);
+    });
+}
+
+#[test]
 fn a_takeover_does_not_wait_for_a_hung_standby_that_is_ahead() {
     for seed in SEEDS {
         let mut world = World::new(seed, 3);
@@ -115,11 +153,7 @@ fn a_successor_whose_disk_hangs_is_replaced_by_the_writer_that_wrote_alone() {
         assert_eq!(world.shape(), (3, 0));
         world.hosts[1].store.is_down = false;
         world.hosts[1].store.backlog_until = world.now + seconds(3);
-        let now = world.now;
-        let agent = world.agent(1);
-        let record = agent.quorum.record.as_ref().unwrap();
-        let takeover = record.taken_over(agent.quorum.node.clone(), record.version.term + 1);
-        agent.election.submit(takeover, now);
+        world.take_over(1);
         world.run(seconds(1));
         world.hang_disk(1);
         assert_eq!(world.writer(), 1);

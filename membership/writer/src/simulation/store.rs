@@ -46,7 +46,7 @@ pub(super) struct Store {
     pub(super) backlog_until: Instant,
     /// It does not respond, or cannot be identified.
     pub(super) is_down: bool,
-    next_sync: Instant,
+    pub(super) next_sync: Instant,
 }
 
 /// What does not.
