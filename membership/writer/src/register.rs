@@ -272,6 +272,12 @@ impl Register {
         Some((known.group(), known.index))
     }
 
+    /// The voters by which its Raft counts. Greetings may tell of a change before Raft's messages do.
+    #[cfg(test)]
+    pub(crate) fn applied_voters(&self) -> Option<&BTreeSet<Node>> {
+        Some(&self.raft.store().applied.as_ref()?.voters)
+    }
+
     fn node(&self) -> Node {
         Node::new(&self.name, self.own.id)
     }

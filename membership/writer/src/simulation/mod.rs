@@ -187,9 +187,14 @@ impl World {
                 (host.agent.as_ref()?.quorum.node == *node).then_some(host)
             };
             let holds = |node: &crate::Node| member(node).is_some_and(|host| host.store.is_intact);
-            let voters = quorum.voters.iter().filter_map(member).count();
+            let voters = Vec::from_iter(quorum.voters.iter().filter_map(member));
+            // A change of the voters is incomplete while only its leader has applied it.
+            let mut agents = voters.iter().flat_map(|host| &host.agent);
+            let has_applied =
+                agents.any(|agent| agent.register.applied_voters() == Some(&quorum.voters));
             (group.iter()).all(|one| group.iter().all(|other| self.hears(*one, *other)))
-                && 2 * voters > quorum.voters.len()
+                && has_applied
+                && 2 * voters.len() > quorum.voters.len()
                 && (holds(record.last_writer())
                     || !record.standbys.is_empty() && record.standbys.iter().all(holds))
         })
