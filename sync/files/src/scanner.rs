@@ -20,8 +20,8 @@ const TICK: Duration = Duration::from_secs(1);
 const NEW_FILE_AGE: Duration = Duration::from_millis(40);
 /// Searches of `/proc` are this many times as far apart as they take.
 const PROBE_BACKOFF: u32 = 10;
-/// The same for checks of all known databases, up to a limit.
-const SWEEP_BACKOFF: u32 = 200;
+/// Checks of all known databases are this far apart for each database, up to a limit.
+const SWEEP_INTERVAL_PER_DATABASE: Duration = Duration::from_millis(20);
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// Runs until the agent stops.
@@ -124,9 +124,7 @@ fn follow(tree: &Tree) -> io::Result<()> {
             probed = Instant::now();
             probe_databases(tree, &tree.watcher.open_files());
             if probed >= next_sweep {
-                let began = Instant::now();
-                sweep_databases(tree, burst.is_some());
-                next_sweep = began + SWEEP_INTERVAL_MAX.min(SWEEP_BACKOFF * began.elapsed());
+                next_sweep = probed + sweep_databases(tree, burst.is_some());
             }
         }
         if let Some(ended) = burst.take_if(|burst| burst.time_left(&work).is_zero())
@@ -209,13 +207,17 @@ fn probe_databases(tree: &Tree, keys: &[Key]) {
     }
 }
 
-fn sweep_databases(tree: &Tree, is_deleting: bool) {
+/// Returns the time until the next sweep.
+fn sweep_databases(tree: &Tree, is_deleting: bool) -> Duration {
     if !is_deleting {
         for key in tree.databases.missing(&tree.root) {
             tree.watcher.touch(&key, false);
         }
     }
-    probe_databases(tree, &tree.databases.found());
+    let found = tree.databases.found();
+    probe_databases(tree, &found);
+    let count = found.len().try_into().unwrap_or(u32::MAX);
+    SWEEP_INTERVAL_MAX.min(SWEEP_INTERVAL_PER_DATABASE * count)
 }
 
 fn refill(tree: &Tree, cause: &str) -> io::Result<()> {

@@ -30,8 +30,8 @@ const CRASH_ADVANCE: u64 = 1 << 32;
 /// The log is read this often while the app writes, so that it is not overwritten first.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// With many files, maintenance waits this many times as long as it takes, up to a limit.
-const MAINTENANCE_BACKOFF: u32 = 200;
+/// With many files, maintenance waits this long for each, up to a limit.
+const MAINTENANCE_INTERVAL_PER_FILE: Duration = Duration::from_millis(20);
 const MAINTENANCE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a handover waits for requests in flight.
 const REQUESTS_MAX: Duration = Duration::from_secs(5);
@@ -273,12 +273,9 @@ impl Reconciler {
         });
         let observer = Self::new(primary.clone(), self.store.clone());
         let keeping_up = async {
-            let mut took = Duration::ZERO;
             loop {
-                sleep(maintenance_interval(took)).await;
-                let began = Instant::now();
+                sleep(maintenance_interval(observer.store.names().len())).await;
                 observer.maintenance();
-                took = began.elapsed();
             }
         };
         tokio::select! {
@@ -563,8 +560,9 @@ fn directory(config: &Config) -> Result<Directory> {
     Ok(directory)
 }
 
-fn maintenance_interval(took: Duration) -> Duration {
-    (MAINTENANCE_BACKOFF * took).clamp(MAINTENANCE_INTERVAL, MAINTENANCE_INTERVAL_MAX)
+fn maintenance_interval(files: usize) -> Duration {
+    let interval = MAINTENANCE_INTERVAL_PER_FILE * files.try_into().unwrap_or(u32::MAX);
+    interval.clamp(MAINTENANCE_INTERVAL, MAINTENANCE_INTERVAL_MAX)
 }
 
 fn is_transient(error: &io::Error) -> bool {
