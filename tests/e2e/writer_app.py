@@ -110,7 +110,8 @@ class Journal:
     def exclusive(self, name, host, *command):
         """Wraps a command, to record each start, and any overlap with another host's copy."""
         return self.script(
-            f"exec 9>>{name}.lock; flock -n 9 || echo {name} on {host.name} >>overlaps; "
+            f"exec 9>>{name}.lock; "
+            f"flock {name}.guard flock -n 9 || echo {name} on {host.name} >>overlaps; "
             f'echo {host.name} $(id -un) >>{name}; exec "$@"',
             *command,
         )
@@ -120,9 +121,9 @@ class Journal:
         return path.read_text().splitlines() if path.exists() else []
 
     def is_running(self, name):
-        return "held" in run(
-            "sh", "-c", 'flock -n "$0" true || echo held', self.path / f"{name}.lock"
-        )
+        """Under the guard, so that a copy that starts does not take this probe for another copy."""
+        probe = 'flock "$0.guard" flock -n "$0.lock" true || echo held'
+        return "held" in run("sh", "-c", probe, self.path / name)
 
 
 def size(path):
