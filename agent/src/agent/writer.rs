@@ -28,7 +28,7 @@ pub(crate) struct Roles {
     pub(crate) jobs: Arc<Jobs>,
     /// `None` if nothing runs only on the writer.
     pub(super) placement: Option<Arc<Placement>>,
-    pub(super) primary: Option<Primary>,
+    pub(crate) primary: Option<Primary>,
     only_on_writer: bool,
     has_server: bool,
 }

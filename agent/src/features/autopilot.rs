@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
+use basic_agent_autopilot::continuous::Continuous;
 use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
 use basic_agent_rollout::files::parse_env;
@@ -35,9 +36,9 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         core.replica.clone(),
         context.database.cloned(),
     );
+    let loaded = context.reloader.loaded();
+    let offsite = loaded.borrow().application().offsite.clone();
     let backups = backups.or_else(|| {
-        let loaded = context.reloader.loaded();
-        let offsite = loaded.borrow().application().offsite.clone();
         let store = (core.replica.clone(), core.records.clone());
         Backups::offsite((config, &offsite), node, store, context.database.cloned())
     });
@@ -53,6 +54,14 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     if let Some(backups) = &backups {
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
+        }
+        let continuous = context.roles.primary.clone().and_then(|primary| {
+            let stores = (primary, context.directories.cloned());
+            Continuous::new((config, &offsite), node, stores, core.records.clone())
+        });
+        if let Some(continuous) = continuous {
+            backups.report_on(continuous.clone());
+            tasks.spawn("continuous backup", continuous.run());
         }
         tasks.spawn(
             "scheduled backups",

@@ -23,7 +23,7 @@ use crate::tree::Tree;
 use crate::{Config, Directories, codec};
 
 /// Version 1 ends before the databases.
-const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 2;
 const FAILURES_LISTED: usize = 100;
 
 /// The result of restoring the files of a backup.
@@ -68,10 +68,10 @@ pub(crate) struct Settings {
 }
 
 #[derive(Encode, Decode)]
-struct Item {
-    directory: String,
-    key: Key,
-    entry: Entry,
+pub(crate) struct Item {
+    pub(crate) directory: String,
+    pub(crate) key: Key,
+    pub(crate) entry: Entry,
 }
 
 /// Reads what a thread writes, and fails at the end if the thread did.
@@ -93,9 +93,25 @@ impl Settings {
         }
     }
 
+    /// Describes the files that no backup has, if there may be any.
+    pub(crate) fn ignored_files(&self) -> Option<String> {
+        let patterns = self.ignored.join(", ");
+        (!self.ignored.is_empty()).then(|| format!("files that match [app] ignore: {patterns}"))
+    }
+
     pub(crate) fn sqlite(&self) -> io::Result<&dyn SqliteAccess> {
         let access = self.sqlite.get().map(AsRef::as_ref);
         access.ok_or_else(|| io::Error::other("SQLite is not available"))
+    }
+}
+
+impl Tree {
+    pub(crate) fn require_caught_up(&self) -> io::Result<()> {
+        if self.is_scanned() && !*self.is_refilling.borrow() {
+            return Ok(());
+        }
+        let message = format!("the directory {} has not caught up yet", self.name);
+        Err(io::Error::other(message))
     }
 }
 
@@ -111,13 +127,7 @@ impl Directories {
     /// A directory is still being scanned or refilled.
     pub fn archive(&self) -> io::Result<Archive> {
         let (this, trees) = (self.clone(), &self.0.trees);
-        if let Some(tree) = (trees.iter()).find(|it| !it.is_scanned() || *it.is_refilling.borrow())
-        {
-            let name = &tree.name;
-            return Err(io::Error::other(format!(
-                "the directory {name} has not caught up yet"
-            )));
-        }
+        trees.iter().try_for_each(|tree| tree.require_caught_up())?;
         let (pipe, to) = io::pipe()?;
         let writer = std::thread::Builder::new().spawn(move || this.write(BufWriter::new(to)))?;
         Ok(Archive {
@@ -176,10 +186,7 @@ impl Directories {
             }
         }
         codec::write(&mut to, &None::<Item>)?;
-        if !settings.ignored.is_empty() {
-            let patterns = settings.ignored.join(", ");
-            omitted.push(format!("files that match [app] ignore: {patterns}"));
-        }
+        omitted.extend(settings.ignored_files());
         to.flush().map(|()| omitted)
     }
 }

@@ -10,12 +10,13 @@
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `catch_up`: the waits of a response, and of a starting node.
 //! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
-//! - `kept`, `versions`, `verify`, `archive`, `report`: the trash, conflicts and the operator's commands.
+//! - `kept`, `versions`, `verify`, `archive`, `continuous`, `report`: the trash, conflicts and the operator's commands.
 
 mod archive;
 mod calls;
 mod catch_up;
 mod codec;
+mod continuous;
 mod databases;
 mod entry;
 mod follower;
@@ -59,6 +60,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use archive::{Archive, FilesRestored, SqliteAccess};
+pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;
 pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};

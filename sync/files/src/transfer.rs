@@ -156,6 +156,18 @@ pub(crate) fn receive(
     }
 }
 
+/// Reads a transfer without a basis into an ordinary file.
+pub(crate) fn receive_plain(from: &mut impl Read, to: &mut File) -> io::Result<()> {
+    loop {
+        match codec::read(from)? {
+            Piece::Data(bytes) => to.write_all(&bytes)?,
+            Piece::Zeros => to.write_all(&ZEROS)?,
+            Piece::End => return Ok(()),
+            Piece::Chunk(_) | Piece::Abort => return Err(codec::corrupt()),
+        }
+    }
+}
+
 fn chunks<R: Read>(content: R) -> StreamCDC<R> {
     StreamCDC::new(content, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX)
 }

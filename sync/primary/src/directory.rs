@@ -293,6 +293,11 @@ impl Directory {
         self.sibling(".diverged")
     }
 
+    /// Where MySQL clones itself for a continuous backup.
+    pub(crate) fn base_copy(&self) -> Self {
+        self.sibling(".base-copy")
+    }
+
     /// Where a rewind saves the log that it undoes.
     pub(crate) fn diverged_log(&self) -> Self {
         self.sibling(".diverged-log")

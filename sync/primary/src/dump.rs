@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use basic_sql::{Code, Error, Restored};
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::accounts::{Account, Restoration};
 use crate::engine::{Engine, Session};
-use crate::{Primary, Result};
+use crate::{Config, Primary, Result};
 
 const VERSION: u32 = 2;
 const TRAILER: &str = "\n-- End of the Basic Agent dump\n";
@@ -58,11 +58,10 @@ impl Primary {
         let (engine, session) = self.writer_session().await?;
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
-        file.write_all(self.preamble(&engine.definitions().await?)?.as_bytes())?;
+        file.write_all(preamble(&self.0.config, &engine.definitions().await?)?.as_bytes())?;
         engine.dump(file).await?;
         file.write_all(TRAILER.as_bytes())?;
-        let omitted = |name| format!("the database {name} on the same server");
-        Ok(others.iter().map(omitted).collect())
+        Ok(others.iter().map(other_database).collect())
     }
 
     pub(crate) async fn load(&self, script: File, delete_newer: bool) -> Result<Restored> {
@@ -83,7 +82,7 @@ impl Primary {
         let name = format!("before-restore-{}.sql", crate::directory::timestamp());
         let saved = SavedCopy {
             path: self.0.config.directory.join(name),
-            preamble: self.preamble(&current)?,
+            preamble: preamble(&self.0.config, &current)?,
         };
         let (own, accounts) = (self.0.config.endpoint().user, wanted.as_ref());
         let accounts = accounts.map_or(&[][..], |it| &it.accounts);
@@ -120,23 +119,6 @@ impl Primary {
         Ok((engine, session))
     }
 
-    fn header(&self, version: u32) -> String {
-        let url = self.0.config.endpoint();
-        match url.is_postgres {
-            true => format!("-- Basic Agent dump {version} of PostgreSQL\n"),
-            // MySQL's dump names the database.
-            false => format!(
-                "-- Basic Agent dump {version} of the MySQL database {:?}\n",
-                url.name
-            ),
-        }
-    }
-
-    fn preamble(&self, definitions: &Definitions) -> Result<String> {
-        let json = serde_json::to_string(definitions)?;
-        Ok(format!("{}-- {json}\n", self.header(VERSION)))
-    }
-
     /// Checks both ends of the script, and moves to the engine's dump.
     fn read_preamble(&self, script: &mut File) -> Result<Option<Definitions>> {
         let truncated = || {
@@ -145,14 +127,14 @@ impl Primary {
         };
         script.rewind()?;
         let mut lines = BufReader::new((&*script).take(LINE_BYTES_MAX));
-        let (mut header, mut line) = (Vec::new(), Vec::new());
-        lines.read_until(b'\n', &mut header)?;
+        let (mut first, mut line) = (Vec::new(), Vec::new());
+        lines.read_until(b'\n', &mut first)?;
         let mut definitions = None;
-        if header == self.header(VERSION).as_bytes() {
+        if first == header(&self.0.config, VERSION).as_bytes() {
             lines.read_until(b'\n', &mut line)?;
             let json = line.strip_prefix(b"-- ").unwrap_or_default();
             definitions = Some(serde_json::from_slice(json).map_err(|_| truncated())?);
-        } else if header != self.header(1).as_bytes() {
+        } else if first != header(&self.0.config, 1).as_bytes() {
             return Err(Error::new(
                 Code::Invalid,
                 "the backup is of another topology, engine or database name, or of a newer agent",
@@ -165,7 +147,7 @@ impl Primary {
         if read.is_err() || end != TRAILER.as_bytes() {
             return Err(truncated());
         }
-        script.seek(SeekFrom::Start((header.len() + line.len()) as u64))?;
+        script.seek(SeekFrom::Start((first.len() + line.len()) as u64))?;
         Ok(definitions)
     }
 }
@@ -204,4 +186,39 @@ pub(crate) fn has_tables() -> Error {
         "a restore replaces the whole database, and this one has tables",
     )
     .next("use --all --force, or --as-new --delete-newer; the current database is saved to a file")
+}
+
+pub(crate) fn other_database(name: impl std::fmt::Display) -> String {
+    format!("the database {name} on the same server")
+}
+
+/// Creates a script from the engine's dump.
+pub(crate) fn write_script(
+    config: &Config,
+    definitions: &Definitions,
+    mut dump: File,
+    path: &Path,
+) -> Result<()> {
+    let mut file = (File::options().write(true).create_new(true).mode(0o600)).open(path)?;
+    file.write_all(preamble(config, definitions)?.as_bytes())?;
+    dump.rewind()?;
+    io::copy(&mut dump, &mut file)?;
+    Ok(file.write_all(TRAILER.as_bytes())?)
+}
+
+fn header(config: &Config, version: u32) -> String {
+    let url = config.endpoint();
+    match url.is_postgres {
+        true => format!("-- Basic Agent dump {version} of PostgreSQL\n"),
+        // MySQL's dump names the database.
+        false => format!(
+            "-- Basic Agent dump {version} of the MySQL database {:?}\n",
+            url.name
+        ),
+    }
+}
+
+fn preamble(config: &Config, definitions: &Definitions) -> Result<String> {
+    let json = serde_json::to_string(definitions)?;
+    Ok(format!("{}-- {json}\n", header(config, VERSION)))
 }

@@ -93,6 +93,17 @@ impl Lineage {
         Some(self.epochs.last()?.term)
     }
 
+    /// Identifies the time of the last writer.
+    pub(crate) fn last_epoch(&self) -> Option<u64> {
+        Some(self.epochs.last()?.id)
+    }
+
+    /// Whether this history has all of `log`, which the writer of `epoch` wrote.
+    pub(crate) fn includes(&self, epoch: u64, log: &Log) -> bool {
+        let mut later = self.epochs.iter();
+        later.any(|it| it.id == epoch) && later.all(|next| next.start.covers(log))
+    }
+
     /// Whether the log of `source` continues this one, which ends at `log`.
     pub(crate) fn can_follow(&self, log: &Log, source: &Self) -> bool {
         let last = self.epochs.last().map(|epoch| epoch.id);

@@ -13,12 +13,14 @@
 //! - `pages`: the same for SQLite, which has no server.
 //! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
 //! - `admin`, `dump`: operators' commands.
+//! - `continuous`: the base copies and the log of a continuous backup.
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
 mod accounts;
 mod admin;
 mod cancellation;
+mod continuous;
 mod control_loop;
 mod directory;
 mod dump;
@@ -51,6 +53,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 pub use admin::{examine, shell, uninstall};
+pub use continuous::{LogCursor, Replayed, replay};
 pub use pages::Permit;
 pub use server::{Launch, Launcher};
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use basic_sql::{Code, Error};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
@@ -14,6 +15,7 @@ use crate::directory::Owner;
 /// How much of a failed program's output is reported.
 const LAST_LINES: usize = 4;
 const LINE_CHARS_MAX: usize = 300;
+const STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A command line, and its variables.
 #[derive(Clone, Debug)]
@@ -178,6 +180,23 @@ impl Tool {
             let _ = pipe.write_all(input.as_bytes()).await;
         }
         running.finish().await
+    }
+
+    /// Runs it as a server whose data is disposable, until `work` has ended.
+    pub(crate) async fn serve<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let running = self.spawn(Stdio::null(), Stdio::null())?;
+        let pid = (running.child.id()).and_then(|id| Pid::from_raw(id.cast_signed()));
+        let mut exit = std::pin::pin!(running.finish());
+        let outcome = tokio::select! {
+            biased;
+            exit = &mut exit => return exit.and(Err(failure(&self.name, "it has stopped"))),
+            outcome = work => outcome,
+        };
+        // Unlike SIGKILL, this lets PostgreSQL free its shared memory.
+        if pid.is_some_and(|pid| kill_process(pid, Signal::QUIT).is_ok()) {
+            let _ = tokio::time::timeout(STOP_TIMEOUT, exit).await;
+        }
+        outcome
     }
 
     /// Runs it with its output as the input of `reader`.

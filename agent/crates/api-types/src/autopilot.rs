@@ -160,6 +160,20 @@ pub struct BackupReport {
     pub error: Option<String>,
     /// The retained backups, newest first.
     pub files: Vec<KeptBackup>,
+    /// What the continuous backup can restore, oldest first. Absent without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restorable: Option<Vec<RestorableSpan>>,
+}
+
+/// A time without gaps in the continuous backup.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RestorableSpan {
+    /// Its first second.
+    pub from: String,
+    /// Its last second.
+    pub until: String,
 }
 
 /// A failed attempt to take a scheduled backup.

@@ -21,6 +21,8 @@ pub struct Safety {
     pub backup_is_offsite: bool,
     /// Whether `backup list` names something that it omits.
     pub backup_omits: bool,
+    /// The newest moment that the continuous backup can restore.
+    pub restorable_until: Option<String>,
     /// When the writer took over from another node, by failover or handover, if that is known.
     pub writer_changed: Option<String>,
 }

@@ -27,7 +27,11 @@ use tracing::error;
 
 pub use contents::Contents;
 use local::Local;
+pub(crate) use local::MARKER_FILE;
 use remote::Remote;
+pub(crate) use remote::cluster_ids;
+
+use crate::continuous::Continuous;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const RETRY: RetryPolicy =
@@ -44,6 +48,7 @@ pub struct Backups {
     replica: Handle,
     database: Option<Database>,
     directories: OnceLock<Directories>,
+    continuous: OnceLock<Arc<Continuous>>,
     is_witness: bool,
     history: watch::Sender<History>,
 }
@@ -114,6 +119,7 @@ impl Backups {
             replica,
             database,
             directories: OnceLock::new(),
+            continuous: OnceLock::new(),
             is_witness: config.node.is_witness(),
             history: watch::Sender::default(),
         })
@@ -122,6 +128,11 @@ impl Backups {
     /// Adds the replicated directories to the backups.
     pub fn include(&self, directories: Directories) {
         self.directories.get_or_init(|| directories);
+    }
+
+    /// Adds the continuous backup to the reports and the findings.
+    pub fn report_on(&self, continuous: Arc<Continuous>) {
+        self.continuous.get_or_init(|| continuous);
     }
 
     /// The files and the outcome as of the latest attempt.
@@ -149,6 +160,7 @@ impl Backups {
         report.last_success = history.files.first().map(|kept| kept.file.taken.clone());
         (report.last_failure, report.error) = (history.last_failure.clone(), history.error.clone());
         report.files.clone_from(&history.files);
+        report.restorable = self.continuous.get().map(|it| it.restorable());
         report
     }
 
@@ -298,7 +310,16 @@ impl Monitored for Backups {
                 .cause(error)
                 .next("allow deleting in the storage, or delete the backup that is corrupt from its folder backups/")
         });
-        failed.chain(incomplete).chain(unpruned).collect()
+        let continuous = self
+            .continuous
+            .get()
+            .into_iter()
+            .flat_map(|it| it.findings());
+        failed
+            .chain(incomplete)
+            .chain(unpruned)
+            .chain(continuous)
+            .collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

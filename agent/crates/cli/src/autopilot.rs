@@ -74,7 +74,15 @@ pub(super) fn backups(schedule: BackupReport, output: &Output) -> String {
     let failure = schedule
         .error
         .map(|error| format!("the latest attempt failed: {}\n", Printable::plain(&error)));
-    table.render(output) + &failure.unwrap_or_default()
+    let mut text = table.render(output);
+    for span in schedule.restorable.iter().flatten() {
+        let (from, until) = (Printable::plain(&span.from), Printable::plain(&span.until));
+        text.extend([format!("restore --at: any second from {from} to {until}\n")]);
+    }
+    if schedule.restorable.is_some_and(|spans| spans.is_empty()) {
+        text += "restore --at: no moment can be restored yet\n";
+    }
+    text + &failure.unwrap_or_default()
 }
 
 pub(super) fn scaling(advice: ScalingAdvice, _: &Output) -> String {

@@ -21,9 +21,13 @@ pub(super) fn line(
         .as_ref()
         .and_then(|time| age_of(time, now));
     let changed = changed.map(|age| (None, format!("the writer last changed {age} ago")));
+    let restorable = (safety.restorable_until.as_ref()).and_then(|time| age_of(time, now));
+    let restorable =
+        restorable.map(|age| (None, format!("the newest restorable moment is {age} old")));
     let parts = outage
         .into_iter()
         .chain([redundancy(safety), backups(safety, now)])
+        .chain(restorable)
         .chain(changed);
     let parts: Vec<_> = parts
         .map(|(colour, text)| output.paint(colour, &text))

@@ -73,6 +73,7 @@ impl Config {
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
+        reader.check_continuous(&config);
         if reader.is_witness {
             config
                 .node

@@ -23,6 +23,8 @@ pub struct OffsiteConfig {
     pub key_file: Option<PathBuf>,
     /// How long a backup is retained.
     pub retention: Duration,
+    /// Whether the writer also ships its log, to `url` or to `[backup] dir`.
+    pub continuous: bool,
 }
 
 /// `s3://BUCKET/PREFIX`.

@@ -14,6 +14,7 @@ use basic_sql::{Code, Error, Stream};
 use basic_writer::{Confirmation, Node};
 use serde::{Deserialize, Serialize};
 
+use crate::continuous::{Files, LogCursor, Sink};
 use crate::directory::Directory;
 use crate::dump::{Definitions, Replacement};
 use crate::history::{Lineage, Log};
@@ -161,6 +162,23 @@ pub(crate) trait Engine: Send + Sync {
     async fn dump(&self, file: &File) -> Result<()>;
     /// Replaces that database, and saves it with every commit if it has tables. Returns what it left undone.
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>>;
+    /// See [`crate::Primary::write_log`]. The log after a base copy may overlap it.
+    async fn write_log(
+        &self,
+        port: u16,
+        since: Option<&LogCursor>,
+        is_same_writer: bool,
+        to: Sink<'_>,
+    ) -> Result<Option<LogCursor>>;
+    /// Replays that output in a server on `data`, which does not exist, and appends that server's dump to `dump`. Also
+    /// returns the names of its databases.
+    async fn replay(
+        &self,
+        files: &Files,
+        end: &LogCursor,
+        data: &Directory,
+        dump: &File,
+    ) -> Result<(Definitions, BTreeSet<String>)>;
     /// The interactive client, connected to the relay.
     fn shell(&self) -> Result<Tool>;
     /// The packet that tells a new client why it is refused.

@@ -11,11 +11,12 @@
 //! - `store`, `transfer`: all files of a node, and the protocol between two.
 //! - `reconciler`: brings them to the view's goal.
 //! - `hold`: admits requests, and holds their responses.
-//! - `admin`: verification, backup and restore.
+//! - `admin`, `continuous`: verification, backup and restore.
 
 mod activity;
 mod admin;
 mod base;
+mod continuous;
 mod copy;
 mod digest;
 mod hold;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use basic_sql::{Code, Error, Stream};
 
 pub(crate) use admin::examine;
+pub(crate) use continuous::write_log;
 pub use hold::Permit;
 pub(crate) use hold::Requests;
 pub(crate) use reconciler::{Reconciler, forget};

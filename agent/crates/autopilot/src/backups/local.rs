@@ -24,7 +24,7 @@ use super::{Contents, TIME_FORMAT};
 /// In the data directory.
 const SERIES_FILE: &str = "backups.json";
 /// In the backup directory. It is missing below an empty mount point.
-const MARKER_FILE: &str = ".basic-agent";
+pub(crate) const MARKER_FILE: &str = ".basic-agent";
 
 /// All methods block.
 #[derive(Debug)]

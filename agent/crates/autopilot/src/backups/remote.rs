@@ -33,21 +33,19 @@ pub(super) struct Remote {
     pub(super) records: Records,
 }
 
-impl Remote {
-    /// Not empty.
-    async fn ids(&self) -> io::Result<Vec<String>> {
-        let known = self.records.all::<bool>(IDS).map_err(io::Error::other)?;
-        let mut ids: Vec<_> = known.into_iter().map(|(id, _)| id).collect();
-        if ids.is_empty() {
-            let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-            ids.push(format!("{id:016x}"));
-            self.records
-                .put(IDS, &ids[0], &true)
-                .await
-                .map_err(io::Error::other)?;
-        }
-        Ok(ids)
+/// The ids by which the storage knows this cluster. Not empty.
+pub(crate) async fn cluster_ids(records: &Records) -> io::Result<Vec<String>> {
+    let known = records.all::<bool>(IDS).map_err(io::Error::other)?;
+    let mut ids: Vec<_> = known.into_iter().map(|(id, _)| id).collect();
+    if ids.is_empty() {
+        let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+        ids.push(format!("{id:016x}"));
+        records
+            .put(IDS, &ids[0], &true)
+            .await
+            .map_err(io::Error::other)?;
     }
+    Ok(ids)
 }
 
 impl Backups {
@@ -61,7 +59,7 @@ impl Backups {
         let opening = spawn_blocking(move || Repository::open(&config, &url));
         let (repository, ids) = (
             opening.await.map_err(io::Error::from)??,
-            remote.ids().await?,
+            cluster_ids(&remote.records).await?,
         );
         let interval = self.config.interval;
         // The data of a node that is cut off may be stale, so the others go first.

@@ -22,7 +22,7 @@ const NONCE_BYTES: usize = 24;
 /// How much longer an object is than its content.
 pub(super) const OVERHEAD: usize = HEAD_BYTES + NONCE_BYTES + 16;
 
-pub(super) struct Cipher {
+pub(crate) struct Cipher {
     aead: XChaCha20Poly1305,
     head: [u8; HEAD_BYTES],
     id_key: [u8; 32],
@@ -31,7 +31,7 @@ pub(super) struct Cipher {
 }
 
 impl Cipher {
-    pub(super) fn new(secret: &str) -> Self {
+    pub(crate) fn new(secret: &str) -> Self {
         let derive = |context| blake3::derive_key(context, secret.as_bytes());
         let mut head = [FORMAT; HEAD_BYTES];
         head[1..].copy_from_slice(&derive("basic-agent off-site v1: key id")[..HEAD_BYTES - 1]);
@@ -48,7 +48,7 @@ impl Cipher {
         Id(*blake3::keyed_hash(&self.id_key, content).as_bytes())
     }
 
-    pub(super) fn seal(&self, name: &str, msg: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) fn seal(&self, name: &str, msg: &[u8]) -> io::Result<Vec<u8>> {
         let (mut nonce, aad) = ([0; NONCE_BYTES], name.as_bytes());
         getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
         let sealed = self.aead.encrypt(&nonce.into(), Payload { msg, aad });
@@ -56,7 +56,7 @@ impl Cipher {
         Ok([&self.head[..], &nonce, &sealed].concat())
     }
 
-    pub(super) fn open(&self, name: &str, object: &[u8]) -> Result<Vec<u8>> {
+    pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Vec<u8>> {
         let (corrupt, aad) = (|| Error::Corrupt(name.to_owned()), name.as_bytes());
         let (head, rest) = object
             .split_first_chunk::<HEAD_BYTES>()

@@ -5,6 +5,7 @@
 //! locks/HOLDER    held while a node writes or deletes
 //! chunks/ID       compressed content, or a part of an index. The id is a keyed hash of it
 //! backups/NAME    a Summary in JSON. It is written last, so a backup is complete or absent
+//! chains/, log/   see crate::continuous
 //! ```
 //!
 //! A backup's index lists its frames, each as a tag (4 bytes) and a chunk's id (32). A download joins them into an
@@ -34,14 +35,14 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use cipher::Cipher;
+pub(crate) use cipher::Cipher;
 use credentials::Credentials;
 
 const OWNER: &str = "owner/cluster";
 /// Requests in flight.
-const CONCURRENCY: usize = 4;
+pub(crate) const CONCURRENCY: usize = 4;
 
-type Result<T, E = Error> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The backups below one prefix.
 #[derive(Clone)]
@@ -204,7 +205,7 @@ impl Repository {
     }
 
     /// The objects directly in a folder, by name. Another cluster's prefix may lie below it.
-    async fn list(&self, folder: &str) -> Result<BTreeMap<String, ObjectMeta>> {
+    pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, ObjectMeta>> {
         let (folder, mut found) = (self.path(folder), BTreeMap::new());
         let (mut objects, start) = (self.store.list(Some(&folder)), format!("{folder}/"));
         while let Some(object) = objects.try_next().await? {
@@ -216,7 +217,7 @@ impl Repository {
         Ok(found)
     }
 
-    async fn get(&self, name: &str) -> Result<Vec<u8>> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>> {
         match self.store.get(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(name.to_owned())),
             object => self.cipher.open(name, &object?.bytes().await?),
@@ -234,10 +235,15 @@ impl Repository {
 
     async fn put_json(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let json = serde_json::to_vec(value).map_err(io::Error::from)?;
-        self.put_sealed(name, self.cipher.seal(name, &json)?).await
+        self.put(name, &json).await
     }
 
-    async fn delete(&self, name: &str) -> Result<()> {
+    pub(crate) async fn put(&self, name: &str, content: &[u8]) -> Result<()> {
+        self.put_sealed(name, self.cipher.seal(name, content)?)
+            .await
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         match self.store.delete(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             deleted => Ok(deleted?),

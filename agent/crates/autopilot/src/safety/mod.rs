@@ -81,6 +81,9 @@ impl SafetyMonitor {
             safety.backup_taken = Some(format!("{taken:.0}"));
             (safety.backup_is_offsite, safety.backup_omits) = (schedule.is_offsite, schedule.omits);
         }
+        let is_continuous = schedules.iter().any(|(_, it)| it.is_continuous);
+        let newest = crate::continuous::newest_moment(&self.records).filter(|_| is_continuous);
+        safety.restorable_until = newest.map(|time| format!("{time:.0}"));
         let takeover = self.records.get::<Takeover>(TAKEOVERS, LAST).ok().flatten();
         let takeover = takeover.filter(|it| status.report.writer.as_ref() == Some(&it.node));
         safety.writer_changed = takeover.map(|it| format!("{:.0}", it.at));
@@ -137,6 +140,7 @@ impl SafetyMonitor {
             since: Timestamp::now(),
             interval_ms: report.interval_ms,
             is_offsite: backups.is_offsite(),
+            is_continuous: report.restorable.is_some(),
             is_failing: report.error.is_some(),
             newest: report
                 .last_success

@@ -15,11 +15,16 @@ const MISSED_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// One node's schedule. It outlives the node, so that the others notice when its backups stop.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "they are independent, and stored"
+)]
 pub(super) struct Schedule {
     /// When the node first had this one.
     pub(super) since: Timestamp,
     pub(super) interval_ms: u64,
     pub(super) is_offsite: bool,
+    pub(super) is_continuous: bool,
     pub(super) is_failing: bool,
     pub(super) newest: Option<Timestamp>,
     /// The newest backup omits something.

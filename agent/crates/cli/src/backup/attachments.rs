@@ -1,5 +1,7 @@
 //! Sends the database and the files of a backup to the agent.
 
+use std::fs::File;
+use std::io::{Read as _, Seek as _};
 use std::path::Path;
 
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
@@ -18,10 +20,18 @@ use crate::client::{Client, Target};
 use crate::database::TIMEOUT;
 use crate::output::Output;
 
+const CHUNK_BYTES: u64 = 256 << 10;
+
 /// A verified backup, and the agent that receives it.
 pub(super) struct Attachments<'a> {
     pub(super) file: &'a Path,
     pub(super) key: Option<&'a BackupKey>,
+    pub(super) words: &'a Attribution,
+    pub(super) client: &'a Client,
+}
+
+/// The agent that receives a dump or an archive as a plain file.
+pub(super) struct Uploads<'a> {
     pub(super) words: &'a Attribution,
     pub(super) client: &'a Client,
 }
@@ -65,17 +75,61 @@ impl Attachments<'_> {
         target: Target,
         chunk_of: fn(&Frame) -> Result<Option<Vec<u8>>, BackupError>,
     ) -> Result<T, CliError> {
-        let (client, mut source) = (self.client, Source::open(self.file, self.key)?);
+        let (words, client) = (self.words, self.client);
+        let mut source = Source::open(self.file, self.key)?;
+        let next = || {
+            while let Some(piece) = source.next_piece()? {
+                if let Some(chunk) = chunk_of(&piece.frame).map_err(ArchiveError::Stream)? {
+                    return Ok(Some(chunk));
+                }
+            }
+            Ok(None)
+        };
+        Uploads { words, client }.send(target, next).await
+    }
+}
+
+impl Uploads<'_> {
+    /// Saves and replaces the database.
+    pub(super) async fn database(&self, dump: File) -> Result<basic_sql::Restored, CliError> {
+        let target = Target::new("/v1/database/restore").parameter("delete_newer", "true");
+        self.send_file(target, dump).await
+    }
+
+    pub(super) async fn files(&self, archive: File) -> Result<FilesRestored, CliError> {
+        let target = Target::new("/v1/directories/restore").parameter("overwrite", "true");
+        self.send_file(target, archive).await
+    }
+
+    async fn send_file<T: DeserializeOwned>(
+        &self,
+        target: Target,
+        mut file: File,
+    ) -> Result<T, CliError> {
+        let unreadable = |error| CliError::Agent(Box::new(error));
+        file.rewind().map_err(unreadable)?;
+        let next = || {
+            let mut chunk = Vec::new();
+            let read = (&file).take(CHUNK_BYTES).read_to_end(&mut chunk);
+            Ok((read.map_err(unreadable)? > 0).then_some(chunk))
+        };
+        self.send(target, next).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        target: Target,
+        mut next: impl FnMut() -> Result<Option<Vec<u8>>, CliError>,
+    ) -> Result<T, CliError> {
+        let client = self.client;
         let target = target
             .optional("by", self.words.by.as_deref())
             .optional("why", self.words.why.as_deref());
         let (chunks, body) = mpsc::channel(2);
         let send = async move {
-            while let Some(piece) = source.next_piece()? {
+            while let Some(chunk) = next()? {
                 // If the connection ends, the response says why.
-                if let Some(chunk) = chunk_of(&piece.frame).map_err(ArchiveError::Stream)?
-                    && chunks.send(chunk.into()).await.is_err()
-                {
+                if chunks.send(chunk.into()).await.is_err() {
                     break;
                 }
             }

@@ -12,6 +12,7 @@ mod destination;
 mod error;
 mod files;
 mod key;
+mod moment;
 mod operation;
 mod preflight;
 mod restore;

@@ -50,8 +50,15 @@ impl Receiver {
 
     /// Fails if the backup has a directory that this node lacks.
     pub(super) fn check_directories(&self, survey: &Survey) -> Result<(), Unfit> {
+        self.require_directories(survey.notes.directories.iter())
+    }
+
+    pub(super) fn require_directories<'a>(
+        &self,
+        mut names: impl Iterator<Item = &'a String>,
+    ) -> Result<(), Unfit> {
         let is_missing = |name: &&String| self.directories.iter().all(|own| own.name != **name);
-        match survey.notes.directories.iter().find(is_missing) {
+        match names.find(is_missing) {
             Some(name) => Err(Unfit {
                 cause: format!("the backup has the directory {name:?}, and this node does not"),
                 next: "add it to [app] directories, or skip it with --force; with --all, that also replaces any data that the cluster has",

@@ -7,7 +7,7 @@
 //! Every mode verifies the whole file before sending anything. The database goes first, because it is the part that
 //! the agent may refuse.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use basic_agent_api_types::restore::Restored;
 use basic_sync::backup::Sealer;
 use bytes::Bytes;
 use clap::Args;
+use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -59,15 +60,28 @@ const ONLY_MERGED: [(&str, &str); 2] = [
     ),
 ];
 
+/// The flags that choose how a backup file is restored.
+const MODES: [&str; 4] = ["all", "merge", "as_new", "delete_newer"];
+
 /// Flags of `restore`.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup file; or s3://BUCKET/PREFIX for the newest off-site backup, with /backups/NAME for another.
-    #[arg(value_name = "FILE")]
-    pub(super) file: PathBuf,
+    /// The backup file; or s3://BUCKET/PREFIX for the newest off-site backup, with /backups/NAME for another. With
+    /// --at, the backup directory or s3://BUCKET/PREFIX [default: the configured one]
+    #[arg(value_name = "FILE", required_unless_present = "at")]
+    pub(super) file: Option<PathBuf>,
+    /// Roll the database and the files back to this time, such as 2026-03-01T14:30:00Z, from the continuous backup.
+    #[arg(long, value_name = "TIME", value_parser = super::moment::parse, conflicts_with_all = MODES)]
+    at: Option<Timestamp>,
+    /// With --at: write that state into this empty directory, and leave the cluster alone. Needs no agent.
+    #[arg(long, value_name = "DIR", requires = "at", conflicts_with_all = MODES)]
+    pub(super) to: Option<PathBuf>,
+    /// With --at: do not ask for confirmation.
+    #[arg(long, requires = "at", conflicts_with_all = MODES)]
+    pub(super) yes: bool,
     /// The key file that the backup was encrypted with.
     #[arg(long, value_name = "FILE")]
-    key_file: Option<PathBuf>,
+    pub(super) key_file: Option<PathBuf>,
     /// Recover on new hosts: restore the whole database, the files, the configuration and the documents. Refuses a
     /// cluster that already has data.
     #[arg(long, conflicts_with_all = ["merge", "as_new", "delete_newer"])]
@@ -75,7 +89,7 @@ pub(crate) struct Restore {
     /// Go on although the cluster lacks a directory of the backup or, with --all, has data or another secret. Its
     /// database and files are saved before they are replaced.
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
     /// Merge: restore missing data without overwriting newer data (the default). A database that has tables is not restored.
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
@@ -97,7 +111,7 @@ pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) client: ClientArgs,
     #[command(flatten)]
-    format: FormatArgs,
+    pub(super) format: FormatArgs,
 }
 
 impl Restore {
@@ -107,18 +121,18 @@ impl Restore {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if let Some(time) = self.at {
+            return self.restore_at(time, client, environment, output).await;
+        }
         let settings = Settings {
             config: self.client.config.clone(),
             key_file: self.key_file.as_deref(),
             environment,
         };
-        let file = settings.locate(&self.file, output).await?;
+        let file = settings.locate(self.path(), output).await?;
         let key = &file.key;
         let source = Source::open(&file.path, key.as_ref())?;
-        let words = Attribution {
-            by: self.by.clone().or_else(user),
-            why: self.why.clone(),
-        };
+        let words = self.words();
         let (survey, unpacked) = if self.as_new {
             let (survey, unpacked) = rollback::unpack(source, output)?;
             (survey, Some(unpacked))
@@ -159,6 +173,18 @@ impl Restore {
         match report.files.is_some_and(|files| files.failed > 0) {
             true => Err(CliError::Attention),
             false => Ok(()),
+        }
+    }
+
+    /// Without --at, it is required.
+    fn path(&self) -> &Path {
+        self.file.as_deref().unwrap_or(Path::new(""))
+    }
+
+    pub(super) fn words(&self) -> Attribution {
+        Attribution {
+            by: self.by.clone().or_else(user),
+            why: self.why.clone(),
         }
     }
 
@@ -280,7 +306,7 @@ impl Restore {
         }
         let text = format!(
             "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",
-            Printable::plain(&self.file.to_string_lossy())
+            Printable::plain(&self.path().to_string_lossy())
         );
         report.print(Summary::Text(text), output)?;
         if deleted > 0 {

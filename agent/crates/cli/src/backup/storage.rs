@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::autopilot::BackupReport;
+use basic_agent_autopilot::continuous::Storage;
 use basic_agent_autopilot::offsite::{self, Repository};
 use basic_agent_config::{Environment, Printable, Sources, StorageUrl};
 use basic_sync::backup::BackupKey;
@@ -73,8 +74,11 @@ impl List {
             environment,
         };
         block_on(async {
-            let catalog = settings.open(&url)?.0.catalog().await.map_err(unusable)?;
+            let repository = settings.open(&url)?.0;
+            let catalog = repository.catalog().await.map_err(unusable)?;
             let mut report = BackupReport::default();
+            let spans = Storage::from(repository).restorable().await;
+            report.restorable = Some(spans.map_err(unusable)?).filter(|spans| !spans.is_empty());
             (report.directory, report.encrypted, report.files) =
                 (url.to_string(), true, catalog.files());
             match self.show.format.json {
@@ -209,11 +213,11 @@ fn split_name(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-fn url(text: &str) -> Result<StorageUrl, String> {
+pub(super) fn url(text: &str) -> Result<StorageUrl, String> {
     StorageUrl::parse(text).ok_or_else(|| format!("expected {}", StorageUrl::FORM))
 }
 
-fn unusable(cause: impl ToString) -> CliError {
+pub(super) fn unusable(cause: impl ToString) -> CliError {
     CliError::Agent(Box::new(Unusable(
         Printable::plain(&cause.to_string()).to_string(),
     )))

@@ -1,6 +1,7 @@
 //! Reads `[backup]`.
 
 use super::{Reader, Sources};
+use crate::Config;
 use crate::autopilot::BackupConfig;
 use crate::offsite::OffsiteConfig;
 use crate::problem::ConfigErrors;
@@ -34,6 +35,7 @@ impl Reader {
             credentials_file: self.optional(&keys::CREDENTIALS_FILE),
             key_file: config.key_file.clone(),
             retention: self.required(&keys::RETENTION),
+            continuous: self.required(&keys::CONTINUOUS),
         };
         // `config show` prints the default too, and its output must load.
         let retention = humantime::format_duration(offsite.retention).to_string();
@@ -60,12 +62,32 @@ impl Reader {
             for (_, expected) in faults.into_iter().filter(|(applies, _)| *applies) {
                 self.refuse(keys::URL.id(), url.to_string(), expected);
             }
-        } else if has_retention && config.dir.is_some() {
+        } else if has_retention && config.dir.is_some() && !offsite.continuous {
             let expected =
                 "possible with [backup] dir, whose backups are retained by count; set keep instead";
             self.refuse(keys::RETENTION.id(), retention, expected);
         }
         self.application.offsite = offsite;
         config
+    }
+
+    /// A continuous backup needs a place, and one writer whose log orders all commits.
+    pub(super) fn check_continuous(&mut self, config: &Config) {
+        let (database, offsite) = (&config.database, &self.application.offsite);
+        let is_primary = database.primary().is_some() || database.replicates_pages();
+        let expected = if !offsite.continuous {
+            return;
+        } else if self.is_witness {
+            "allowed on a witness, which has neither the database nor the files"
+        } else if database.url.is_some() && !is_primary {
+            "possible unless [database] topology is \"primary\": with \"per-node\" no single log holds all commits in order, and a \"shared\" server's log is not the agent's"
+        } else if !is_primary && !self.application.needs_writer() {
+            "possible without a writer; set [database] topology = \"primary\", or without a database [app] run_on = \"writer\""
+        } else if config.backup.dir.is_none() && offsite.url.is_none() {
+            "possible without [backup] dir or url"
+        } else {
+            return;
+        };
+        self.refuse(keys::CONTINUOUS.id(), true.to_string(), expected);
     }
 }

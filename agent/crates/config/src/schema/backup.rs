@@ -16,6 +16,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &REGION,
     &CREDENTIALS_FILE,
     &RETENTION,
+    &CONTINUOUS,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -88,6 +89,12 @@ pub(crate) static CREDENTIALS_FILE: Key<PathBuf> = Key::new(
 pub(crate) static RETENTION: Key<Duration> = Key::new(
     id("retention"),
     Initial::Default("7days"),
-    "How long backups in url are retained.",
+    "How long backups in url, and the continuous backup, are retained.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(3660 * 86_400));
+
+pub(crate) static CONTINUOUS: Key<bool> = Key::new(
+    id("continuous"),
+    Initial::Default("false"),
+    "Also store the database's log and changed files every few seconds, for restore --at. Needs topology primary.",
+);

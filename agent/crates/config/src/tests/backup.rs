@@ -40,7 +40,11 @@ fn unusable_storage_settings_are_refused_without_showing_secrets() {
             "without a path",
         ),
         ("dir = 'd'\nretention = '1day'".to_owned(), "set keep"),
-        ("continuous = true".to_owned(), "continuous"),
+        ("continuous = true".to_owned(), "without a writer"),
+        (
+            "dir = 'd'\ncontinuous = true\n[database]\nurl = 'sqlite:a.db'".to_owned(),
+            "no single log",
+        ),
     ] {
         let problems = Given::nothing()
             .file(format!("[backup]\n{keys}"))

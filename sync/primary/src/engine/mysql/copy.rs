@@ -6,8 +6,9 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use basic_sql::{Code, Error, Stream};
+use basic_sql::{Code, Error};
 use basic_writer::Node;
+use tokio::io::AsyncRead;
 use tokio::time::sleep;
 
 use super::session::{Connection, UNLOGGED_SESSIONS};
@@ -62,13 +63,17 @@ impl Mysql {
     ) -> Result<()> {
         self.refuse_outside_files()?;
         match source.snapshot.take() {
-            Some(snapshot) => self.unpack(snapshot, target).await,
+            Some(snapshot) => {
+                let info = self.unpack(snapshot, target).await?;
+                let gtids = info.split_whitespace().nth(2).unwrap_or_default();
+                target.write(super::session::COPY_POSITION, gtids.as_bytes())
+            }
             None if self.is_mariadb => self.load_dump(source, target).await,
             None => self.clone_instance(source, target).await,
         }
     }
 
-    fn refuse_outside_files(&self) -> Result<()> {
+    pub(super) fn refuse_outside_files(&self) -> Result<()> {
         refuse(
             &self.outside,
             "a new data directory would not match the files that are kept outside it by",
@@ -76,7 +81,12 @@ impl Mysql {
         )
     }
 
-    async fn unpack(&self, mut snapshot: Box<dyn Stream>, target: &Directory) -> Result<()> {
+    /// Returns the position of the copy: a log file, an offset and the GTIDs.
+    pub(super) async fn unpack(
+        &self,
+        mut snapshot: impl AsyncRead + Unpin,
+        target: &Directory,
+    ) -> Result<String> {
         target.create()?;
         let unpacker = Tool::new(
             &tool::find(&["mbstream"], Some(&self.program))?,
@@ -105,19 +115,12 @@ impl Mysql {
         let info = names
             .iter()
             .find_map(|name| std::fs::read_to_string(target.join(name)).ok());
-        let info = info.ok_or_else(|| {
+        info.ok_or_else(|| {
             Error::new(
                 Code::Server,
                 "mariadb-backup has not recorded the position of its copy",
             )
-        })?;
-        target.write(
-            super::session::COPY_POSITION,
-            info.split_whitespace()
-                .nth(2)
-                .unwrap_or_default()
-                .as_bytes(),
-        )
+        })
     }
 
     async fn load_dump(&self, source: Source<'_>, target: &Directory) -> Result<()> {
@@ -149,20 +152,13 @@ impl Mysql {
     }
 
     async fn clone_instance(&self, source: Source<'_>, target: &Directory) -> Result<()> {
-        let others = format!(
-            "{USER_TABLES}.tables WHERE {NOT_SYSTEM} AND engine NOT IN ('InnoDB', 'MEMORY') LIMIT 5"
-        );
         let connection = Connection::open(self, LOOPBACK, source.port).await?;
         refuse(
             &connection.column(UNLOGGED_SESSIONS).await?,
             "the copy would lack the later writes of the sessions with sql_log_bin = 0, whose ids are",
             "wait until they have ended, as after loading a dump; the agent tries again by itself",
         )?;
-        refuse(
-            &connection.column(&others).await?,
-            "MySQL copies only InnoDB tables, so the copy would lack the rows of",
-            "convert them with ALTER TABLE ... ENGINE = InnoDB; the agent tries again by itself",
-        )?;
+        refuse_other_engines(&connection).await?;
         let scratch = target.parent().child("scratch");
         let sql = format!(
             "SET sql_mode = ''; SET GLOBAL clone_valid_donor_list = '127.0.0.1:{port}';
@@ -236,6 +232,17 @@ impl Mysql {
             .iter()
             .try_for_each(|name| directory.remove(name))
     }
+}
+
+pub(super) async fn refuse_other_engines(connection: &Connection) -> Result<()> {
+    let others = format!(
+        "{USER_TABLES}.tables WHERE {NOT_SYSTEM} AND engine NOT IN ('InnoDB', 'MEMORY') LIMIT 5"
+    );
+    refuse(
+        &connection.column(&others).await?,
+        "MySQL copies only InnoDB tables, so the copy would lack the rows of",
+        "convert them with ALTER TABLE ... ENGINE = InnoDB; the agent tries again by itself",
+    )
 }
 
 fn refuse(tables: &[String], message: &str, next: &str) -> Result<()> {

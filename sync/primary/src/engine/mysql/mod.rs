@@ -4,6 +4,7 @@
 //! none of them.
 
 mod accounts;
+mod continuous;
 mod copy;
 mod gtid;
 mod relay_log;
@@ -11,6 +12,7 @@ mod restore;
 mod session;
 mod standby;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -22,6 +24,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use super::settings::{self, Product};
 use super::{Contents, Engine, PID_FILE, Session, Source, Start, not_a_data_directory};
+use crate::continuous::{Files, LogCursor, Sink};
 use crate::directory::Directory;
 use crate::dump::{Definitions, Replacement};
 use crate::server::{Launch, Launcher};
@@ -383,6 +386,29 @@ impl Engine for Mysql {
 
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>> {
         self.replace_database(new).await.map(|()| Vec::new())
+    }
+
+    async fn write_log(
+        &self,
+        port: u16,
+        since: Option<&LogCursor>,
+        is_same_writer: bool,
+        to: Sink<'_>,
+    ) -> Result<Option<LogCursor>> {
+        match is_same_writer {
+            true => self.write_binlog(port, since, to).await,
+            false => Ok(None),
+        }
+    }
+
+    async fn replay(
+        &self,
+        files: &Files,
+        _: &LogCursor,
+        data: &Directory,
+        dump: &File,
+    ) -> Result<(Definitions, BTreeSet<String>)> {
+        self.replay_binlog(files, data, dump).await
     }
 
     fn shell(&self) -> Result<Tool> {

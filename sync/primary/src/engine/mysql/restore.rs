@@ -22,11 +22,22 @@ const NAME_CHARS_MAX: usize = 50;
 impl Mysql {
     /// Appends a dump without the views in `ignored`.
     pub(super) async fn dump_database(&self, ignored: &[String], file: File) -> Result<()> {
+        let url = self.config.endpoint();
+        self.dump_from(url.host, url.port, ignored, file).await
+    }
+
+    pub(super) async fn dump_from(
+        &self,
+        host: &str,
+        port: u16,
+        ignored: &[String],
+        file: File,
+    ) -> Result<()> {
         let name = self.config.endpoint().name;
         let ignored = ignored
             .iter()
             .map(|view| format!("--ignore-table={name}.{view}"));
-        let dump = self.relay_dumper()?.args(ignored);
+        let dump = self.snapshot_dumper(host, port)?.args(ignored);
         let dump = dump.args(["--add-drop-database", "--databases", "--", name]);
         dump.spawn(Stdio::null(), file)?.finish().await.map(drop)
     }
@@ -106,9 +117,11 @@ impl Mysql {
 
     fn relay_dumper(&self) -> Result<Tool> {
         let url = self.config.endpoint();
-        let dump = self
-            .dumper(url.host, url.port)?
-            .args(["--single-transaction"]);
+        self.snapshot_dumper(url.host, url.port)
+    }
+
+    fn snapshot_dumper(&self, host: &str, port: u16) -> Result<Tool> {
+        let dump = self.dumper(host, port)?.args(["--single-transaction"]);
         Ok(dump.args((!self.is_mariadb).then_some("--set-gtid-purged=OFF")))
     }
 }

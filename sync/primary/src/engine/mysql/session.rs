@@ -175,15 +175,20 @@ impl Connection {
         Ok(())
     }
 
-    /// The options that keep databases out of the binary log, with their values.
-    async fn log_filter(&self) -> Result<Option<Error>> {
+    /// The binary log's current file, its length, and the databases that it is limited to and that it ignores.
+    pub(super) async fn log_status(&self) -> Result<[String; 4]> {
         let status = self.table(
             match self.engine.is_mariadb || self.engine.version == "MySQL 8.0" {
                 true => "SHOW MASTER STATUS",
                 false => "SHOW BINARY LOG STATUS",
             },
         );
-        let [_, _, only, ignored] = status.await?.pop().unwrap_or_default();
+        Ok(status.await?.pop().unwrap_or_default())
+    }
+
+    /// The options that keep databases out of the binary log, with their values.
+    async fn log_filter(&self) -> Result<Option<Error>> {
+        let [_, _, only, ignored] = self.log_status().await?;
         let mut filters = [("binlog-do-db", only), ("binlog-ignore-db", ignored)].into_iter();
         let found = filters.find(|(_, names)| !names.is_empty());
         Ok(found.map(|(option, names)| settings::refusal(option, &names)))

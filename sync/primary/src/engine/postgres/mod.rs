@@ -3,6 +3,7 @@
 //! The agent's settings are in a file of its own, which includes the server's. So a server that is
 //! started by hand has none of them.
 
+mod continuous;
 mod copy;
 mod definitions;
 mod in_place;
@@ -10,7 +11,7 @@ mod restore;
 mod session;
 mod unopened;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use rustix::process::Pid;
 use self::unopened::{Unopened, is_starting};
 use super::settings::{self, Product};
 use super::{Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start, not_a_data_directory};
+use crate::continuous::{Files, LogCursor, Sink};
 use crate::directory::Directory;
 use crate::dump::{Definitions, Replacement};
 use crate::history::Log;
@@ -55,6 +57,8 @@ pub(super) struct Postgres {
     program: PathBuf,
     major: String,
     version: String,
+    /// Clients connect to a socket in `directory` instead of the relay.
+    is_scratch: bool,
 }
 
 impl Postgres {
@@ -97,6 +101,7 @@ impl Postgres {
             program,
             major,
             version,
+            is_scratch: false,
         })
     }
 
@@ -148,7 +153,9 @@ impl Postgres {
     /// A client of the URL's database, through the relay.
     fn relay_client(&self, name: &str) -> Result<Tool> {
         let url = self.config.endpoint();
-        let tool = self.client(name, url.host, url.port)?;
+        let socket = self.directory.path.to_string_lossy();
+        let host = if self.is_scratch { &socket } else { url.host };
+        let tool = self.client(name, host, url.port)?;
         Ok(tool.variable("PGDATABASE", Some(url.name.to_owned())))
     }
 
@@ -385,6 +392,26 @@ impl Engine for Postgres {
 
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>> {
         self.replace_database(new).await
+    }
+
+    async fn write_log(
+        &self,
+        port: u16,
+        since: Option<&LogCursor>,
+        _: bool,
+        to: Sink<'_>,
+    ) -> Result<Option<LogCursor>> {
+        self.write_wal(port, since, to).await
+    }
+
+    async fn replay(
+        &self,
+        files: &Files,
+        end: &LogCursor,
+        data: &Directory,
+        dump: &File,
+    ) -> Result<(Definitions, BTreeSet<String>)> {
+        self.replay_wal(files, end, data, dump).await
     }
 
     fn shell(&self) -> Result<Tool> {

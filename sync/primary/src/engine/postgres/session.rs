@@ -36,6 +36,8 @@ const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64):
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') AS first";
 const SATURATED: &str = "SELECT count(*) >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
     FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend'";
+pub(super) const DATABASES: &str =
+    "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
 pub(super) const TABLES: &str =
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND oid >= 16384 AND relpersistence =";
 
@@ -259,9 +261,7 @@ impl Session for Connection {
     }
 
     async fn databases(&self) -> Result<BTreeSet<String>> {
-        let sql =
-            "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
-        Ok(self.column(sql).await?.into_iter().collect())
+        Ok(self.column(DATABASES).await?.into_iter().collect())
     }
 
     async fn change(&self, sql: &str) -> Result<()> {

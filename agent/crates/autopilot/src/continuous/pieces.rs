@@ -1,0 +1,142 @@
+//! The pieces of a chain, and the spans of time that they cover. Times are milliseconds since 1970. No IO.
+
+use std::collections::HashMap;
+use std::fmt;
+
+use basic_agent_api_types::autopilot::RestorableSpan;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Marks that are further apart have a gap between them.
+pub(super) const MARK_DISTANCE_MAX: i64 = 5000;
+
+/// The name of a piece: `NUMBER-ID-PREVIOUS-FROM-UNTIL`.
+///
+/// A deposed writer's last upload may arrive after its successor has continued the chain. Both branches hold only
+/// acknowledged commits, and the ids keep them apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Piece {
+    pub(super) number: u64,
+    pub(super) id: u64,
+    /// The id of its predecessor, or zero for the first.
+    pub(super) previous: u64,
+    /// Its first and its last mark. A piece that has any ends with one.
+    pub(super) marks: Option<Span>,
+}
+
+/// Includes both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Span {
+    pub(super) from: i64,
+    pub(super) until: i64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Chain {
+    /// The time at which it was begun, in 13 digits.
+    pub(super) name: String,
+    /// The id of its cluster.
+    pub(super) owner: String,
+    /// Those whose predecessors all exist, by id.
+    pub(super) pieces: HashMap<u64, Piece>,
+    /// The marks of the others.
+    pub(super) lost: Vec<Span>,
+}
+
+impl Piece {
+    fn parse(name: &str) -> Option<Self> {
+        let [number, id, previous, from, until] = *Vec::from_iter(name.split('-')) else {
+            return None;
+        };
+        let (from, until) = (from.parse().ok()?, until.parse().ok()?);
+        Some(Self {
+            number: number.parse().ok()?,
+            id: u64::from_str_radix(id, 16).ok().filter(|id| *id != 0)?,
+            previous: u64::from_str_radix(previous, 16).ok()?,
+            marks: (from > 0).then_some(Span { from, until }),
+        })
+    }
+}
+
+impl fmt::Display for Piece {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Span { from, until } = self.marks.unwrap_or(Span { from: 0, until: 0 });
+        let (number, id, previous) = (self.number, self.id, self.previous);
+        write!(f, "{number:010}-{id:x}-{previous:x}-{from}-{until}")
+    }
+}
+
+impl Span {
+    pub(super) fn contains(self, time: i64) -> bool {
+        (self.from..=self.until).contains(&time)
+    }
+}
+
+impl Chain {
+    pub(super) fn new(name: String, owner: String, objects: &[String]) -> Self {
+        let mut all = Vec::from_iter(objects.iter().filter_map(|name| Piece::parse(name)));
+        all.sort_by_key(|piece| piece.number);
+        let (mut pieces, mut lost) = (HashMap::new(), Vec::new());
+        for piece in all {
+            let is_linked = piece.previous == 0 || pieces.contains_key(&piece.previous);
+            match is_linked && !pieces.contains_key(&piece.id) {
+                true => drop(pieces.insert(piece.id, piece)),
+                false => lost.extend(piece.marks),
+            }
+        }
+        Self {
+            name,
+            owner,
+            pieces,
+            lost,
+        }
+    }
+
+    pub(super) fn marks(&self) -> impl Iterator<Item = Span> {
+        self.pieces.values().filter_map(|piece| piece.marks)
+    }
+
+    /// The piece with the last mark up to `time`, and an upper bound of that mark.
+    pub(super) fn piece_at(&self, time: i64) -> Option<(i64, Piece)> {
+        let reach = |piece: &Piece| {
+            let marks = piece.marks.filter(|marks| marks.from <= time)?;
+            Some((marks.until.min(time), *piece))
+        };
+        let pieces = self.pieces.values().filter_map(reach);
+        pieces.max_by_key(|(time, _)| *time)
+    }
+
+    /// The pieces from the first up to `last`.
+    pub(super) fn path_to(&self, last: Piece) -> Vec<Piece> {
+        let before = |piece: &Piece| self.pieces.get(&piece.previous).copied();
+        let mut path = Vec::from_iter(std::iter::successors(Some(last), before));
+        path.reverse();
+        path
+    }
+}
+
+/// Sorts spans, and joins those without a gap between them.
+pub(super) fn join(spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
+    let mut spans = Vec::from_iter(spans);
+    spans.sort_by_key(|span| span.from);
+    spans.dedup_by(|next, span| {
+        let is_joined = next.from.saturating_sub(span.until) <= MARK_DISTANCE_MAX;
+        if is_joined {
+            span.until = span.until.max(next.until);
+        }
+        is_joined
+    });
+    spans
+}
+
+/// The whole seconds in each span.
+pub(super) fn describe(spans: &[Span]) -> Vec<RestorableSpan> {
+    let seconds = |span: &Span| {
+        let from = Timestamp::from_second(span.from.saturating_add(999) / 1000).ok()?;
+        let until = Timestamp::from_second(span.until / 1000).ok()?;
+        let mut described = RestorableSpan::default();
+        (described.from, described.until) = (from.to_string(), until.to_string());
+        (from <= until).then_some(described)
+    };
+    spans.iter().filter_map(seconds).collect()
+}
