@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 import ssl
+import sys
 import threading
 from contextlib import closing, suppress
 from functools import partial
@@ -21,7 +22,9 @@ from managed import ERRORS, dump
 from nodes import ITEMS
 from seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
 from support import holds, repeating, request, run, wait
+from test_continuous import restorable_moment
 from test_dashboard import browser, ui  # noqa: F401
+from writer_app import APP
 
 MIB = 1 << 20
 
@@ -398,3 +401,37 @@ def test_a_dropped_table_returns_although_its_view_is_invalid(managed):
     host.db.sql("DROP TABLE items")
     host.cli("restore --as-new --delete-newer", backup)
     assert sorted(host.db.column("SELECT name FROM names")) == ["apple", "pear"]
+
+
+@pytest.mark.engines("sqlite")
+def test_the_continuous_backup_outlasts_an_outage_and_expires_old_chains(cluster, site, directory):
+    node = cluster[0]
+    path = directory / "app.db"
+    node.settings["database"] = {"topology": "primary", "url": f"sqlite:{path}"}
+    node.settings["app"]["command"] = [sys.executable, str(APP), str(path), str(node.app_port)]
+    site.configure(cluster, interval="1h", continuous=True, retention="15s")
+    node.start()
+
+    def write(statement):
+        request(node.proxy, "/each", statement).expect(200)
+
+    wait(write, "CREATE TABLE IF NOT EXISTS notes (text TEXT)")
+    restorable_moment(node)
+    first_chain = min(site.objects("chains"))
+    site.proxy.fault = lambda method, path: (403, "AccessDenied")
+    write("INSERT INTO notes VALUES ('during the outage')")
+    wait_status(node, "the continuous backup to")
+    site.proxy.fault = lambda method, path: None
+    moment = restorable_moment(node)
+    assert "any second from" in node.cli("backup list", site.url)
+    node.cli("restore --at", moment, "--to", directory / "then")
+    assert b"during the outage" in (directory / "then/database.sqlite").read_bytes()
+
+    wait(lambda: first_chain not in site.objects("chains"))
+    moment, other = restorable_moment(node), directory / "other.key"
+    other.touch(0o600)
+    other.write_text("o" * 32)
+    command = ["restore --at", moment, "--to", directory / "later"]
+    assert "another key" in node.cli(*command, "--key-file", other, code=1)
+    node.cli(*command)
+    assert b"during the outage" in (directory / "later/database.sqlite").read_bytes()
