@@ -9,7 +9,9 @@ import signal
 import ssl
 import sys
 import threading
+import time
 from contextlib import closing, suppress
+from datetime import datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -24,7 +26,7 @@ from seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
 from support import holds, repeating, request, run, wait
 from test_continuous import restorable_moment
 from test_dashboard import browser, ui  # noqa: F401
-from writer_app import APP
+from writer_app import APP, writer_hosts
 
 MIB = 1 << 20
 
@@ -435,3 +437,56 @@ def test_the_continuous_backup_outlasts_an_outage_and_expires_old_chains(cluster
     assert "another key" in node.cli(*command, "--key-file", other, code=1)
     node.cli(*command)
     assert b"during the outage" in (directory / "later/database.sqlite").read_bytes()
+
+
+@pytest.mark.engines(*SERVERS)
+def test_a_restore_to_a_time_under_load_has_the_commits_up_to_then(managed, directory):
+    managed.configure("backup", dir=str(directory / "backups"), continuous=True)
+    for host in managed:
+        # The log then spans several files.
+        host.settings["database"]["log_max"] = "64MiB"
+    managed.start("CREATE TABLE events (n INT PRIMARY KEY, text TEXT)")
+    numbers, times, client = count(), {}, managed[2]
+
+    def insert():
+        number, began = next(numbers), time.time()
+        with suppress(*ERRORS):
+            client.db.sql(f"INSERT INTO events VALUES ({number}, '{os.urandom(30_000).hex()}')")
+            times[number] = began, time.time()
+
+    restorable_moment(client)
+    with repeating(insert, insert):
+        wait(lambda: len(times) > 300)
+        managed.hand_over(managed.roles()[1])
+        restorable_moment(client)
+        moment = restorable_moment(client)
+    said = client.cli("restore --yes --json --at", moment)
+    used, asked = (
+        datetime.fromisoformat(each).timestamp() for each in (json.loads(said)["moment"], moment)
+    )
+    restored = {number for (number,) in client.db.sql("SELECT n FROM events")}
+    assert asked - 5 <= used <= asked
+    assert {n for n, (_, ended) in times.items() if ended < used - 3} <= restored
+    later = {n for n, (began, _) in times.items() if began > used}
+    assert later and not later & restored
+
+
+@pytest.mark.engines("sqlite")
+def test_a_restore_to_a_time_has_the_sqlite_files_of_directories(engine, directory):
+    with writer_hosts(directory) as hosts:
+        host = hosts[0]
+        host.drop_database()
+        uploads = with_files(host, 1)
+        host.settings["app"]["command"][2] = str(uploads / "app.db")
+        host.settings["backup"] = {"dir": str(directory / "backups"), "continuous": True}
+        host.start()
+        wait(host.each, "CREATE TABLE IF NOT EXISTS notes (text TEXT)")
+        host.each("INSERT INTO notes VALUES ('kept')")
+        (uploads / "link").symlink_to("m0")
+        content, moment = (uploads / "m0").read_bytes(), restorable_moment(host)
+        host.each("DELETE FROM notes")
+        (uploads / "m0").unlink()
+        restorable_moment(host)
+        host.cli("restore --yes --at", moment)
+        assert "kept" in host.each("SELECT text FROM notes")
+        assert (uploads / "link").read_bytes() == content
