@@ -26,6 +26,8 @@ use crate::output::Output;
 struct State {
     moment: Timestamp,
     database: Option<PathBuf>,
+    /// The settings have a database.
+    needs_database: bool,
     files: Option<ReplayedFiles>,
     omitted: Vec<String>,
 }
@@ -147,6 +149,7 @@ impl Restore {
         Ok(State {
             moment: fetched.moment,
             database: replayed.database,
+            needs_database: loaded.config.database.url.is_some(),
             files: fetched.files.map(read).transpose().map_err(no_space)?,
             omitted: fetched.omitted,
         })
@@ -176,7 +179,7 @@ impl Restore {
                 let dump = File::open(path).map_err(no_space)?;
                 report.note_database(uploads.database(dump).await?, output);
             }
-            None if receiver.status.database.is_some() => {
+            None if state.needs_database => {
                 return Err(unusable("the backup has no database at that time"));
             }
             None => {}
