@@ -7,8 +7,11 @@ import re
 import shutil
 import signal
 import ssl
+import sys
 import threading
+import time
 from contextlib import closing, suppress
+from datetime import datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -21,7 +24,9 @@ from managed import ERRORS, dump
 from nodes import ITEMS
 from seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
 from support import holds, repeating, request, run, wait
+from test_continuous import restorable_moment
 from test_dashboard import browser, ui  # noqa: F401
+from writer_app import APP, writer_hosts
 
 MIB = 1 << 20
 
@@ -398,3 +403,90 @@ def test_a_dropped_table_returns_although_its_view_is_invalid(managed):
     host.db.sql("DROP TABLE items")
     host.cli("restore --as-new --delete-newer", backup)
     assert sorted(host.db.column("SELECT name FROM names")) == ["apple", "pear"]
+
+
+@pytest.mark.engines("sqlite")
+def test_the_continuous_backup_outlasts_an_outage_and_expires_old_chains(cluster, site, directory):
+    node = cluster[0]
+    path = directory / "app.db"
+    node.settings["database"] = {"topology": "primary", "url": f"sqlite:{path}"}
+    node.settings["app"]["command"] = [sys.executable, str(APP), str(path), str(node.app_port)]
+    site.configure(cluster, interval="1h", continuous=True, retention="15s")
+    node.start()
+
+    def write(statement):
+        request(node.proxy, "/each", statement).expect(200)
+
+    wait(write, "CREATE TABLE IF NOT EXISTS notes (text TEXT)")
+    restorable_moment(node)
+    first_chain = min(site.objects("chains"))
+    site.proxy.fault = lambda method, path: (403, "AccessDenied")
+    write("INSERT INTO notes VALUES ('during the outage')")
+    wait_status(node, "the continuous backup to")
+    site.proxy.fault = lambda method, path: None
+    moment = restorable_moment(node)
+    assert "any second from" in node.cli("backup list", site.url)
+    node.cli("restore --at", moment, "--to", directory / "then")
+    assert b"during the outage" in (directory / "then/database.sqlite").read_bytes()
+
+    wait(lambda: first_chain not in site.objects("chains"))
+    moment, other = restorable_moment(node), directory / "other.key"
+    other.touch(0o600)
+    other.write_text("o" * 32)
+    command = ["restore --at", moment, "--to", directory / "later"]
+    assert "another key" in node.cli(*command, "--key-file", other, code=1)
+    node.cli(*command)
+    assert b"during the outage" in (directory / "later/database.sqlite").read_bytes()
+
+
+@pytest.mark.engines(*SERVERS)
+def test_a_restore_to_a_time_under_load_has_the_commits_up_to_then(managed, directory):
+    managed.configure("backup", dir=str(directory / "backups"), continuous=True)
+    for host in managed:
+        # The log then spans several files.
+        host.settings["database"]["log_max"] = "64MiB"
+    managed.start("CREATE TABLE events (n INT PRIMARY KEY, text TEXT)")
+    numbers, times, client = count(), {}, managed[2]
+
+    def insert():
+        number, began = next(numbers), time.time()
+        with suppress(*ERRORS):
+            client.db.sql(f"INSERT INTO events VALUES ({number}, '{os.urandom(30_000).hex()}')")
+            times[number] = began, time.time()
+
+    restorable_moment(client)
+    with repeating(insert, insert):
+        wait(lambda: len(times) > 300)
+        managed.hand_over(managed.roles()[1])
+        restorable_moment(client)
+        moment = restorable_moment(client)
+    said = client.cli("restore --yes --json --at", moment)
+    used, asked = (
+        datetime.fromisoformat(each).timestamp() for each in (json.loads(said)["moment"], moment)
+    )
+    restored = {number for (number,) in client.db.sql("SELECT n FROM events")}
+    assert asked - 5 <= used <= asked
+    assert {n for n, (_, ended) in times.items() if ended < used - 3} <= restored
+    later = {n for n, (began, _) in times.items() if began > used}
+    assert later and not later & restored
+
+
+@pytest.mark.engines("sqlite")
+def test_a_restore_to_a_time_has_the_sqlite_files_of_directories(engine, directory):
+    with writer_hosts(directory) as hosts:
+        host = hosts[0]
+        host.drop_database()
+        uploads = with_files(host, 1)
+        host.settings["app"]["command"][2] = str(uploads / "app.db")
+        host.settings["backup"] = {"dir": str(directory / "backups"), "continuous": True}
+        host.start()
+        wait(host.each, "CREATE TABLE IF NOT EXISTS notes (text TEXT)")
+        host.each("INSERT INTO notes VALUES ('kept')")
+        (uploads / "link").symlink_to("m0")
+        content, moment = (uploads / "m0").read_bytes(), restorable_moment(host)
+        host.each("DELETE FROM notes")
+        (uploads / "m0").unlink()
+        restorable_moment(host)
+        host.cli("restore --yes --at", moment)
+        assert "kept" in host.each("SELECT text FROM notes")
+        assert (uploads / "link").read_bytes() == content
