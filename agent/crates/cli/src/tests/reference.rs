@@ -20,18 +20,14 @@ const COMMON: [&str; 9] = [
     "tenant",
     "ca-file",
 ];
-/// The page says that they go with `--api`.
-const CREDENTIALS: [&str; 4] = ["token", "token-file", "tenant", "ca-file"];
 
 #[test]
 fn the_command_reference_is_current() {
     let mut cli = Cli::command();
     cli.build();
-    let mut text = "\n| Command | Purpose |\n|---|---|\n".to_owned();
-    for command in subcommands(&cli) {
-        let (name, about) = (command.get_name(), command.get_about().unwrap());
-        text += &format!("| [`{name}`](#{name}) | {about} |\n");
-    }
+    let link = |command: &Command| format!("[`{0}`](#{0})", command.get_name());
+    let links = Vec::from_iter(subcommands(&cli).map(link));
+    let mut text = format!("\n{}\n", links.join(", "));
     text.extend(subcommands(&cli).map(|command| section(command, "##")));
     check("commands.md", &text);
 }
@@ -63,39 +59,36 @@ fn section(command: &Command, level: &str) -> String {
     let name = command.get_bin_name().unwrap().replace("basic-agent ", "");
     let about = command.get_long_about().or(command.get_about()).unwrap();
     let usage = command.clone().render_usage().to_string();
-    let mut text = format!("\n{level} `{name}`\n\n{about}\n\n```text\n{usage}\n```\n");
-    let is_setting = |arg: &Arg| {
-        let flag = format!("--{}", arg.get_long().unwrap_or_default());
-        KEYS.iter().any(|key| key.flag() == Some(&flag))
-    };
-    let inherits = name != "run"
-        && command
-            .get_arguments()
-            .any(|arg| arg.get_long() == Some("peer-listen"));
-    if inherits {
-        text += "\nAlso takes the settings flags of [`run`](#run).\n";
+    let mut text = format!("\n{level} `{name}`\n\n{about}\n");
+    // A usage line without arguments says nothing that the heading does not.
+    if command.get_positionals().next().is_some() || usage.contains(" --") {
+        let forms = usage.trim_start_matches("Usage:").lines();
+        text.extend(forms.map(|form| format!("\n`{}`\n", form.trim())));
     }
-    let (common, own): (Vec<_>, Vec<_>) = command
+    let has_settings = (command.get_arguments()).any(|arg| arg.get_long() == Some("peer-listen"));
+    if has_settings {
+        text += "\nAlso takes the flags of the [settings](configuration.md).\n";
+    }
+    let is_described_elsewhere = |long: &str| {
+        let flag = format!("--{long}");
+        // `link invite --config` shares configuration, and takes no file.
+        COMMON.contains(&long) && (name != "link invite" || long != "config")
+            || has_settings && KEYS.iter().any(|key| key.flag() == Some(&flag))
+    };
+    let arguments: String = command
         .get_arguments()
         .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
-        .filter(|arg| !(inherits && is_setting(arg)))
-        .partition(|arg| arg.get_long().is_some_and(|long| COMMON.contains(&long)));
-    if !own.is_empty() {
-        text += "\n| Argument | Meaning |\n|---|---|\n";
-        text.extend(own.into_iter().map(row));
-    }
-    let mut flags: Vec<_> = common.into_iter().filter_map(Arg::get_long).collect();
-    if flags.contains(&"api") && CREDENTIALS.iter().all(|flag| flags.contains(flag)) {
-        flags.retain(|flag| !CREDENTIALS.contains(flag));
-    }
-    if !flags.is_empty() {
-        text += &format!("\nCommon options: `--{}`.\n", flags.join("`, `--"));
+        .filter(|arg| !arg.get_long().is_some_and(is_described_elsewhere))
+        .map(item)
+        .collect();
+    if !arguments.is_empty() {
+        text += &format!("\n{arguments}");
     }
     text.extend(subcommands(command).map(|sub| section(sub, "###")));
     text
 }
 
-fn row(arg: &Arg) -> String {
+fn item(arg: &Arg) -> String {
     let help = arg.get_long_help().or(arg.get_help());
     let mut help = help.map(ToString::to_string).unwrap_or_default();
     if arg.get_action().takes_values() {
@@ -109,7 +102,6 @@ fn row(arg: &Arg) -> String {
         }
     }
     let short = arg.get_short().map(|short| format!("`-{short}`, "));
-    let cells = [format!("{}`{arg}`", short.unwrap_or_default()), help];
-    let cells = cells.map(|cell| cell.replace('|', "\\|").replace('\n', " "));
-    format!("| {} |\n", cells.join(" | "))
+    let (short, help) = (short.unwrap_or_default(), help.replace('\n', " "));
+    format!("- {short}`{arg}`: {help}\n")
 }
