@@ -297,6 +297,15 @@ impl Session for Connection {
 
     async fn promote(&self, _: &Log, lineage: &Lineage) -> Result<()> {
         self.stop_following().await?;
+        if self.engine.is_mariadb {
+            // A copy begins at this position, which omits what the server has logged under an earlier server id.
+            let mut current = Log::default();
+            let position = self.column("SELECT @@gtid_current_pos").await?;
+            gtid::add(&mut current, &position.concat());
+            if !current.covers(&self.observe().await?.logged) {
+                self.forget_position().await?;
+            }
+        }
         self.create_account(lineage).await?;
         self.require(&Confirmation::ByOneOf([].into())).await?;
         self.rows("SET GLOBAL read_only = OFF").await?;
