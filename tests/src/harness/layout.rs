@@ -231,7 +231,8 @@ impl NodeLayout {
 
     /// The file in which the server records request ids, one line per request.
     pub fn counts_file(&self) -> PathBuf {
-        self.directory.join("counts")
+        // The agent would report any other file of the app as not replicated.
+        self.directory.join("counts.log")
     }
 
     /// The agent's data directory.
