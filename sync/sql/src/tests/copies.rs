@@ -26,6 +26,8 @@ pub(super) fn entries_in_a_dump_are_captured_once(server: &Server) {
         reinserts.repeat(12)
     ));
     let dump = nodes[0].snapshot(&["orders"]);
+    // SQLite's clock cannot order inserts within one millisecond, once they share an origin.
+    std::thread::sleep(Duration::from_millis(2));
     // The source captures some later changes together with the dump's, and some after them.
     nodes[0].sql(&format!(
         "{} UPDATE orders SET state = 'done' WHERE id IN (1, 5); DELETE FROM orders WHERE id = 2",
