@@ -131,7 +131,10 @@ def test_a_standby_gets_only_the_linked_data_and_refuses_writes_to_it(site, dire
     a, b = survivors
     write(a, "users/later", {"n": 2})
     wait_value([b], "users/later", {"n": 2})
-    assert 'basic_agent_link_connected{link="dr"} 1' in b.get("/metrics").text
+    # A session can deliver and then yield to a dead carrier that its cluster still counts as alive.
+    for node in survivors:
+        wait_link(node, state="connected", carrier=node.name)
+    wait(lambda: 'basic_agent_link_connected{link="dr"} 1' in b.get("/metrics").text)
 
     a.cli("link remove dr")
     wait_cause(b, "does not know this link")
