@@ -52,12 +52,12 @@ class SeaweedFS:
 class Proxy(ThreadingHTTPServer):
     """`fault(method, path)` may return a status and S3's error code, or block."""
 
-    def __init__(self, storage, tls=None):
-        super().__init__(("127.0.0.1", free_ports()), Forward)
+    def __init__(self, storage, tls=None, address="127.0.0.1"):
+        super().__init__((address, free_ports()), Forward)
         self.storage, self.fault, self.chunks = storage, lambda method, path: None, []
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
-        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
+        self.url = f"{'https' if tls else 'http'}://{address}:{self.server_port}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def close(self):

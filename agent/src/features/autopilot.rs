@@ -52,6 +52,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     tasks.spawn("data safety", safety.clone().run());
     features.monitored.push(safety.clone());
     if let Some(backups) = &backups {
+        backups.include_settings(loaded.clone());
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
         }

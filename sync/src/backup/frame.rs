@@ -196,6 +196,11 @@ impl Frame {
         self.packed.starts_with(&FILES)
     }
 
+    /// Whether a frame whose packed content begins so carries a chunk of the attachment or of the files.
+    pub fn is_app_data(packed: &[u8]) -> bool {
+        packed.starts_with(&ATTACHMENT) || packed.starts_with(&FILES)
+    }
+
     /// The backup's notes, if this frame carries them.
     ///
     /// # Errors

@@ -66,4 +66,7 @@ pub struct BackupNotes {
     pub directories: Vec<String>,
     /// What it lacks, in words.
     pub omitted: Vec<String>,
+    /// Its node's settings and secrets, as JSON. Only an encrypted, scheduled backup has them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<String>,
 }

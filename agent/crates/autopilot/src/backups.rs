@@ -10,7 +10,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
 use basic_agent_api_types::finding::{Code, Finding};
-use basic_agent_config::{BackupConfig, Config, OffsiteConfig};
+use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_http::retry::RetryPolicy;
@@ -48,6 +48,7 @@ pub struct Backups {
     replica: Handle,
     database: Option<Database>,
     directories: OnceLock<Directories>,
+    settings: OnceLock<watch::Receiver<Loaded>>,
     continuous: OnceLock<Arc<Continuous>>,
     is_witness: bool,
     history: watch::Sender<History>,
@@ -119,6 +120,7 @@ impl Backups {
             replica,
             database,
             directories: OnceLock::new(),
+            settings: OnceLock::new(),
             continuous: OnceLock::new(),
             is_witness: config.node.is_witness(),
             history: watch::Sender::default(),
@@ -128,6 +130,13 @@ impl Backups {
     /// Adds the replicated directories to the backups.
     pub fn include(&self, directories: Directories) {
         self.directories.get_or_init(|| directories);
+    }
+
+    /// Adds this node's settings and secrets to the backups, if those are encrypted.
+    pub fn include_settings(&self, settings: watch::Receiver<Loaded>) {
+        if self.config.key_file.is_some() && !self.is_witness {
+            self.settings.get_or_init(|| settings);
+        }
     }
 
     /// Adds the continuous backup to the reports and the findings.
@@ -256,12 +265,11 @@ impl Backups {
     fn contents(&self, rows: Option<basic_sql::Backup>) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.get().map(Directories::archive);
-        Ok(Contents::new(
-            documents,
-            rows,
-            files.transpose()?,
-            self.is_witness,
-        ))
+        let mut contents = Contents::new(documents, rows, files.transpose()?, self.is_witness);
+        if let Some(loaded) = self.settings.get().map(|it| it.borrow().clone()) {
+            contents.add_settings(&loaded);
+        }
+        Ok(contents)
     }
 }
 

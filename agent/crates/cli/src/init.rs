@@ -7,17 +7,17 @@ use basic_membership::Identity;
 use clap::Args;
 use serde_json::json;
 
-use super::CliError;
-use super::detect::{self, Chores, Request, Undo};
+use super::backup::RecoveryArgs;
+use super::detect::{self, Chores, Origin, Request, Undo};
 use super::output::Output;
 use super::preflight;
 use super::service::{self, Service};
 use super::settings::{SettingsArgs, command_flag};
 use super::setup::{self, NewNode, SetupError};
 use super::token::token_of;
+use super::{CliError, block_on};
 use basic_agent_config::{FlagValue, PeerSecret, SecretError, write_secret};
 use basic_agent_control::keys::KeyFile;
-use basic_agent_wiring::choices::Choices;
 use basic_agent_wiring::{database, primary};
 use basic_sql::Topology;
 
@@ -35,10 +35,10 @@ pub(super) struct SetupArgs {
     /// It shows what it found, and asks before it changes anything. Other flags override what is found. With
     /// --service, it also takes over the units of the app and its database server. `--database none` says that the app
     /// has no database to replicate.
-    #[arg(long)]
+    #[arg(long, group = "planned")]
     pub(super) detect: bool,
-    /// With --detect, do not ask.
-    #[arg(long, requires = "detect")]
+    /// With --detect or --recover, do not ask.
+    #[arg(long, requires = "planned")]
     yes: bool,
     /// Replace an existing configuration file; with `join`, also allow the id of a live node. Data, identity and
     /// secret are never replaced.
@@ -71,6 +71,8 @@ pub(super) struct Prepared {
 pub(super) struct Init {
     #[command(flatten)]
     setup: SetupArgs,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
 }
 
 impl SetupArgs {
@@ -106,12 +108,12 @@ impl SetupArgs {
             .transpose()
     }
 
-    /// Plans and checks a node with these flags. `cluster` has the choices for `join --detect`.
+    /// Plans and checks a node with these flags. `origin` matters only with an `undo`.
     pub(super) fn prepare(
         &self,
         file: PathBuf,
         mut flags: Vec<FlagValue>,
-        (undo, cluster): (Option<Undo>, Option<Choices>),
+        (undo, origin): (Option<Undo>, Origin),
         output: &mut Output,
     ) -> Result<Prepared, CliError> {
         flags.extend(
@@ -127,7 +129,7 @@ impl SetupArgs {
             is_service: self.service,
             is_confirmed: self.yes,
             checks: !self.no_check,
-            cluster,
+            origin,
         };
         let (node, chores) = detect::prepare(request, undo, output)?;
         self.prepared(node, Some(chores))
@@ -172,17 +174,21 @@ impl SetupArgs {
 impl Init {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
         let file = self.setup.file()?;
-        let undo = self.setup.begin(&file)?;
+        let undo = match self.recovery.is_given() {
+            true => Some(Undo::open(&file, self.setup.service)?),
+            false => self.setup.begin(&file)?,
+        };
         if file.exists() && !self.setup.force {
             return Err(SetupError::FileExists { path: file }.into());
         }
+        let flags = self.setup.flags();
+        let recovery = block_on(self.recovery.open(&flags, output))?;
+        let origin = recovery.map_or(Origin::App, |it| Origin::Backup(it.into()));
         let Prepared {
             node,
             service,
             chores,
-        } = self
-            .setup
-            .prepare(file, self.setup.flags(), (undo, None), output)?;
+        } = self.setup.prepare(file, flags, (undo, origin), output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured = configured.transpose().map_err(SetupError::Name)?;
@@ -214,7 +220,8 @@ impl Init {
         let token = token_of(config, secret)?.expose();
         let run = self.setup.run_command(node);
         let service = if self.setup.service { " --service" } else { "" };
-        let (detect, address, same_flags) = match self.setup.detect {
+        let is_planned = self.setup.detect || self.recovery.is_given();
+        let (detect, address, same_flags) = match is_planned {
             true => (" --detect", "", ""),
             false => (
                 "",
@@ -247,7 +254,7 @@ impl Init {
             config.node.cluster,
             node.file.display()
         ));
-        if !self.setup.detect {
+        if !is_planned {
             output.remark(format_args!("database: {database}"));
         }
         if !self.setup.service {

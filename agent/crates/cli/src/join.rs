@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::CliError;
 use super::block_on;
+use super::detect::Origin;
 use super::init::{Prepared, SetupArgs};
 use super::output::Output;
 use super::service::Service;
@@ -85,12 +86,11 @@ impl Join {
             self.setup.check(kept(file, &flags, &token)?, output)?
         } else if self.setup.detect {
             let flags = with_seeds(with_own_address(flags, &token), &token);
-            let choices = choices_of(&flags, &token)?;
-            self.setup
-                .prepare(file, flags, (undo, Some(choices)), output)?
+            let origin = Origin::Cluster(choices_of(&flags, &token)?.into());
+            self.setup.prepare(file, flags, (undo, origin), output)?
         } else {
             self.setup
-                .prepare(file, with_seeds(flags, &token), (None, None), output)?
+                .prepare(file, with_seeds(flags, &token), (None, Origin::App), output)?
         };
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());

@@ -107,7 +107,8 @@ enum Command {
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
-    /// Set up the first node of a cluster and print a join token; --detect finds the settings.
+    /// Set up the first node of a cluster and print a join token; --detect finds the settings, and --recover
+    /// takes them from a backup, with the data.
     Init(init::Init),
     /// Set up another node with a join token, or rejoin after removal.
     Join(join::Join),

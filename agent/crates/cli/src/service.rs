@@ -106,6 +106,9 @@ impl Service {
         {
             writable.insert(nearest(path)?);
         }
+        if let Some(directory) = &loaded.config.backup.dir {
+            writable.insert(nearest(directory)?);
+        }
         let needs_root = server.is_some()
             || application.user.is_some()
             || application.unit.is_some()

@@ -1,6 +1,6 @@
-//! Gives `join --detect` a member's settings, so that the new node can take the same.
+//! A member's settings, for a new node to take the same: by `join --detect`, or from a backup by `init --recover`.
 //!
-//! The response holds secrets. The caller has the cluster's, and so could get all of its data anyway.
+//! They hold secrets. The caller has the cluster's secret or the backup key, and so could get all data anyway.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basic_agent_config::Loaded;
+use basic_agent_config::{KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_inspect::installation::Installation;
 use basic_agent_peer::Connector;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use toml_edit::{DocumentMut, Item, Table};
 
 const METHOD: &str = "setup.choices.1";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +39,10 @@ pub struct Choices {
     pub digests: BTreeMap<PathBuf, String>,
     /// The [`identity`] of each replicated directory and database.
     pub identities: Vec<String>,
+    /// The content of the [`named_files`], by their paths in the settings. A joining node gets only those of `[backup]`.
+    pub files: BTreeMap<String, String>,
+    /// The cluster's keys, as in the data directory. Only a backup has them.
+    pub keys: Option<String>,
 }
 
 /// Serves this node's choices.
@@ -45,7 +50,7 @@ pub fn serve(rpc: &Rpc, settings: watch::Receiver<Loaded>) {
     rpc.handle(METHOD, move |()| {
         let loaded = settings.borrow().clone();
         async move {
-            let read = spawn_blocking(move || read(&loaded)).await;
+            let read = spawn_blocking(move || read(&loaded, |table| table == "backup")).await;
             let read = read.map_err(io::Error::from).and_then(|read| read);
             read.map_err(|error| error.to_string())
         }
@@ -60,6 +65,30 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Choic
     timeout(TIMEOUT, rpc::call_at(connector, address, METHOD, &())).await?
 }
 
+/// What a backup needs to set this node up again. Blocks.
+///
+/// # Errors
+/// If a file of the data directory, the database's password or the app's variables cannot be read.
+pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
+    let keys = fs::read_to_string(loaded.config.node.data_dir.join(KEYS_FILE_NAME))?;
+    Ok(Choices {
+        keys: Some(keys),
+        // A restored disk may have the same.
+        identities: Vec::new(),
+        ..read(loaded, |table| table != "peer")?
+    })
+}
+
+/// The settings in a table, and in those below it, that name a key, a certificate or another secret.
+pub fn named_files(table: &mut Table) -> Vec<&mut Item> {
+    let named = table.iter_mut().flat_map(|(key, item)| match item {
+        Item::Table(table) => named_files(table),
+        _ if key.ends_with("_file") && key != "pid_file" || key.starts_with("tls_") => vec![item],
+        _ => Vec::new(),
+    });
+    named.collect()
+}
+
 /// A hash of a file's content.
 pub fn digest(path: &Path) -> Option<String> {
     Some(blake3::hash(&fs::read(path).ok()?).to_string())
@@ -72,15 +101,27 @@ pub fn identity(path: &Path) -> Option<String> {
     Some(format!("{}/{}/{}", boot.trim(), file.dev(), file.ino()))
 }
 
-fn read(loaded: &Loaded) -> io::Result<Choices> {
+fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     let (config, application) = (&loaded.config, loaded.application());
     let content = |path: &Option<PathBuf>| path.as_ref().map(fs::read_to_string).transpose();
     let installation = Installation::read(&config.node.data_dir)?;
     let files = installation.configuration.iter();
     let database = crate::primary::settings(config, "").map(|primary| primary.data_dir);
     let data = application.directories.values().chain(&database);
+    let settings = loaded.to_file();
+    // The parser's message would quote the text.
+    let invalid = |_| io::Error::other("the settings cannot be written as a file");
+    let mut tables = settings.parse::<DocumentMut>().map_err(invalid)?;
+    tables.retain(|name, _| has_files(name));
+    // The new node reports a file that it gets no copy of.
+    let copy = |item: &mut Item| {
+        let path = item.as_str()?;
+        Some((path.to_owned(), fs::read_to_string(path).ok()?))
+    };
     Ok(Choices {
-        settings: loaded.to_file(),
+        settings,
+        files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
+        keys: None,
         password: content(&config.database.password_file)?,
         environment: content(&application.environment_file)?,
         digests: files

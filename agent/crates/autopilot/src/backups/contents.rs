@@ -5,12 +5,16 @@ use std::time::SystemTime;
 
 use basic_agent_api_types::millis;
 use basic_agent_api_types::restore::BackupNotes;
+use basic_agent_config::Loaded;
+use basic_agent_wiring::choices;
 use basic_directories::Archive;
 use basic_sync::backup::Backup;
 use tokio_util::bytes::Bytes;
 
 /// The omissions that a backup lists.
 const OMITTED_MAX: usize = 200;
+/// The notes are one frame.
+const SETTINGS_BYTES_MAX: usize = 1 << 20;
 
 /// An unencrypted backup in progress: the database, the files, the notes, and then the documents.
 pub struct Contents {
@@ -39,6 +43,21 @@ impl Contents {
             files,
             notes,
         }
+    }
+
+    /// Adds the node's settings, with its secrets, so the backup must be encrypted.
+    pub(super) fn add_settings(&mut self, loaded: &Loaded) {
+        let read = choices::for_recovery(loaded).and_then(|it| Ok(serde_json::to_string(&it)?));
+        let omission = match read {
+            Ok(settings) if settings.len() <= SETTINGS_BYTES_MAX => {
+                self.notes.settings = Some(settings);
+                None
+            }
+            Ok(_) => Some("with the files that they name, they exceed 1 MiB".to_owned()),
+            Err(error) => Some(error.to_string()),
+        };
+        (self.notes.omitted).extend(omission.map(|cause| format!("the settings: {cause}")));
+        self.needs_notes = true;
     }
 
     /// The next bytes, or `None` after the end. Blocks.

@@ -2,9 +2,10 @@
 
 use std::io::{self, Write};
 
-use basic_sync::backup::Sealer;
+use basic_sync::backup::{Frame, Sealer};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::index::Tag;
 use super::{CONCURRENCY, Repository, Result, Summary};
 
 impl Repository {
@@ -15,12 +16,33 @@ impl Repository {
     pub async fn download(
         &self,
         name: &str,
+        file: impl Write,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<()> {
+        self.download_frames(name, |_| true, file, progress).await
+    }
+
+    /// The same without the database and the files.
+    ///
+    /// # Errors
+    /// If the storage fails, or an object is missing or corrupt.
+    pub async fn download_documents(&self, name: &str, file: impl Write) -> Result<()> {
+        let is_wanted = |tag: Tag| !Frame::is_app_data(&tag.0);
+        self.download_frames(name, is_wanted, file, |_, _| {}).await
+    }
+
+    async fn download_frames(
+        &self,
+        name: &str,
+        is_wanted: fn(Tag) -> bool,
         mut file: impl Write,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<()> {
         let summary: Summary = self.get_json(&format!("backups/{name}")).await?;
+        let mut index = self.index(&summary).await?;
+        index.retain(|(tag, _)| is_wanted(*tag));
         let mut frames =
-            stream::iter(self.index(&summary).await?)
+            stream::iter(index)
                 .map(|(tag, id)| async move {
                     self.get(&id.object()).await.map(|chunk| tag.frame(chunk))
                 })

@@ -31,6 +31,8 @@ pub(crate) struct Backup {
 enum Action {
     /// List this node's scheduled backups.
     List(List),
+    /// Print the key with which `init --recover` reaches and decrypts the backups. Needs no agent.
+    RecoveryKey(super::recovery_key::Print),
     /// Let another cluster store its backups under an off-site prefix, after the one that owned it was lost. Deletes no backup.
     Release(Release),
     /// Read a whole backup, verify its checksums and summarise its contents. Needs no agent.
@@ -74,6 +76,7 @@ impl Backup {
     ) -> Result<(), CliError> {
         match self.action {
             Some(Action::List(list)) => list.execute(environment, output),
+            Some(Action::RecoveryKey(print)) => print.execute(environment, output),
             Some(Action::Release(release)) => release.execute(environment, output),
             Some(Action::Verify(verify)) => block_on(verify.execute(environment, output)),
             None => {

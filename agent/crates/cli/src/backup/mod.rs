@@ -15,6 +15,8 @@ mod key;
 mod moment;
 mod operation;
 mod preflight;
+mod recovery;
+mod recovery_key;
 mod restore;
 mod rollback;
 mod sides;
@@ -25,4 +27,5 @@ mod verify;
 
 pub(super) use command::Backup;
 pub use error::ArchiveError;
+pub(super) use recovery::{Recovery, RecoveryArgs};
 pub(super) use restore::Restore;

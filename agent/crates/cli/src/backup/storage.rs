@@ -187,7 +187,7 @@ impl Settings<'_> {
 }
 
 /// An unreadable backup may be the newest, and an older one must not take its place unnoticed.
-async fn newest(repository: &Repository, url: &StorageUrl) -> Result<String, CliError> {
+pub(super) async fn newest(repository: &Repository, url: &StorageUrl) -> Result<String, CliError> {
     let catalog = repository.catalog().await.map_err(unusable)?;
     match (
         catalog.unreadable.first(),
@@ -202,7 +202,7 @@ async fn newest(repository: &Repository, url: &StorageUrl) -> Result<String, Cli
 }
 
 /// A prefix may contain `/backups/` too, but does not end in a time as `NODE-20260301T020000Z` does.
-fn split_name(text: &str) -> (&str, Option<&str>) {
+pub(super) fn split_name(text: &str) -> (&str, Option<&str>) {
     let is_name = |name: &str| {
         let time = name.rsplit('-').next().unwrap_or_default();
         !name.contains('/') && time.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z"

@@ -5,6 +5,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::{Path, PathBuf};
 
+use basic_agent_autopilot::continuous::Location;
 use basic_agent_config::Loaded;
 use basic_agent_inspect::coverage::Inspector;
 use basic_agent_inspect::installation::Installation;
@@ -14,13 +15,14 @@ use basic_membership::replace::replace;
 
 use super::plan::Plan;
 use super::undo::{Undo, line};
-use super::{DetectError, Request, Result, about, launch, refuse, units, verify};
+use super::{DetectError, Origin, Request, Result, about, launch, refuse, restore, units, verify};
+use crate::backup::Recovery;
 use crate::output::{Output, shown};
 use crate::service::{self, Service};
 use crate::settings::sqlite_file;
 use crate::setup::{NewNode, quoted};
 use crate::takeover::Takeover;
-use crate::{CliError, preflight};
+use crate::{CliError, block_on, preflight};
 
 /// A confirmed plan that is being carried out.
 pub(crate) struct Chores {
@@ -30,19 +32,20 @@ pub(crate) struct Chores {
     app_units: Vec<String>,
     takeover: Takeover,
     is_first: bool,
+    recovery: Option<Box<Recovery>>,
 }
 
 impl Chores {
     /// Makes the changes that leave the app running.
     pub(super) fn begin(
-        request: &Request,
+        request: Request,
         mut plan: Plan,
         node: &NewNode,
         undo: Undo,
         output: &mut Output,
     ) -> Result<Self> {
         let (config, application) = (&node.loaded.config, node.loaded.application());
-        let is_first = request.cluster.is_none();
+        let is_first = matches!(request.origin, Origin::App);
         for left in Inspector::new(config, application)
             .inspect()
             .unwrap_or_default()
@@ -84,17 +87,29 @@ impl Chores {
                 ));
             }
         }
+        if let Some(recovery) = request.recovery() {
+            if let Some(unit) = (app_units.iter().chain(&plan.server_units)).next()
+                && !request.is_service
+            {
+                let what = format!("{unit} must not run during the recovery");
+                return Err(refuse(what, "give --service"));
+            }
+            if keeps_place(recovery, node) {
+                block_on(recovery.require_silence())?;
+            }
+        }
         let mut this = Self {
             plan,
             undo,
             app_units,
             takeover,
             is_first,
+            recovery: None,
         };
         if request.checks {
             preflight::check_ports(&node.loaded, output)?;
         }
-        this.confirm(request, node, output)?;
+        this.confirm(&request, node, output)?;
 
         this.write_files(node)?;
         if let Some(account) = &this.plan.account {
@@ -103,6 +118,9 @@ impl Chores {
         if request.checks {
             preflight::check_paths(&node.loaded, output)?;
             verify::database(&node.loaded, is_first, output)?;
+        }
+        if let Origin::Backup(recovery) = request.origin {
+            this.recovery = Some(recovery);
         }
         Ok(this)
     }
@@ -116,7 +134,7 @@ impl Chores {
                 it.name
             )
         }));
-        let when = if request.is_service {
+        let when = if request.is_service || request.recovery().is_some() {
             ""
         } else {
             " when the agent first starts"
@@ -146,6 +164,19 @@ impl Chores {
             steps.push(format!(
                 "save this host's own database{when}, and copy the cluster's"
             ));
+        }
+        if let Some(recovery) = request.recovery() {
+            let server = node.loaded.config.database.primary().into_iter();
+            steps.extend(server.map(|it| format!("set {} aside", it.data_dir.display())));
+            steps.push(format!("restore {}", recovery.backup.display()));
+            let moment = recovery.moment.iter();
+            steps.extend(moment.map(|it| format!("take the database and the files as of {it}")));
+            if keeps_place(recovery, node) {
+                let place = &recovery.location;
+                steps.push(format!(
+                    "store backups in {place}, in the lost cluster's stead"
+                ));
+            }
         }
         if request.is_service {
             steps.push("enable and start basic-agent.service".to_owned());
@@ -232,6 +263,7 @@ impl Chores {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let Some(service) = service else {
+            self.recover(node, output)?;
             return Ok(self.leave_to_operator(output)?);
         };
         let app = node.loaded.application().unit.as_deref();
@@ -248,9 +280,7 @@ impl Chores {
         }
         if self.is_first {
             for process in std::mem::take(&mut self.takeover.processes) {
-                self.undo.push(relaunch(&process))?;
-                crate::takeover::stop(&process)
-                    .map_err(|error| DetectError::Failed(error.to_string()))?;
+                stop(&process, &mut self.undo)?;
             }
         }
         for (unit, is_required) in servers {
@@ -259,6 +289,7 @@ impl Chores {
         self.takeover
             .write(&self.plan.data_dir)
             .map_err(about(&self.plan.data_dir))?;
+        self.recover(node, output)?;
         self.undo.push(uninstall(node)?)?;
         service.install(output)?;
         output.remark("starting the service; `journalctl -u basic-agent` has its log");
@@ -274,6 +305,24 @@ impl Chores {
             verify::service(&node.loaded, None)?;
         }
         output.remark("the node is ready; check the cluster with `basic-agent status`");
+        Ok(())
+    }
+
+    /// With `--recover`, fills the node. That does the work for the first start too.
+    fn recover(&mut self, node: &NewNode, output: &mut Output) -> Result<()> {
+        let Some(recovery) = self.recovery.take() else {
+            return Ok(());
+        };
+        let mut takeover = std::mem::take(&mut self.takeover);
+        for process in std::mem::take(&mut takeover.processes) {
+            stop(&process, &mut self.undo)?;
+        }
+        let data_dir = &self.plan.data_dir;
+        takeover.write(data_dir).map_err(about(data_dir))?;
+        restore::run(&recovery, node, &mut self.undo, output)?;
+        if keeps_place(&recovery, node) {
+            block_on(recovery.release())?;
+        }
         Ok(())
     }
 
@@ -295,6 +344,17 @@ impl Chores {
         }
         self.undo.commit()
     }
+}
+
+/// Whether the new cluster stores its backups where it was recovered from.
+fn keeps_place(recovery: &Recovery, node: &NewNode) -> bool {
+    let own = Location::of(&node.loaded.config, &node.loaded.application().offsite);
+    own.is_some_and(|own| own.to_string() == recovery.location.to_string())
+}
+
+fn stop(process: &Process, undo: &mut Undo) -> Result<()> {
+    undo.push(relaunch(process))?;
+    crate::takeover::stop(process).map_err(|error| DetectError::Failed(error.to_string()))
 }
 
 /// The command that removes the service, and what the agent has added to the database.

@@ -1,10 +1,13 @@
-//! `join --detect`: takes the cluster's settings, and fits them to this host.
+//! `join --detect` and `init --recover`: take the cluster's settings, and fit them to this host.
 
 use std::collections::BTreeMap;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use basic_agent_autopilot::process::is_executable;
+use basic_agent_config::KEYS_FILE_NAME;
 use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::names::file_name;
 use basic_agent_inspect::roots::Account;
 use basic_agent_inspect::service::Server;
 use basic_agent_inspect::sockets;
@@ -36,7 +39,8 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
             "join without --detect",
         ));
     }
-    copy_settings(&mut plan, choices)?;
+    copy_settings(&mut plan, choices, request.recovery().is_some())?;
+    copy_files(&mut plan, choices)?;
     let client = request.client(plan.get("app", "url"))?;
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
     let observed = match Observed::of(&client, unit.as_deref()) {
@@ -74,23 +78,42 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     Ok(plan)
 }
 
-fn copy_settings(plan: &mut Plan, choices: &Choices) -> Result<()> {
+fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Result<()> {
     // The parser's message would quote the text, which may hold a password.
     let invalid = |_| DetectError::Failed("the cluster's settings cannot be read".to_owned());
     plan.settings = choices.settings.parse::<DocumentMut>().map_err(invalid)?;
-    plan.settings
-        .retain(|name, item| SHARED_TABLES.contains(&name) && item.is_table());
+    // A directory for backups may be that host's own, and an older agent does not send the key.
+    let shares_backups = plan.get("backup", "url").is_some() && !choices.files.is_empty();
+    plan.settings.retain(|name, item| {
+        let is_shared = SHARED_TABLES.contains(&name) || name == "backup" && shares_backups;
+        item.is_table() && (is_shared || is_recovery)
+    });
+    if is_recovery {
+        if plan.get("peer", "tls_cert").is_some() {
+            plan.note("the lost node had a certificate of its own for other nodes; give a new one with --set peer.tls_cert, tls_key and tls_ca");
+        }
+        plan.settings.remove("peer");
+        plan.table("node").retain(|key, _| key == "cluster");
+    }
     plan.installation = choices.installation.clone();
     for (table, key) in OWN_KEYS {
         plan.table(table).remove(key);
     }
-    let listen = plan.get("proxy", "listen").and_then(|it| it.parse().ok());
-    if let Some(listen) = listen {
-        plan.set(
-            "proxy",
-            "listen",
-            crate::setup::listen_for(listen).to_string(),
-        );
+    for (table, key) in [("proxy", "listen"), ("api", "probe_listen")] {
+        if let Some(listen) = plan.get(table, key).and_then(|it| it.parse().ok()) {
+            plan.set(table, key, crate::setup::listen_for(listen).to_string());
+        }
+    }
+    let api: Option<SocketAddr> = plan.get("api", "listen").and_then(|it| it.parse().ok());
+    if let Some(api) = api.filter(|it| UdpSocket::bind((it.ip(), 0)).is_err()) {
+        plan.set("api", "listen", format!("127.0.0.1:{}", api.port()));
+        plan.note(format!(
+            "this host lacks the API's address {api}, so the API is on loopback; give --api-listen"
+        ));
+    }
+    if let Some(keys) = &choices.keys {
+        let path = plan.data_dir.join(KEYS_FILE_NAME);
+        plan.secrets.push((path, keys.clone()));
     }
     if let Some(password) = &choices.password {
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
@@ -103,6 +126,36 @@ fn copy_settings(plan: &mut Plan, choices: &Choices) -> Result<()> {
             variables.clone(),
         )?;
     }
+    Ok(())
+}
+
+/// Plans a copy in the data directory of each key or certificate that this host lacks.
+fn copy_files(plan: &mut Plan, choices: &Choices) -> Result<()> {
+    let mut settings = std::mem::take(&mut plan.settings);
+    for (table, item) in settings.iter_mut() {
+        for item in (item.as_table_mut().into_iter()).flat_map(choices::named_files) {
+            let named = item.as_str().unwrap_or_default();
+            let (path, own) = (Path::new(named), std::fs::read_to_string(named).ok());
+            let is_planned = plan.secrets.iter().any(|(planned, _)| planned == path);
+            // This host's own certificate may be newer, but the backups need their one key.
+            let is_here =
+                |content| own.is_some() && table != "backup" || own.as_ref() == Some(content);
+            let Some(content) = (choices.files.get(named)).filter(|it| !is_planned && !is_here(it))
+            else {
+                continue;
+            };
+            let name = format!("{}-{}", plan.secrets.len(), file_name(path));
+            let copy = plan.data_dir.join(name);
+            plan.found(
+                "file",
+                copy.display(),
+                format!("a copy of the cluster's {named}"),
+            );
+            *item = toml_edit::value(as_text(&copy)?);
+            plan.secrets.push((copy, content.clone()));
+        }
+    }
+    plan.settings = settings;
     Ok(())
 }
 
@@ -193,7 +246,7 @@ fn directories(plan: &Plan) -> Vec<(String, PathBuf)> {
         .into_iter()
         .flatten()
         .filter_map(|it| it.as_str());
-    let listed = listed.map(|path| (basic_agent_inspect::names::file_name(path.as_ref()), path));
+    let listed = listed.map(|path| (file_name(path.as_ref()), path));
     let named = setting
         .and_then(Item::as_inline_table)
         .into_iter()
@@ -219,7 +272,9 @@ fn follow_database(
     let Some(url) = url.filter(|_| topology != "shared") else {
         return Ok(());
     };
-    plan.set("database", "auto_adopt", true);
+    if request.recovery().is_none() {
+        plan.set("database", "auto_adopt", true);
+    }
     let Some(endpoint) = url.endpoint() else {
         let own = paths.translate(url.sqlite_path().unwrap_or_default().as_ref());
         plan.found(
@@ -273,7 +328,7 @@ fn follow_database(
         plan.server_units = units::of_server(data_dir.unwrap_or_default().as_ref(), None);
         return Ok(());
     }
-    // The account comes with the copy.
+    // The account comes with the copy, or with the server that a recovery creates.
     let server = LocalServer::of(&used)?;
     if let Ok(Some(password)) = url.password() {
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password)?;

@@ -4,9 +4,9 @@
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
 //! - `health`, `launch`, `database`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
-//! - `follow`: for `join`, fits the cluster's settings to this host instead.
+//! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `plan`: what was decided, and why.
-//! - `chores`, `units`, `verify`, `undo`: carry it out.
+//! - `chores`, `units`, `restore`, `verify`, `undo`: carry it out.
 
 mod account;
 mod chores;
@@ -20,6 +20,7 @@ mod launch;
 mod observe;
 mod plan;
 mod recipe;
+mod restore;
 mod server;
 mod undo;
 mod units;
@@ -38,6 +39,7 @@ pub(super) use chores::Chores;
 pub(super) use undo::Undo;
 
 use crate::CliError;
+use crate::backup::Recovery;
 use crate::output::Output;
 use crate::setup::{NewNode, flag};
 use client::Client;
@@ -69,8 +71,17 @@ pub(super) struct Request {
     pub(super) is_service: bool,
     pub(super) is_confirmed: bool,
     pub(super) checks: bool,
-    /// For `join`.
-    pub(super) cluster: Option<Choices>,
+    pub(super) origin: Origin,
+}
+
+/// Where the settings come from.
+pub(super) enum Origin {
+    /// `init`.
+    App,
+    /// `join`.
+    Cluster(Box<Choices>),
+    /// `init --recover`.
+    Backup(Box<Recovery>),
 }
 
 /// Plans the node, asks, and makes the changes that leave the app running.
@@ -79,9 +90,10 @@ pub(super) fn prepare(
     undo: Undo,
     output: &mut Output,
 ) -> Result<(NewNode, Chores), CliError> {
-    let plan = match &request.cluster {
-        Some(choices) => follow::plan(&request, choices)?,
-        None => first_node(&request)?,
+    let plan = match &request.origin {
+        Origin::App => first_node(&request)?,
+        Origin::Cluster(choices) => follow::plan(&request, choices)?,
+        Origin::Backup(recovery) => follow::plan(&request, &recovery.choices)?,
     };
     let mut flags = request.flags.clone();
     // A URL without a user only says which database is meant. The plan has it with the agent's account.
@@ -98,7 +110,7 @@ pub(super) fn prepare(
         Some(&plan.settings.to_string()),
         flags,
     )?;
-    let chores = Chores::begin(&request, plan, &node, undo, output)?;
+    let chores = Chores::begin(request, plan, &node, undo, output)?;
     Ok((node, chores))
 }
 
@@ -191,6 +203,13 @@ fn about(path: &Path) -> impl FnOnce(io::Error) -> DetectError {
 }
 
 impl Request {
+    fn recovery(&self) -> Option<&Recovery> {
+        match &self.origin {
+            Origin::Backup(recovery) => Some(recovery),
+            _ => None,
+        }
+    }
+
     /// What the flags give for a key such as `app.url`.
     fn value(&self, key: &str) -> Option<&str> {
         let named = KEYS

@@ -89,12 +89,15 @@ impl Undo {
 
     /// Runs a command that reads no input. It holds the pipe, so nothing is undone while it runs.
     pub(super) fn run(&self, words: &[&str]) -> Result<()> {
-        let pipe = self.pipe.as_ref().map(PipeWriter::try_clone).transpose();
-        let input = pipe
-            .map_err(about(&self.script))?
-            .map_or_else(Stdio::null, Stdio::from);
+        let input = self.hold().map_err(about(&self.script))?;
         service::run_with(words, input).map_err(CliError::from)?;
         Ok(())
+    }
+
+    /// Nothing is undone while a process has this open.
+    pub(super) fn hold(&self) -> io::Result<Stdio> {
+        let pipe = self.pipe.as_ref().map(PipeWriter::try_clone).transpose()?;
+        Ok(pipe.map_or_else(Stdio::null, Stdio::from))
     }
 
     /// Keeps the changes.

@@ -61,7 +61,8 @@ pub(super) fn service(loaded: &Loaded, front_page_works: Option<bool>) -> Result
         let error = status
             .iter()
             .flat_map(|it| &it.findings)
-            .find(|it| it.is_error());
+            // The node serves without its backups, and `status` reports them.
+            .find(|it| it.is_error() && it.code != Code::BackupFailed);
         let trouble = match (&status, error) {
             (None, _) => "it does not respond".to_owned(),
             (

@@ -1,0 +1,214 @@
+//! `init --recover`: fills the new node before its first start.
+//!
+//! A temporary agent receives the data. It has no app, jobs, sinks or backups, and its proxy is private, so nothing
+//! sees or stores a half-restored state.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use basic_agent_config::Topology;
+use jiff::Timestamp;
+use rustix::process::{Pid, Signal, kill_process};
+use toml_edit::{DocumentMut, table, value};
+
+use super::undo::Undo;
+use super::{DetectError, Result, about};
+use crate::backup::Recovery;
+use crate::output::Output;
+use crate::setup::{NewNode, quoted};
+use crate::{block_on, doctor};
+
+const KEPT_TABLES: [&str; 5] = ["node", "peer", "app", "database", "collections"];
+const KEPT_APP_KEYS: [&str; 3] = ["directories", "ignore", "run_on"];
+/// Without them in its directory, PostgreSQL takes the distribution's.
+const POSTGRES_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The temporary agent. Dropping it stops it.
+struct Loader {
+    child: Child,
+    api: SocketAddr,
+    log: PathBuf,
+}
+
+/// The app and the database server must have been stopped.
+pub(super) fn run(
+    recovery: &Recovery,
+    node: &NewNode,
+    undo: &mut Undo,
+    output: &mut Output,
+) -> Result<()> {
+    let config = &node.loaded.config;
+    let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
+    // The undo script would delete it, with the log and the files that were set aside.
+    undo.push(keep_failed(&config.node.data_dir, &time))?;
+    let server = config.database.primary().map(|it| &it.data_dir);
+    let previous = server.map(|it| set_aside(it, &time, undo, output));
+    let previous = previous.transpose()?.flatten();
+
+    let loader = Loader::start(node, undo)?;
+    for arguments in recovery.restores(config.database.topology == Topology::Shared) {
+        loader.restore(node, &arguments)?;
+    }
+    loader.stop()?;
+    if let Some((server, previous)) = server.zip(previous)
+        && previous.join("PG_VERSION").exists()
+        && !previous.join(POSTGRES_SETTINGS[0]).exists()
+    {
+        for path in POSTGRES_SETTINGS.map(|name| server.join(name)) {
+            fs::remove_file(&path).map_err(about(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Leaves an empty directory, in which the agent creates a server with its account. Returns where the old one is.
+fn set_aside(
+    directory: &Path,
+    time: &str,
+    undo: &mut Undo,
+    output: &mut Output,
+) -> Result<Option<PathBuf>> {
+    let Ok(directory) = directory.canonicalize() else {
+        undo.push(keep_failed(directory, time))?;
+        return Ok(None);
+    };
+    let saved = directory.with_added_extension(format!("before-recovery-{time}"));
+    let (from, to) = (quoted(&saved), quoted(&directory));
+    let failed = keep_failed(&directory, time);
+    undo.push(format!(
+        "if [ -e {from} ]; then {failed}; mv -T {from} {to}; fi"
+    ))?;
+    let moving = || {
+        let old = directory.metadata()?;
+        fs::rename(&directory, &saved)?;
+        fs::create_dir(&directory)?;
+        fs::set_permissions(&directory, old.permissions())?;
+        chown(&directory, Some(old.uid()), Some(old.gid()))
+    };
+    moving().map_err(about(&directory))?;
+    output.remark(format_args!(
+        "this host's own database is now in {}",
+        saved.display()
+    ));
+    Ok(Some(saved))
+}
+
+/// The command that moves a directory away after a failure.
+fn keep_failed(directory: &Path, time: &str) -> String {
+    let kept = quoted(&directory.with_added_extension(format!("failed-{time}")));
+    format!("mv -T {} {kept} && echo kept: {kept}", quoted(directory))
+}
+
+impl Loader {
+    /// Returns once it accepts a restore.
+    fn start(node: &NewNode, undo: &Undo) -> Result<Self> {
+        let data_dir = &node.loaded.config.node.data_dir;
+        let log = data_dir.join("recovery.log");
+        let spawn = || {
+            let ([api, proxy], mut file) = (free_addresses()?, tempfile::NamedTempFile::new()?);
+            file.write_all(settings(node, api, proxy)?.as_bytes())?;
+            // It ends with this process. Until then it holds the pipe, so that nothing is undone under it.
+            let mut agent = without_settings(Command::new("setpriv"));
+            agent.arg("--pdeathsig=TERM").arg(std::env::current_exe()?);
+            agent.args(["run", "--config"]).arg(file.path());
+            let output = fs::File::create(&log)?;
+            agent.stdin(undo.hold()?).stdout(output.try_clone()?);
+            io::Result::Ok((agent.stderr(output).spawn()?, api, file))
+        };
+        let (child, api, _settings) = spawn().map_err(about(&log))?;
+        let (mut this, began) = (Self { child, api, log }, Instant::now());
+        loop {
+            let status = block_on(async { Ok(doctor::status_at(api).await) })?;
+            let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
+            if status.as_ref().is_some_and(is_open) {
+                return Ok(this);
+            } else if began.elapsed() > START_TIMEOUT || !matches!(this.child.try_wait(), Ok(None))
+            {
+                return Err(this.failure("the agent has not become ready"));
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn restore(&self, node: &NewNode, arguments: &[OsString]) -> Result<()> {
+        let running = || {
+            let mut restore = without_settings(Command::new(std::env::current_exe()?));
+            restore.args(["restore", "--api", &self.api.to_string(), "--config"]);
+            // Standard output is for the join token.
+            (restore.arg(&node.file).args(arguments).stdout(io::stderr())).status()
+        };
+        match running().map_err(about(&node.file))?.success() {
+            true => Ok(()),
+            false => Err(self.failure("the restore has failed")),
+        }
+    }
+
+    fn stop(mut self) -> Result<()> {
+        match self.terminate().map_err(about(&self.log))?.success() {
+            true => Ok(()),
+            false => Err(self.failure("the agent has failed to stop")),
+        }
+    }
+
+    fn terminate(&mut self) -> io::Result<std::process::ExitStatus> {
+        if self.child.try_wait()?.is_none() {
+            kill_process(Pid::from_child(&self.child), Signal::TERM)?;
+        }
+        self.child.wait()
+    }
+
+    fn failure(&self, what: &str) -> DetectError {
+        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let is_error = |line: &&str| line.contains("ERROR") || line.starts_with("error");
+        let last = log.lines().rfind(is_error).map(|line| format!(": {line}"));
+        DetectError::Failed(format!(
+            "{what}{}\n  next: correct the cause, and repeat the command. recovery.log in the kept directory has the agent's log",
+            last.unwrap_or_default()
+        ))
+    }
+}
+
+impl Drop for Loader {
+    fn drop(&mut self) {
+        let _ = self.terminate();
+    }
+}
+
+fn settings(node: &NewNode, api: SocketAddr, proxy: SocketAddr) -> io::Result<String> {
+    let settings = node.loaded.to_file().parse::<DocumentMut>();
+    let mut settings = settings.map_err(|_| io::ErrorKind::InvalidData)?;
+    settings.retain(|name, _| KEPT_TABLES.contains(&name));
+    if let Some(app) = settings.get_mut("app").and_then(|it| it.as_table_mut()) {
+        app.retain(|key, _| KEPT_APP_KEYS.contains(&key));
+    }
+    for (name, address) in [("api", api), ("proxy", proxy)] {
+        settings[name] = table();
+        settings[name]["listen"] = value(address.to_string());
+    }
+    Ok(settings.to_string())
+}
+
+/// The variables of this shell must not override the file.
+fn without_settings(mut command: Command) -> Command {
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"BASIC_AGENT_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+fn free_addresses() -> io::Result<[SocketAddr; 2]> {
+    let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+    let (one, other) = (bind()?, bind()?);
+    Ok([one.local_addr()?, other.local_addr()?])
+}
