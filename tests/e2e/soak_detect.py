@@ -93,7 +93,8 @@ def wait_well(machines):
 
     def well():
         for machine in machines:
-            assert report(machine, "status")["findings"] == []
+            findings = report(machine, "status")["findings"]
+            assert findings == [], findings
             standbys = report(machine, "database writer")["failover"]["standbys"]
             assert len(standbys) == len(machines) - 1
 

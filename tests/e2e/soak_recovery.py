@@ -45,10 +45,10 @@ def mounts():
 
 
 @pytest.fixture
-def endpoint(switch, directory):
+def endpoint(switch, root, engine):
     with closing(attach(switch, "storage", "10.0.0.254")) as network:
         with network:
-            storage = SeaweedFS(directory / "seaweedfs")
+            storage = SeaweedFS(root / f"seaweedfs-{engine}")
             proxy = Proxy(storage, address="10.0.0.254")
         with closing(storage), closing(proxy):
             yield proxy.url
@@ -124,7 +124,7 @@ class History:
 
 
 def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpoint):
-    *old, first_new, second_new, last = machines = boot(6)
+    *old, first_new, second_new, third_new, last = machines = boot(7)
     parallel(lambda it: install(it, engine, creates_database=it is old[0]), machines)
     old[0].sh(f"""cd /etc/basic-agent; umask 077; openssl rand -hex 32 >backup.key
         printf 'aws_access_key_id = %s\\naws_secret_access_key = %s' {ACCESS_KEY} {SECRET} >s3""")
@@ -139,8 +139,8 @@ def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpo
         basic-agent config set web/app.env /run/env --secret""")
     key = old[0].sh(f"basic-agent backup recovery-key --config {CONFIG}")
 
-    history, shared = History(), time.time()
-    with repeating(lambda: history.add(old[len(history.sent) % 3])) as progress:
+    history, shared, before = History(), time.time(), None
+    with repeating(lambda: before or history.add(old[len(history.sent) % 3])) as progress:
         for _ in range(2):
             writer = wait_writer(old, "ledger")
             drop_in(writer, "basic-agent", "Restart=no")
@@ -148,6 +148,8 @@ def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpo
             wait_writer([machine for machine in old if machine is not writer], "ledger")
             progress()
             writer.sh("systemctl start basic-agent")
+            # SQLite's unacknowledged commits are saved, and reported until they are deleted.
+            writer.sh("rm -f /srv/ledger/ledger.db.saved-*")
             wait_well(old)
         writer = wait_writer(old, "ledger")
         taken = lambda: report(writer, "backup list")["last_success"]  # noqa: E731
@@ -172,17 +174,19 @@ def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpo
         assert first_new.sh(shell) == "7MB\n"
 
     # The new cluster is redundant and backed up again, with the same key.
-    join(second_new, token)
-    wait_well([first_new, second_new])
-    later = History(first=1_000_000)
-    with repeating(lambda: later.add(second_new)) as progress:
+    new = [first_new, second_new, third_new]
+    for machine in new[1:]:
+        join(machine, token)
+    wait_well(new)
+    later, lost = History(first=1_000_000), None
+    with repeating(lambda: lost or later.add(second_new)) as progress:
         progress()
         loaded = time.time()
         wait(lambda: restorable_until(first_new) > loaded + 5)
         progress()
         lost = time.time()
-        first_new.destroy()
-    second_new.destroy()
+        for machine in new:
+            machine.destroy()
     _, newest = recover(last, key)
     print(f"{engine}: the last {lost - newest:.1f} s were lost with all hosts")
     later.check(last, newest, lost)

@@ -144,7 +144,9 @@ fn copy_files(plan: &mut Plan, choices: &Choices) -> Result<()> {
             else {
                 continue;
             };
-            let name = format!("{}-{}", plan.secrets.len(), file_name(path));
+            // It may be a numbered copy already.
+            let name = file_name(path).trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
+            let name = format!("{}-{name}", plan.secrets.len());
             let copy = plan.data_dir.join(name);
             plan.found(
                 "file",
@@ -272,9 +274,8 @@ fn follow_database(
     let Some(url) = url.filter(|_| topology != "shared") else {
         return Ok(());
     };
-    if request.recovery().is_none() {
-        plan.set("database", "auto_adopt", true);
-    }
+    // A recovered node has the only copy.
+    plan.set("database", "auto_adopt", request.recovery().is_none());
     let Some(endpoint) = url.endpoint() else {
         let own = paths.translate(url.sqlite_path().unwrap_or_default().as_ref());
         plan.found(
