@@ -424,3 +424,23 @@ def test_an_imported_server(managed):
             load(statement)
     managed.wait_redundant(pair)
     managed.wait_items(pair, apple=1, pear=2)
+
+
+@mysql_family
+def test_a_server_that_was_killed_during_its_shutdown_starts_again(managed):
+    """It had marked its binary log as closed, and InnoDB had not yet written a commit."""
+    managed.start(*ITEMS)
+    writer, other, _ = managed.roles()
+    waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE '%semi-sync ACK%'"
+    own = writer.own().db
+    with ThreadPoolExecutor(1) as pool, own.session() as execute, managed.isolating(writer):
+        pool.submit(execute, "INSERT INTO items (name) VALUES ('plum')")
+        wait(lambda: own.column(waiting)[0])
+        writer.kill()
+    with max(writer.data_dir.glob("basic-agent-log.0*")).open("r+b") as log:
+        log.seek(21)
+        log.write(b"\0")
+    wait_writes(other, 7)
+    writer.start()
+    managed.wait_redundant()
+    managed.wait_rows("SELECT amount FROM items WHERE name = 'pear'", [(7,)])

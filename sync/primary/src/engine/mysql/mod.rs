@@ -6,6 +6,7 @@
 mod accounts;
 mod continuous;
 mod copy;
+mod crash;
 mod gtid;
 mod relay_log;
 mod restore;
@@ -303,6 +304,9 @@ impl Engine for Mysql {
             .try_for_each(|name| self.directory.remove(name))?;
         // MariaDB does not sync it, and ignores the whole relay log if it names a deleted file.
         self.directory.remove(relay_log::INFO)?;
+        if self.is_mariadb && self.directory.join(TEMPORARY_FILE).exists() {
+            crash::mark_log_in_use(&self.directory)?;
+        }
         let server = (self.server_in(&self.directory, start.node))
             .option("port", start.port)
             .option(
