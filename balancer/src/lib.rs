@@ -14,6 +14,7 @@
 //! - `routes.rs`: per-path rules. Pure.
 //! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they
 //!   are replicated.
+//! - [`ErrorPage`] (`error_page.rs`): what browsers see of a failure, and the maintenance switch.
 //! - [`RequestTracer`] (`spans.rs`): receives the sampled requests.
 //! - `http1/`: a strict HTTP/1 parser. Pure.
 //! - [`probe`]: active HTTP health checks of one app.
@@ -29,6 +30,7 @@ mod balancer;
 mod config;
 mod endpoint;
 mod error;
+mod error_page;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gate;
@@ -59,6 +61,7 @@ pub use config::{Config, EjectionConfig, OutlierConfig, OverloadConfig};
 pub use config::{PoolConfig, ProxyConfig, RetryConfig, StallConfig, Timeouts};
 pub use endpoint::{Admission, Endpoint, EndpointId, Refusal};
 pub use error::{BindError, StartError};
+pub use error_page::ErrorPage;
 pub use gate::{ChangeFlag, GateFuture, ResponseGate, WriteGate, WritePermit};
 pub use health::EjectionReason;
 pub use preference::{Preference, UnknownPreference};

@@ -3,28 +3,45 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 /// The TLS configuration for client connections. Clones share it, and a replacement applies to all
 /// new connections.
 #[derive(Clone)]
-pub struct ServerTls(Arc<ArcSwap<ServerConfig>>);
+pub struct ServerTls {
+    config: Arc<ArcSwap<ServerConfig>>,
+    certificate: Arc<ArcSwapOption<CertificateDer<'static>>>,
+}
 
 impl ServerTls {
     /// Uses `config`, overriding only its ALPN protocols.
     pub fn new(config: ServerConfig) -> Self {
-        Self(Arc::new(ArcSwap::from_pointee(with_protocols(config))))
+        Self {
+            config: Arc::new(ArcSwap::from_pointee(with_protocols(config))),
+            certificate: Arc::default(),
+        }
     }
 
     /// Replaces the configuration.
     pub fn replace(&self, config: ServerConfig) {
-        self.0.store(Arc::new(with_protocols(config)));
+        self.config.store(Arc::new(with_protocols(config)));
     }
 
     /// The configuration for new connections.
     pub fn current(&self) -> Arc<ServerConfig> {
-        self.0.load_full()
+        self.config.load_full()
+    }
+
+    /// Records which certificate the configuration presents, because rustls does not tell.
+    pub fn set_certificate(&self, certificate: Option<CertificateDer<'static>>) {
+        self.certificate.store(certificate.map(Arc::new));
+    }
+
+    /// The certificate that was recorded last.
+    pub fn certificate(&self) -> Option<Arc<CertificateDer<'static>>> {
+        self.certificate.load_full()
     }
 }
 

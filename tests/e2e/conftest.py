@@ -11,6 +11,7 @@ import pytest
 
 pytest.register_assert_rewrite(
     "applications",
+    "authority",
     "dashboard",
     "differential",
     "django_app",
@@ -26,6 +27,7 @@ pytest.register_assert_rewrite(
 )
 
 import engines  # noqa: E402
+from authority import Authority  # noqa: E402
 from hosts import Hosts  # noqa: E402
 from machines import Machine  # noqa: E402
 from managed import ManagedHosts  # noqa: E402
@@ -177,3 +179,10 @@ def agents(directory):
     yield nodes
     for node in nodes:
         node.kill()
+
+
+@pytest.fixture
+def authority(agents, directory):
+    """A certificate authority for `agents` that is not started yet."""
+    with Authority(directory, agents) as authority:
+        yield authority

@@ -9,6 +9,7 @@
 pub(crate) mod core;
 mod open;
 mod signals;
+pub(crate) mod site;
 mod start;
 mod traffic;
 pub(crate) mod writer;
@@ -72,7 +73,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let hangups = signals::hangups().map_err(RunError::Signals)?;
     let (stop, mut stopping) = watch::channel(false);
     let starting = async {
-        let opened = Opened::open(&loaded.config, &secret).await?;
+        let opened = Opened::open(&loaded, &secret).await?;
         Agent::start(opened, loaded, stop).await
     };
     let mut agent = tokio::select! {

@@ -4,13 +4,14 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::time::SystemTime;
 
-use basic_balancer::{Balancer, Proxy, ServerTls, Target};
+use basic_balancer::{Balancer, Proxy, Target};
 use basic_membership::Identity;
 use basic_sync::storage::JournaledStorage;
 use tokio::net::TcpListener;
 
+use super::site::OpenedSite;
 use crate::api::Listeners;
-use crate::config::{Config, PeerSecret};
+use crate::config::{Loaded, PeerSecret};
 use crate::error::RunError;
 use crate::keys::OpenedKeys;
 use crate::peer_port::{self, PeerPort};
@@ -31,8 +32,7 @@ pub(super) struct OpenedTraffic {
     pub(super) node: Node,
     pub(super) balancer: Balancer,
     pub(super) proxy: Proxy,
-    /// The TLS configuration for the proxy's clients.
-    pub(super) client_tls: Option<ServerTls>,
+    pub(super) site: OpenedSite,
     pub(super) keys: OpenedKeys,
     pub(super) app: Target,
 }
@@ -47,7 +47,8 @@ pub(super) struct Node {
 }
 
 impl Opened {
-    pub(super) async fn open(config: &Config, secret: &PeerSecret) -> Result<Self, RunError> {
+    pub(super) async fn open(loaded: &Loaded, secret: &PeerSecret) -> Result<Self, RunError> {
+        let config = &loaded.config;
         let data_dir = &config.node.data_dir;
         let data_dir_error = |source| RunError::DataDir {
             path: data_dir.clone(),
@@ -76,10 +77,10 @@ impl Opened {
             .map_err(RunError::feature("the API"))?;
         let balancer = Balancer::new(settings::balancer(config));
         let keys = OpenedKeys::open(config, identity.id.as_str(), secret)?;
-        let certificate = config.proxy.certificate();
-        let client_tls = certificate.map(|files| files.open()).transpose()?;
+        let https = &loaded.application().https;
+        let site = OpenedSite::open(config, https, api_listeners.tls()).await?;
         let mut proxy_config = settings::proxy(config, &identity, &keys.affinity);
-        proxy_config.tls.clone_from(&client_tls);
+        proxy_config.tls = site.tls();
         let proxy = Proxy::bind(config.proxy.listen, balancer.clone(), proxy_config)?;
         let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
 
@@ -94,7 +95,7 @@ impl Opened {
             },
             balancer,
             proxy,
-            client_tls,
+            site,
             keys,
             app,
         };

@@ -95,6 +95,7 @@ impl Agent {
             reloader: &reloader,
             splits: &traffic.splits,
             links: &traffic.links,
+            site: &traffic.site,
             balancer: &traffic.balancer,
             proxy_metrics: proxy.metrics(),
             files: &files,

@@ -36,6 +36,7 @@ use crate::wiring::{database, health, probes, readiness, routing, voting};
 use super::RELAY_TASK;
 use super::core::Core;
 use super::open::OpenedTraffic;
+use super::site::Site;
 use super::writer::Roles;
 
 /// Queued peer connections for the app or the database; many arrive at once when a load begins.
@@ -57,6 +58,7 @@ pub(super) struct Traffic {
     pub(super) splits: Arc<Splits>,
     pub(super) keys: Keys,
     pub(super) links: Arc<Links>,
+    pub(super) site: Site,
     pub(super) traces: Option<Arc<Traces>>,
     pub(super) proxy: RunningProxy,
 }
@@ -74,7 +76,7 @@ impl Traffic {
             node,
             balancer,
             proxy,
-            client_tls,
+            site,
             keys,
             app,
         } = opened;
@@ -89,7 +91,7 @@ impl Traffic {
         let database = database::settings(config, node.identity.id.as_str())
             .map(|own| (own, routes.serve(Protocol::Database, INCOMING_APP_WAITING)));
         let link_port = routes.serve_links();
-        let core = Core::start(config, node, &keys, &app, routes, closed, tasks).await?;
+        let core = Core::start(config, node, &keys, &app, routes, closed.clone(), tasks).await?;
         let Core {
             cluster,
             replica,
@@ -108,9 +110,6 @@ impl Traffic {
             tasks.spawn("pause of failover", pausing);
         }
         let (latch, clock, scrub) = start_guards(config, &core, tasks)?;
-        if let Some((files, tls)) = config.proxy.certificate().zip(client_tls) {
-            tasks.spawn("certificate for clients", files.watch(tls));
-        }
 
         let open = |(own, incoming)| {
             let (cluster, replica, records) = (cluster.clone(), replica.clone(), records.clone());
@@ -204,6 +203,7 @@ impl Traffic {
         });
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
+        let site = site.start(&core, &keys, &proxy, closed, tasks);
         let links = start_links(config, &core, &keys, audit, &database, link_port, tasks)?;
         if let Some(running_server) = running_server {
             tasks.spawn("database server", running_server);
@@ -266,6 +266,7 @@ impl Traffic {
             splits,
             keys,
             links,
+            site,
             traces,
             proxy,
         })

@@ -8,6 +8,7 @@ mod links;
 pub(crate) mod observe;
 mod reload;
 mod sinks;
+mod site;
 mod splits;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use basic_sql::Database;
 use tokio::sync::{Semaphore, watch};
 
 use crate::agent::core::Core;
+use crate::agent::site::Site;
 use crate::agent::writer::Roles;
 use crate::api::Features;
 use crate::config::Config;
@@ -43,6 +45,7 @@ pub(crate) struct Context<'a> {
     pub(crate) reloader: &'a Arc<Reloader>,
     pub(crate) splits: &'a Arc<Splits>,
     pub(crate) links: &'a Arc<Links>,
+    pub(crate) site: &'a Site,
     pub(crate) apps: &'a Arc<Apps>,
     pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,
@@ -68,6 +71,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     reload::start(context, tasks, &mut features).await;
     sinks::start(context, tasks, &mut features)?;
     links::start(context, &mut features);
+    site::start(context, tasks, &mut features);
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
     autopilot::start(context, tasks, &mut features);

@@ -319,6 +319,7 @@ fn refuse(worker: &Worker, client: &Client, seen: &[u8], why: &NoRequest) -> Opt
         is_call: false,
         closes: true,
         request_id: None,
+        page: None,
     };
     Some(worker.refuse(client, seen, &problem, &info))
 }

@@ -91,6 +91,9 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             return Err(Failure::Loop);
         }
         self.payload.take(self.buffer)?;
+        if self.worker.error_page.is_in_maintenance() {
+            return Err(Failure::Maintenance);
+        }
         let worker = self.worker;
         let mut now = Instant::now();
         worker.budget.borrow_mut().deposit(now);
@@ -357,6 +360,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             is_call: false,
             closes,
             request_id: Some(&self.notes.id),
+            page: Some(&self.worker.error_page).filter(|_| self.properties.prefers_html),
         };
         let problem = Problem::from(failure);
         problem.write(&mut response, &info);

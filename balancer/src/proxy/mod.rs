@@ -67,6 +67,7 @@ use self::client_connections::ClientConnections;
 use crate::balancer::Balancer;
 use crate::config::{ProxyConfig, Timeouts};
 use crate::error::{BindError, StartError};
+use crate::error_page::ErrorPage;
 use crate::gate::{ResponseGate, WriteGate};
 use crate::metrics::{ProxyMetrics, RouteCounters};
 use crate::routes::Routes;
@@ -100,6 +101,7 @@ pub struct Proxy {
     gate: Option<Arc<dyn WriteGate>>,
     response_gate: Option<Arc<dyn ResponseGate>>,
     tracer: Option<Arc<dyn RequestTracer>>,
+    error_page: ErrorPage,
 }
 
 impl Proxy {
@@ -123,6 +125,7 @@ impl Proxy {
             gate: None,
             response_gate: None,
             tracer: None,
+            error_page: ErrorPage::default(),
         })
     }
 
@@ -145,6 +148,11 @@ impl Proxy {
     pub fn with_write_gate(mut self, gate: Arc<dyn WriteGate>) -> Self {
         self.gate = Some(gate);
         self
+    }
+
+    /// A handle to the page for browsers and the maintenance mode, which stays valid while the proxy runs.
+    pub fn error_page(&self) -> ErrorPage {
+        self.error_page.clone()
     }
 
     /// The listening address, with the assigned port if port 0 was requested.
@@ -206,6 +214,7 @@ impl Proxy {
                 gate: self.gate.clone(),
                 response_gate: self.response_gate.clone(),
                 tracer: self.tracer.clone(),
+                error_page: self.error_page.clone(),
                 routes: routes.clone(),
                 timeouts: Arc::clone(&running.timeouts),
                 permits: Arc::clone(&permits),

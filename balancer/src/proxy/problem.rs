@@ -1,7 +1,8 @@
 //! Error responses for when there is no upstream response to forward.
 //!
-//! Each is problem+json (RFC 9457) with a `detail` that says what the client can do. They never
-//! replace an app's response, whatever its status.
+//! Each is problem+json (RFC 9457) with a `detail` that says what the client can do. For a 5xx
+//! status a browser gets a page instead, which names no node. They never replace an app's response,
+//! whatever its status.
 
 use std::time::Duration;
 
@@ -13,12 +14,18 @@ use super::timeouts::Interrupt;
 use super::trace::RequestId;
 use crate::balancer::FailureKind;
 use crate::endpoint::EndpointId;
+use crate::error_page::ErrorPage;
 use crate::http1::{BodyRefusal, HeadRefusal};
 use crate::metrics::{ProxyMetrics, RefusalReason};
 use crate::retry::Refused;
 
 /// The `Retry-After` value for failures that a retry may fix.
 const RETRY_AFTER_SECONDS: u16 = 1;
+/// The same during maintenance.
+const MAINTENANCE_RETRY_AFTER_SECONDS: u16 = 60;
+
+/// The `code` of a response during maintenance.
+const MAINTENANCE: &str = "maintenance";
 
 /// gRPC status codes (see its `statuscodes.md`).
 const DEADLINE_EXCEEDED: u8 = 4;
@@ -31,6 +38,9 @@ pub(super) enum Failure {
     /// The request has already passed this proxy.
     #[error("proxy loop detected: an endpoint's address leads back to this proxy")]
     Loop,
+    /// An operator has turned the maintenance mode on.
+    #[error("the service is down for maintenance; try again later")]
+    Maintenance,
     /// No endpoint is available.
     #[error("no server is available: none is known, or all are out of rotation; try again shortly")]
     NoEndpoint,
@@ -71,7 +81,8 @@ impl Failure {
     /// Counts a request that fails this way.
     pub(super) fn count(&self, metrics: &ProxyMetrics) {
         match self {
-            Failure::Stopped | Failure::ClientLeft | Failure::HalfClosed => {}
+            Failure::Stopped | Failure::ClientLeft | Failure::HalfClosed | Failure::Maintenance => {
+            }
             Failure::Loop => metrics.loops.add_one(),
             Failure::NoEndpoint | Failure::NoWriter(_) => metrics.no_endpoint.add_one(),
             Failure::Overload => metrics.shed.add_one(),
@@ -152,6 +163,8 @@ pub(super) struct RequestInfo<'a> {
     /// Whether the connection closes after the response.
     pub(super) closes: bool,
     pub(super) request_id: Option<&'a RequestId>,
+    /// The error page, if the client is a browser.
+    pub(super) page: Option<&'a ErrorPage>,
 }
 
 /// An error response that the proxy generates.
@@ -185,13 +198,23 @@ impl Problem {
         if to.is_call {
             return self.write_to_call(out, to);
         }
-        let body = self.body();
         let reason = self.status.canonical_reason().unwrap_or_default();
         headers::write_status(out, to.is_http10, self.status.as_u16(), reason);
-        out.extend_from_slice(b"Content-Type: application/problem+json\r\n");
+        let body = if let Some(page) = to.page.filter(|_| self.status.is_server_error()) {
+            out.extend_from_slice(b"Content-Type: text/html; charset=utf-8\r\n");
+            out.extend_from_slice(b"Cache-Control: no-store\r\n");
+            self.html(page, to)
+        } else {
+            out.extend_from_slice(b"Content-Type: application/problem+json\r\n");
+            self.body()
+        };
         headers::write_length(out, body.len() as u64);
         if self.retry {
-            let line = format!("Retry-After: {RETRY_AFTER_SECONDS}\r\n");
+            let seconds = match self.code {
+                Some(MAINTENANCE) => MAINTENANCE_RETRY_AFTER_SECONDS,
+                _ => RETRY_AFTER_SECONDS,
+            };
+            let line = format!("Retry-After: {seconds}\r\n");
             out.extend_from_slice(line.as_bytes());
         }
         write_id(out, to);
@@ -222,6 +245,25 @@ impl Problem {
         out.extend_from_slice(b"\r\n");
         write_id(out, to);
         out.extend_from_slice(b"\r\n");
+    }
+
+    fn html(&self, page: &ErrorPage, to: &RequestInfo<'_>) -> String {
+        let message = match (self.code, self.retry) {
+            (Some(MAINTENANCE), _) => "This site is down for maintenance. Please try again later.",
+            (_, true) => "This site is temporarily unavailable. Please try again in a moment.",
+            (_, false) => {
+                "The request did not complete. If you submitted a form, check whether it took \
+                 effect before you send it again."
+            }
+        };
+        let title = self.status.canonical_reason().unwrap_or("Error");
+        let id = to.request_id.map(RequestId::as_bytes).unwrap_or_default();
+        page.render(&[
+            ("{{status}}", self.status.as_str()),
+            ("{{title}}", title),
+            ("{{message}}", message),
+            ("{{request_id}}", &String::from_utf8_lossy(id)),
+        ])
     }
 
     fn body(&self) -> String {
@@ -287,6 +329,7 @@ impl From<Failure> for Problem {
         let (status, retry) = match &failure {
             Failure::Loop => (StatusCode::LOOP_DETECTED, false),
             Failure::NoEndpoint
+            | Failure::Maintenance
             | Failure::NoWriter(_)
             | Failure::Overload
             | Failure::HalfClosed
@@ -310,6 +353,7 @@ impl From<Failure> for Problem {
             detail: failure.to_string(),
             retry,
             code: match failure {
+                Failure::Maintenance => Some(MAINTENANCE),
                 Failure::NoWriter(_) => Some("not-sent"),
                 Failure::Unacknowledged(_) => Some("outcome-unknown"),
                 _ => None,

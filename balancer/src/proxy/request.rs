@@ -14,6 +14,7 @@ use super::buffer::Buffer;
 use super::headers::{Client, Hop};
 use super::request_options::{RequestOptions, RequestPolicy};
 use super::trace::{Randoms, RequestId};
+use crate::error_page::prefers_html;
 use crate::http1::{
     Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, HeaderSlots, Keep, Request,
     encode_target,
@@ -40,6 +41,8 @@ pub(super) struct RequestProperties {
     pub(super) is_idempotent: bool,
     /// It has passed this proxy before.
     pub(super) is_loop: bool,
+    /// It comes from a browser, which gets errors as HTML.
+    pub(super) prefers_html: bool,
     pub(super) options: RequestOptions,
     /// It asks the endpoint for a protocol upgrade.
     pub(super) asks_upgrade: bool,
@@ -96,6 +99,9 @@ impl ClientRequest {
             is_head: request.method == "HEAD",
             is_idempotent: guide.is_idempotent(&request, &options),
             is_loop: fields.has(Field::Via) && hop.has_seen(fields),
+            prefers_html: fields.iter().any(|(_, line)| {
+                line.name.eq_ignore_ascii_case("accept") && prefers_html(line.value)
+            }),
             options,
             asks_upgrade: upgrade.is_some(),
             closes: if request.is_http10 {

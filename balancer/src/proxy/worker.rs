@@ -37,6 +37,7 @@ use super::timeouts::{SWEEP_INTERVAL, Sweep};
 use super::trace::Randoms;
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::{ProxyConfig, Timeouts};
+use crate::error_page::ErrorPage;
 use crate::gate::{ResponseGate, WriteGate};
 use crate::http1::{Field, HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
@@ -60,6 +61,7 @@ pub(super) struct Context {
     pub(super) gate: Option<Arc<dyn WriteGate>>,
     pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
+    pub(super) error_page: ErrorPage,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
     pub(super) client_connections: Arc<ClientConnections>,
@@ -88,6 +90,7 @@ pub(super) struct Worker {
     pub(super) gate: Option<Arc<dyn WriteGate>>,
     pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
+    pub(super) error_page: ErrorPage,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
     /// Not cryptographic: ids must be unique, but not secret.
@@ -103,6 +106,7 @@ impl Worker {
             gate: context.gate.clone(),
             response_gate: context.response_gate.clone(),
             tracer: context.tracer.clone(),
+            error_page: context.error_page.clone(),
             metrics: Arc::clone(&context.metrics),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),
@@ -192,6 +196,10 @@ impl Worker {
 
     /// Counts a request that gets a proxy error response.
     pub(super) fn count_failure(&self, failure: &Failure, options: &RequestOptions) {
+        // Planned downtime must not raise the error rates that alerts watch.
+        if matches!(failure, Failure::Maintenance) {
+            return;
+        }
         failure.count(&self.metrics);
         if let Some(route) = options.route() {
             route.counters.of(&self.metrics).failed.add_one();

@@ -18,6 +18,7 @@ pub mod event_kind;
 pub mod events;
 pub mod files;
 pub mod finding;
+pub mod https;
 pub mod inspection;
 pub mod jobfirst;
 pub mod jobs;

@@ -45,6 +45,11 @@ impl Listeners {
         }
         Ok(listeners)
     }
+
+    /// The API's TLS configuration, if it has a certificate.
+    pub fn tls(&self) -> Option<ServerTls> {
+        self.tls.as_ref().map(|(_, tls)| tls.clone())
+    }
 }
 
 /// Completes the TLS handshake if the client begins one.

@@ -23,7 +23,14 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Traffic",
         &[
-            "proxy", "strategy", "weight", "migrate", "register", "scaling",
+            "proxy",
+            "certificates",
+            "maintenance",
+            "strategy",
+            "weight",
+            "migrate",
+            "register",
+            "scaling",
         ],
     ),
     ("Documents and other clusters", &["data", "sync", "link"]),

@@ -28,6 +28,7 @@ mod files;
 mod flags;
 mod follow;
 mod help;
+mod https;
 mod init;
 mod istio;
 mod jobs;
@@ -183,6 +184,10 @@ enum Command {
     Proxy(proxy::Proxy),
     /// Change the load-balancing strategy of all proxies at run time, or show it and who set it.
     Strategy(proxy::Strategy),
+    /// List the certificates for clients, or renew one now.
+    Certificates(https::Certificates),
+    /// Make all proxies respond with the maintenance page, or serve the app again.
+    Maintenance(https::Maintenance),
     /// Move traffic between groups of servers, gradually or at once.
     #[command(subcommand)]
     Migrate(migrate::Migrate),
@@ -312,6 +317,8 @@ impl Cli {
                 let client = Client::new(strategy.client.api(&environment)?);
                 block_on(strategy.execute(&client, output))
             }
+            Command::Certificates(command) => block_on(command.execute(&environment, output)),
+            Command::Maintenance(command) => block_on(command.execute(&environment, output)),
             Command::Migrate(migrate) => block_on(migrate.execute(&environment, output)),
             Command::Link(link) => block_on(link.execute(&environment, output)),
             Command::Reload(reload) => block_on(reload.execute(&environment, output)),

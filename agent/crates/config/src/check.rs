@@ -119,7 +119,7 @@ pub(super) fn conflicts(
     secret_is_given: bool,
 ) -> Vec<Problem> {
     let rules = [
-        same_addresses(config),
+        same_addresses(config, origins),
         own_address(config),
         advertise(config),
         seeds(config),
@@ -199,8 +199,10 @@ fn absence(config: &Config) -> Vec<Found> {
     }]
 }
 
-fn same_addresses(config: &Config) -> Vec<Found> {
-    let listeners = listeners(config);
+fn same_addresses(config: &Config, origins: &Origins) -> Vec<Found> {
+    let mut listeners = listeners(config);
+    let http = origins.application.https.http_listen;
+    listeners.extend(http.map(|address| (proxy::HTTP_LISTEN.id(), address)));
     let mut found = Vec::new();
     for (i, (key, address)) in listeners.iter().enumerate() {
         for (other, other_address) in listeners.iter().take(i) {

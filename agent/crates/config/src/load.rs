@@ -3,6 +3,7 @@
 mod application;
 mod backup;
 mod database;
+mod https;
 mod observe;
 mod sink;
 
@@ -268,7 +269,7 @@ impl Reader {
                 retry_body_max: self.required(&schema::proxy::RETRY_BODY_MAX),
                 access_log: self.optional(&schema::proxy::ACCESS_LOG),
                 access_log_format: self.required(&schema::proxy::ACCESS_LOG_FORMAT),
-                access_log_sample: self.required(&schema::proxy::ACCESS_LOG_SAMPLE),
+                access_log_sample: self.sample_and_https(),
             },
             replication: ReplicationConfig {
                 pull_interval: self.required(&schema::replication::PULL_INTERVAL),

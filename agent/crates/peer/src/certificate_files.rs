@@ -201,11 +201,7 @@ impl CertificateFiles {
             key: (KEY, &self.key),
         };
         let certified = pair.load()?;
-        let mut roots = RootCertStore::empty();
-        for authority in read::<CertificateDer<'static>>(CA, &self.authorities, "certificate")? {
-            let added = roots.add(authority);
-            added.map_err(|source| unusable(CA, &self.authorities, source))?;
-        }
+        let roots = read_roots(CA, &self.authorities)?;
         self.check_trust(&certified, &roots)?;
         if let Some(leaf) = certified.cert.first() {
             self.check_name(leaf, identity)?;
@@ -348,6 +344,19 @@ pub async fn watch_files(credentials: Credentials, files: CertificateFiles) {
             }
         }
     }
+}
+
+/// Reads a PEM file of root certificates. Errors name `setting`.
+pub fn read_roots(
+    setting: &'static str,
+    path: &Path,
+) -> Result<RootCertStore, CertificateFileError> {
+    let mut roots = RootCertStore::empty();
+    for authority in read::<CertificateDer<'static>>(setting, path, "certificate")? {
+        let added = roots.add(authority);
+        added.map_err(|source| unusable(setting, path, source))?;
+    }
+    Ok(roots)
 }
 
 fn unusable(setting: &'static str, path: &Path, source: TlsError) -> CertificateFileError {

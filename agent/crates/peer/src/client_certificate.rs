@@ -10,6 +10,7 @@ use std::sync::Arc;
 use basic_balancer::ServerTls;
 use rustls::ServerConfig;
 use rustls::sign::SingleCertAndKey;
+use rustls_pki_types::CertificateDer;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -41,7 +42,10 @@ impl ClientCertificate {
 
     /// Reads the files, naming `settings` in errors.
     pub fn open_as(&self, settings: [&'static str; 2]) -> Result<ServerTls, CertificateFileError> {
-        self.load(settings).map(ServerTls::new)
+        let (config, leaf) = self.load(settings)?;
+        let tls = ServerTls::new(config);
+        tls.set_certificate(leaf);
+        Ok(tls)
     }
 
     /// Reloads the files whenever they change. Never returns.
@@ -60,8 +64,9 @@ impl ClientCertificate {
             }
             seen = found;
             match self.load(settings) {
-                Ok(config) => {
+                Ok((config, leaf)) => {
                     tls.replace(config);
+                    tls.set_certificate(leaf);
                     info!(certificate = %self.certificate.display(), "serving the new certificate to clients");
                 }
                 Err(error) => {
@@ -75,17 +80,21 @@ impl ClientCertificate {
     fn load(
         &self,
         [certificate, key]: [&'static str; 2],
-    ) -> Result<ServerConfig, CertificateFileError> {
+    ) -> Result<(ServerConfig, Option<CertificateDer<'static>>), CertificateFileError> {
         let pair = Pair {
             certificate: (certificate, &self.certificate),
             key: (key, &self.key),
         };
         let certified = pair.load()?;
+        let leaf = certified.cert.first().cloned();
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("the provider has the default versions");
         let resolver = Arc::new(SingleCertAndKey::from(certified));
-        Ok(config.with_no_client_auth().with_cert_resolver(resolver))
+        Ok((
+            config.with_no_client_auth().with_cert_resolver(resolver),
+            leaf,
+        ))
     }
 
     fn version(&self) -> Option<impl PartialEq + use<>> {

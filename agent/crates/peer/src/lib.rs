@@ -27,13 +27,14 @@ mod secret;
 mod selection;
 mod statistics;
 mod stream;
+mod validity;
 
 #[cfg(test)]
 mod tests;
 
 pub use accept::{Incoming, Limits, Routes, ServeError};
 pub use bind::{BindError, Listener, PeerPort, Transport};
-pub use certificate_files::{CertificateFileError, CertificateFiles, watch_files};
+pub use certificate_files::{CertificateFileError, CertificateFiles, read_roots, watch_files};
 pub use client_certificate::ClientCertificate;
 pub use connect::{ConnectError, Connector};
 pub use credentials::{Credentials, CredentialsError};
@@ -44,3 +45,4 @@ pub use secret::PeerKeys;
 pub use statistics::{Statistics, StatisticsSnapshot};
 pub use stream::PeerStream;
 pub use stream::configure;
+pub use validity::Validity;

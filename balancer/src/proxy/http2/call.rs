@@ -55,6 +55,9 @@ pub(super) async fn serve(
     }
     let session = &record.session;
     let worker = &session.worker;
+    if worker.error_page.is_in_maintenance() {
+        return Err(Failure::Maintenance);
+    }
     let now = Instant::now();
     worker.budget.borrow_mut().deposit(now);
     // `TE` is hop-by-hop, and gRPC servers require it.

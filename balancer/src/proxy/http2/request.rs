@@ -41,6 +41,7 @@ pub(super) async fn serve_request(
         is_call: call::is_call(&parts.headers),
         closes: false,
         request_id: None,
+        page: None,
     };
     let worker = &session.worker;
     let refuse = |refusal: HeadRefusal, seen: &[u8], delivery| {
@@ -117,6 +118,7 @@ async fn serve_call(
                 is_call: true,
                 closes: false,
                 request_id: Some(record.id()),
+                page: None,
             };
             let problem = Problem::from(failure);
             record.record_response(problem.status(), 0);

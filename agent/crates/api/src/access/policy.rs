@@ -47,6 +47,7 @@ const CLUSTER_READS: &[&str] = &[
     "audit",
     "backups",
     "backups/nodes",
+    "certificates",
     "database",
     "database/writer",
     "directories",

@@ -84,13 +84,10 @@ fn copy_settings(plan: &mut Plan, choices: &Choices) -> Result<()> {
     for (table, key) in OWN_KEYS {
         plan.table(table).remove(key);
     }
-    let listen = plan.get("proxy", "listen").and_then(|it| it.parse().ok());
-    if let Some(listen) = listen {
-        plan.set(
-            "proxy",
-            "listen",
-            crate::setup::listen_for(listen).to_string(),
-        );
+    for key in ["listen", "http_listen"] {
+        if let Some(listen) = plan.get("proxy", key).and_then(|it| it.parse().ok()) {
+            plan.set("proxy", key, crate::setup::listen_for(listen).to_string());
+        }
     }
     if let Some(password) = &choices.password {
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;

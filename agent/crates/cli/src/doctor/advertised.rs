@@ -201,6 +201,7 @@ mod tests {
         status.gossip.last_inbound_ms = inbound_ms;
         Running {
             inspection: None,
+            certificates: Vec::new(),
             status,
             members: others.then_some(member).into_iter().collect(),
         }

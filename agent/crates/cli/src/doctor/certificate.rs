@@ -1,10 +1,14 @@
-//! Checks the TLS certificates of the proxy and the API. The agent does not start if one is unusable.
+//! Checks the TLS certificates of the proxy and the API. The agent does not start if a file is unusable.
 
 use std::error::Error as _;
+use std::time::SystemTime;
 
 use super::Subject;
 use super::report::Check;
-use basic_agent_peer::ClientCertificate;
+use basic_agent_api_types::rfc3339;
+use basic_agent_config::HttpsConfig;
+use basic_agent_https::Authority;
+use basic_agent_peer::{ClientCertificate, Validity};
 
 const NAME: &str = "client certificate";
 
@@ -19,12 +23,70 @@ pub(super) fn examine(subject: &Subject) -> impl Iterator<Item = Check> {
     proxy.into_iter().chain(api)
 }
 
+/// One check for each domain, from what the running agent reports. The authority is not contacted.
+pub(super) fn examine_domains(subject: &Subject, https: &HttpsConfig) -> Vec<Check> {
+    if let Err(error) = Authority::open(https) {
+        let next = "correct it; the agent cannot start otherwise";
+        let check = Check::failure("certificate authority", error.to_string(), next);
+        return vec![check.seen_if(error.source().map(ToString::to_string))];
+    }
+    let check = |domain: &String| {
+        // Findings have the same subject.
+        let name = format!("certificate {domain}");
+        let Some(running) = subject.own_agent() else {
+            return Check::unknown(name, "only the running agent can read it");
+        };
+        let findings = running.status.findings.iter();
+        let findings = findings.filter(|it| it.subject.as_ref() == Some(&name));
+        if let Some(it) = findings.min_by_key(|it| (it.severity, std::cmp::Reverse(it.code))) {
+            let check = match it.is_error() {
+                true => Check::failure(name, &it.fact, &it.next),
+                false => Check::warning(name, &it.fact, &it.next),
+            };
+            return check.seen(&it.cause);
+        }
+        let listed = running.certificates.iter().find(|it| it.name == *domain);
+        match listed.and_then(|it| it.expires.as_ref()) {
+            Some(expires) => Check::ok(name, format!("it expires at {expires}")),
+            None => Check::warning(
+                name,
+                "the running agent does not serve it",
+                "restart the agent",
+            ),
+        }
+    };
+    https.domains.iter().map(check).collect()
+}
+
+fn expiry(
+    name: &str,
+    files: &ClientCertificate,
+    validity: Option<Validity>,
+    now: SystemTime,
+) -> Check {
+    let path = files.certificate.display();
+    let Some(validity) = validity else {
+        return Check::unknown(
+            name,
+            format!("{path} can be used, but its dates cannot be read"),
+        );
+    };
+    let (time, next) = (
+        rfc3339(validity.not_after),
+        "replace it and its key; the agent reloads them",
+    );
+    if validity.has_expired(now) {
+        Check::failure(name, format!("{path} expired at {time}"), next)
+    } else if validity.is_expiring(now) {
+        Check::warning(name, format!("{path} expires at {time}"), next)
+    } else {
+        Check::ok(name, format!("{path} and its key can be used until {time}"))
+    }
+}
+
 fn evaluate(name: &str, settings: [&'static str; 2], files: &ClientCertificate) -> Check {
     match files.open_as(settings) {
-        Ok(_) => Check::ok(
-            name,
-            format!("{} and its key can be used", files.certificate.display()),
-        ),
+        Ok(tls) => expiry(name, files, Validity::served_by(&tls), SystemTime::now()),
         Err(error) => Check::failure(
             name,
             error.to_string(),

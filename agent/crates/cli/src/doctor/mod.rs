@@ -132,7 +132,11 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     ));
     // Check the ports before the others, because the check of the advertised address binds one of
     // them again.
-    let ports = limited("ports", ports::examine(&subject)).await;
+    let ports = limited(
+        "ports",
+        ports::examine(&subject, application.https.http_listen),
+    )
+    .await;
     let (data, disk, app, state, database, seeds, advertised) = tokio::join!(
         limited("data directory", data_dir::examine(&subject, &identity)),
         limited("disk", disk::examine(&subject)),
@@ -149,6 +153,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     checks.extend(hooks::examine(&subject));
     checks.extend(access_log::examine(&subject));
     checks.extend(certificate::examine(&subject));
+    checks.extend(certificate::examine_domains(&subject, &application.https));
     Report::of(checks)
 }
 
@@ -161,7 +166,7 @@ pub(crate) async fn examine_setup(config: Config) -> Report {
         connector: None,
         config,
     };
-    let mut checks = limited("ports", ports::examine(&subject)).await;
+    let mut checks = limited("ports", ports::examine(&subject, None)).await;
     checks.extend(limited("database", database::examine(&subject)).await);
     if subject.config.launch.command.words().is_empty() {
         // The app may be started later.

@@ -23,7 +23,7 @@ enum Found {
 }
 
 /// Tries each port for a moment.
-pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
+pub(super) async fn examine(subject: &Subject, http_listen: Option<SocketAddr>) -> Vec<Check> {
     let config = &subject.config;
     let port = |name, key, address, half| Port {
         name,
@@ -56,7 +56,9 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         .access
         .probe_listen
         .map(|address| port("probe port", "[api] probe_listen", address, Half::Tcp));
-    let ports = ports.into_iter().chain(probes);
+    let http =
+        http_listen.map(|address| port("HTTP port", "[proxy] http_listen", address, Half::Tcp));
+    let ports = ports.into_iter().chain(probes).chain(http);
     let tried: Vec<_> = blocking(move || ports.map(|port| (try_port(&port), port)).collect()).await;
     let own = subject.own_agent().is_some() || matches!(subject.at_api, super::AtApi::Denied);
     let checks = tried

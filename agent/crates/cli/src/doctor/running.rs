@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::https::{CertificateList, CertificateStatus};
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::members::{Member, Members};
 use basic_agent_api_types::problem::MEDIA_TYPE;
@@ -46,6 +47,7 @@ pub(super) struct Running {
     pub(super) status: Status,
     pub(super) members: Vec<Member>,
     pub(super) inspection: Option<Inspection>,
+    pub(super) certificates: Vec<CertificateStatus>,
 }
 
 impl Running {
@@ -83,6 +85,7 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
         Ok(response) => match understood(&response) {
             Some(status) => Running {
                 inspection: None,
+                certificates: Vec::new(),
                 status,
                 members: Vec::new(),
             },
@@ -105,6 +108,11 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
         && let Ok(Members { members, .. }) = serde_json::from_slice(&response.body)
     {
         running.members = members;
+    }
+    if let Ok(response) = get("/v1/certificates").await
+        && let Ok(CertificateList { items, .. }) = serde_json::from_slice(&response.body)
+    {
+        running.certificates = items;
     }
     let inspection = get("/v1/inspection").await.ok();
     running.inspection =
@@ -230,6 +238,7 @@ mod tests {
         };
         let running = Running {
             inspection: None,
+            certificates: Vec::new(),
             status: Status {
                 own_id: "n1".to_owned(),
                 ..Status::default()

@@ -9,6 +9,7 @@ use bytesize::ByteSize;
 use ipnet::IpNet;
 
 use super::{AnyKey, Initial, Key, KeyId};
+use crate::https::{Directory, Domain, Email};
 use crate::settings::{AccessLogFormat, Affinity, Preference, Strategy};
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
@@ -37,6 +38,11 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &ACCESS_LOG,
     &ACCESS_LOG_FORMAT,
     &ACCESS_LOG_SAMPLE,
+    &HTTP_LISTEN,
+    &DOMAINS,
+    &ACME_DIRECTORY,
+    &ACME_EMAIL,
+    &ACME_CA_FILE,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -217,3 +223,40 @@ pub(crate) static ACCESS_LOG_SAMPLE: Key<f64> = Key::new(
     "Fraction of requests that are logged; failed requests are always logged.",
 )
 .within(0.0, 1.0);
+
+pub(crate) static HTTP_LISTEN: Key<SocketAddr> = Key::new(
+    id("http_listen"),
+    Initial::Unset {
+        example: "0.0.0.0:80",
+    },
+    "TCP address that answers ACME challenges and redirects other requests to HTTPS.",
+);
+
+pub(crate) static DOMAINS: Key<Vec<Domain>> = Key::new(
+    id("domains"),
+    Initial::Default(""),
+    "Names for which the cluster obtains certificates, such as [\"www.example.org\"]. Setting them accepts \
+     the certificate authority's terms of service.",
+);
+
+pub(crate) static ACME_DIRECTORY: Key<Directory> = Key::new(
+    id("acme_directory"),
+    Initial::Default("https://acme-v02.api.letsencrypt.org/directory"),
+    "The certificate authority's ACME directory. It is contacted only for domains.",
+);
+
+pub(crate) static ACME_EMAIL: Key<Email> = Key::new(
+    id("acme_email"),
+    Initial::Unset {
+        example: "ops@example.org",
+    },
+    "Contact address of the account at that authority.",
+);
+
+pub(crate) static ACME_CA_FILE: Key<PathBuf> = Key::new(
+    id("acme_ca_file"),
+    Initial::Unset {
+        example: "/etc/basic-agent/acme-ca.pem",
+    },
+    "PEM file with the root certificates that verify acme_directory, instead of the system's.",
+);

@@ -105,6 +105,11 @@ retry_body_max = "0B"
 access_log = "access.log"
 access_log_format = "combined"
 access_log_sample = 0.5
+http_listen = "127.0.0.1:80"
+domains = ["www.example.test"]
+acme_directory = "https://127.0.0.1:14000/dir"
+acme_email = "ops@example.test"
+acme_ca_file = "acme-ca.pem"
 [replication]
 pull_interval = "5s"
 push_buffer = "1GiB"

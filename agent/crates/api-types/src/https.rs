@@ -1,0 +1,47 @@
+//! `/v1/certificates` and `/v1/proxy/maintenance`.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The certificates that this node presents to clients.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CertificateList {
+    pub items: Vec<CertificateStatus>,
+}
+
+/// One certificate. Times are in RFC 3339.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CertificateStatus {
+    /// The domain, or the setting that names the file.
+    pub name: String,
+    /// Null while there is no certificate.
+    pub expires: Option<String>,
+    /// When the cluster orders the next one. Null for a file.
+    pub next_order: Option<String>,
+    /// Why the last order failed.
+    pub error: Option<String>,
+}
+
+/// Turns the maintenance mode on or off.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SetMaintenance {
+    pub enabled: bool,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
+/// The maintenance mode after a change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MaintenanceSet {
+    pub enabled: bool,
+    /// The nodes that have not confirmed it, because they are down, cut off or of an older version.
+    pub unconfirmed: Vec<String>,
+}

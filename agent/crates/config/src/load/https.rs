@@ -1,0 +1,44 @@
+//! Reads the keys of `[proxy]` for ACME.
+
+use super::Reader;
+use crate::https::HttpsConfig;
+use crate::schema::proxy as keys;
+
+impl Reader {
+    /// Also reads the next keys, into `application.https`.
+    pub(super) fn sample_and_https(&mut self) -> f64 {
+        let sample = self.required(&keys::ACCESS_LOG_SAMPLE);
+        self.application.https = self.https();
+        sample
+    }
+
+    fn https(&mut self) -> HttpsConfig {
+        let has_certificate = (self.effective.iter()).any(|it| it.key.id() == keys::TLS_CERT.id());
+        let http_listen = self.optional(&keys::HTTP_LISTEN);
+        let mut domains = Vec::new();
+        for domain in self.required(&keys::DOMAINS) {
+            if !domains.contains(&domain.0) {
+                domains.push(domain.0);
+            }
+        }
+        match (http_listen, domains.first()) {
+            (None, Some(domain)) => {
+                let expected = "possible without [proxy] http_listen, where the authority validates it; set that to \"0.0.0.0:80\"";
+                self.refuse(keys::DOMAINS.id(), domain.clone(), expected);
+            }
+            (Some(address), None) if !has_certificate => {
+                let expected =
+                    "possible without [proxy] domains or tls_cert, because it redirects to HTTPS";
+                self.refuse(keys::HTTP_LISTEN.id(), address.to_string(), expected);
+            }
+            _ => {}
+        }
+        HttpsConfig {
+            http_listen,
+            domains,
+            directory: self.required(&keys::ACME_DIRECTORY).0,
+            email: self.optional(&keys::ACME_EMAIL).map(|email| email.0),
+            ca_file: self.optional(&keys::ACME_CA_FILE),
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! What each node does for the cluster's certificates: serve the stored ones, and order when it is its turn.
+//!
+//! When a domain is due, a node asks all nodes for their [`Standing`]. The owner is chosen by rendezvous hashing among
+//! those that respond, so a node that is down, of an older version or without the domain is never waited for. After a
+//! failure another node tries, in case the cause was local. Each side of a partition may order; both results are valid.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use basic_agent_api_types::{millis, rfc3339_of_ms};
+use basic_agent_config::HttpsConfig;
+use basic_agent_control::keys::Keys;
+use basic_agent_control::owner;
+use basic_agent_control::records::Records;
+use basic_agent_control::rpc::Rpc;
+use basic_membership::{Cluster, NodeId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::resolver::{Resolver, Usable};
+use crate::store::{Attempt, Issued, Store, StoreError};
+use crate::transport::Authority;
+use crate::{CALL_TIMEOUT, describe, schedule};
+
+const STANDING: &str = "acme.standing.1";
+const AWAIT_CHALLENGE: &str = "acme.await-challenge.1";
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A node is a candidate this long before a domain is due by its own clock, so that all agree on the candidates.
+const CLOCK_MARGIN_MS: u64 = 60_000;
+/// How long a node that cannot write leaves the orders to others.
+const WRITE_BACKOFF: Duration = Duration::from_secs(60);
+
+/// This node's part in obtaining and serving the certificates.
+pub struct Acme {
+    pub(crate) config: HttpsConfig,
+    pub(crate) authority: Authority,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) store: Store,
+    cluster: Cluster,
+    rpc: Rpc,
+    state: Mutex<State>,
+    /// By domain, the record that is being served, or why the stored one is not.
+    loaded: Mutex<HashMap<String, Result<Issued, String>>>,
+}
+
+#[derive(Clone)]
+enum State {
+    CatchingUp,
+    Idle,
+    Ordering,
+    /// The store failed, so neither a certificate nor a backoff could be kept.
+    Unable(String),
+}
+
+/// A node's view of one domain.
+#[derive(Serialize, Deserialize)]
+struct Standing {
+    version: u64,
+    is_candidate: bool,
+    /// For any domain. The cluster has one order at a time, and therefore creates one account.
+    is_ordering: bool,
+}
+
+impl Acme {
+    /// Serves the stored certificates from now on. The caller spawns [`Acme::follow`] and [`Acme::run`].
+    pub fn open(
+        config: HttpsConfig,
+        (authority, resolver): (Authority, Arc<Resolver>),
+        cluster: Cluster,
+        records: Records,
+        rpc: Rpc,
+        keys: Keys,
+    ) -> Arc<Self> {
+        let acme = Arc::new(Self {
+            store: Store::new(&config, records, keys),
+            config,
+            authority,
+            resolver,
+            cluster,
+            rpc,
+            state: Mutex::new(State::CatchingUp),
+            loaded: Mutex::default(),
+        });
+        acme.load();
+        let weak = Arc::downgrade(&acme);
+        acme.rpc
+            .handle(STANDING, move |(domain, authority): (String, String)| {
+                let acme = weak.upgrade().filter(|it| it.store.authority == authority);
+                let standing = acme.and_then(|acme| acme.standing(&domain));
+                async move { Ok(standing) }
+            });
+        let weak = Arc::downgrade(&acme);
+        acme.rpc.handle(AWAIT_CHALLENGE, move |token: String| {
+            let acme = weak.upgrade();
+            async move {
+                let acme = acme.ok_or("the agent is stopping")?;
+                let mut changes = acme.store.changes();
+                while acme.challenge(&token).is_none() {
+                    changes.changed().await;
+                }
+                Ok(())
+            }
+        });
+        acme
+    }
+
+    /// Serves each certificate as it arrives. Never returns.
+    pub async fn follow(self: Arc<Self>) {
+        let mut changes = self.store.changes();
+        loop {
+            self.load();
+            // The key that decrypts a certificate is in another table, and may arrive later.
+            let _ = timeout(CALL_TIMEOUT, changes.changed()).await;
+        }
+    }
+
+    /// Orders the certificates that are due. Call it once the replica has caught up. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            *self.state.lock() = State::Idle;
+            for domain in &self.config.domains {
+                if let Err(error) = self.order_if_due(domain).await {
+                    let error = describe(&error);
+                    warn!(
+                        domain,
+                        error, "cannot store the state of a certificate order"
+                    );
+                    *self.state.lock() = State::Unable(error);
+                    sleep(WRITE_BACKOFF).await;
+                }
+                *self.state.lock() = State::Idle;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// The response to the authority's request for `token`.
+    pub fn challenge(&self, token: &str) -> Option<String> {
+        self.store.challenge(token)
+    }
+
+    /// Whether `domain` is one of this node's.
+    pub fn has(&self, domain: &str) -> bool {
+        self.config.domains.iter().any(|own| own == domain)
+    }
+
+    /// Makes `domain` due now, whatever its expiry and backoff.
+    pub async fn renew(&self, domain: &str) -> Result<(), StoreError> {
+        let last = self.store.progress(domain)?.into_attempt();
+        let mut attempt = Attempt {
+            replaces: last.replaces,
+            order: last.order,
+            ..Attempt::default()
+        };
+        self.store.put_attempt(domain, &mut attempt).await
+    }
+
+    /// Stores a challenge, and waits until the nodes have it, because the authority may ask any of them.
+    pub(crate) async fn publish(&self, token: &str, response: &str) -> Result<(), StoreError> {
+        self.store.put_challenge(token, response).await?;
+        // A node that does not confirm may not be in DNS at all, so only the authority can tell whether it matters.
+        self.rpc
+            .call_all::<()>(AWAIT_CHALLENGE, &token, CALL_TIMEOUT)
+            .await;
+        Ok(())
+    }
+
+    /// What keeps this node from serving or ordering the certificate of `domain`.
+    pub(crate) fn local_error(&self, domain: &str) -> Option<String> {
+        if let State::Unable(error) = &*self.state.lock() {
+            return Some(error.clone());
+        }
+        self.loaded.lock().get(domain)?.as_ref().err().cloned()
+    }
+
+    fn load(&self) {
+        for domain in &self.config.domains {
+            let Some(stored) = self.store.best(domain).transpose() else {
+                continue;
+            };
+            let stored = stored.map_err(|error| describe(&error));
+            if self.loaded.lock().get(domain) != Some(&stored) {
+                let served = stored.and_then(|issued| self.serve(domain, issued));
+                self.loaded.lock().insert(domain.clone(), served);
+            }
+        }
+    }
+
+    fn serve(&self, domain: &str, issued: Issued) -> Result<Issued, String> {
+        let key = self
+            .store
+            .decrypt(&issued.key)
+            .map_err(|error| describe(&error))?;
+        let usable = Usable::new(domain, &issued.chain, key).map_err(|error| describe(&error))?;
+        self.resolver.serve(domain, &usable);
+        info!(
+            domain,
+            expires = rfc3339_of_ms(issued.expires),
+            "serving a certificate"
+        );
+        Ok(issued)
+    }
+
+    fn standing(&self, domain: &str) -> Option<Standing> {
+        // The state is read first: an order stores its result before it ends.
+        let state = self.state.lock().clone();
+        let progress = self.store.progress(domain).ok()?;
+        let is_able = matches!(state, State::Idle | State::Ordering);
+        let is_due = progress.due() <= millis(SystemTime::now()) + CLOCK_MARGIN_MS;
+        Some(Standing {
+            version: progress.version(),
+            is_candidate: is_able && is_due && self.has(domain),
+            is_ordering: matches!(state, State::Ordering),
+        })
+    }
+
+    async fn order_if_due(&self, domain: &str) -> Result<(), StoreError> {
+        let progress = self.store.progress(domain)?;
+        let (version, due) = (progress.version(), progress.due());
+        let mut attempt = progress.into_attempt();
+        if due > millis(SystemTime::now()) || !self.is_owner(domain, version, &attempt).await {
+            return Ok(());
+        }
+        *self.state.lock() = State::Ordering;
+        // Nodes that have just started may have seen different candidates. At least one notices the other now.
+        if self.candidates(domain, version).await.is_none() {
+            return Ok(());
+        }
+        info!(domain, "ordering a certificate");
+        // A node that cannot write finds out here, before it uses up any of the authority's limits.
+        self.store.put_attempt(domain, &mut attempt).await?;
+        let Err(failure) = self.order(domain, &mut attempt).await else {
+            info!(domain, "obtained a certificate");
+            return Ok(());
+        };
+        schedule::back_off(&mut attempt, &failure, millis(SystemTime::now()));
+        let retry = rfc3339_of_ms(attempt.not_before);
+        warn!(domain, error = %failure, retry, "cannot obtain a certificate");
+        attempt.node = self.cluster.identity().id.to_string();
+        self.store.put_attempt(domain, &mut attempt).await
+    }
+
+    async fn is_owner(&self, domain: &str, version: u64, attempt: &Attempt) -> bool {
+        let mut candidates = self.candidates(domain, version).await.unwrap_or_default();
+        if candidates.len() > 1 {
+            candidates.retain(|node| node.as_str() != attempt.node);
+        }
+        let job = format!("certificates {} {}", attempt.outages, attempt.refusals);
+        let members = self.cluster.members();
+        let candidates = members.iter().filter(|it| candidates.contains(&it.id));
+        owner::of(&job, candidates).is_some_and(|owner| owner.is_self)
+    }
+
+    /// The nodes that could order now. `None` if another one is ordering, or `version` is out of date.
+    async fn candidates(&self, domain: &str, version: u64) -> Option<Vec<NodeId>> {
+        let question = (domain, &self.store.authority);
+        let responses = self
+            .rpc
+            .call_all::<Option<Standing>>(STANDING, &question, CALL_TIMEOUT);
+        let mut candidates = Vec::new();
+        for (node, response) in responses.await {
+            let is_other = node != self.cluster.identity().id;
+            match response {
+                Ok(Some(it)) if (it.is_ordering && is_other) || it.version > version => {
+                    return None;
+                }
+                Ok(Some(it)) if it.is_candidate && it.version == version => candidates.push(node),
+                _ => {}
+            }
+        }
+        Some(candidates)
+    }
+}
+
+impl fmt::Debug for Acme {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Acme").finish_non_exhaustive()
+    }
+}

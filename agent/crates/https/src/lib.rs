@@ -1,0 +1,35 @@
+//! The public face of the cluster: certificates from an ACME authority (RFC 8555), and the maintenance mode.
+//!
+//! Each domain has its own certificate, so that a domain that fails holds up no other. The account, the
+//! certificates, the challenges and the backoff are replicated records (`store`). Every node serves them
+//! (`resolver`). When one is due (`schedule`), the nodes agree on who orders it (`duty`), and that node talks to the
+//! authority (`order`, `transport`). `report` has the status, findings and metrics, also of certificates from files.
+//!
+//! The HTTP handlers are not here: the `api` crate calls into this one.
+
+mod duty;
+mod maintenance;
+mod order;
+mod report;
+mod resolver;
+mod schedule;
+mod store;
+mod transport;
+
+use std::time::Duration;
+
+pub use duty::Acme;
+pub use maintenance::MaintenanceMode;
+pub use report::Certificates;
+pub use resolver::Resolver;
+pub use store::StoreError;
+pub use transport::{Authority, AuthorityError};
+
+/// How long another agent may take to respond, or to receive a record.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An error with its causes, on one line.
+fn describe(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+}

@@ -1,0 +1,214 @@
+//! One attempt to get a certificate, with the HTTP-01 challenge (RFC 8555, sections 7.4 and 8.3).
+//!
+//! The order and its key are stored before the authority is asked to issue. After an outage or the loss of the node,
+//! the next attempt resumes that order instead of using up one of the few certificates that a name may get in a week.
+
+use std::time::{Duration, SystemTime};
+
+use basic_agent_api_types::rfc3339;
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+
+use crate::describe;
+use crate::duty::Acme;
+use crate::resolver::Usable;
+use crate::schedule::Failure;
+use crate::store::{Attempt, OpenOrder, StoreError};
+
+const POLLING: RetryPolicy = RetryPolicy::new()
+    .initial_delay(Duration::from_millis(500))
+    .backoff(1.5)
+    .timeout(Duration::from_secs(90));
+const ERROR_PREFIX: &str = "urn:ietf:params:acme:error:";
+
+impl Acme {
+    /// Stores a new certificate. `attempt` keeps the order for the next attempt.
+    pub(crate) async fn order(&self, domain: &str, attempt: &mut Attempt) -> Result<(), Failure> {
+        let account = self.account().await?;
+        let (mut order, open) = self.open_order(&account, domain, attempt).await?;
+        let key = self.store.decrypt(&open.key)?;
+        if order.state().status == OrderStatus::Pending {
+            self.authorize(&mut order).await?;
+        }
+        if order.state().status == OrderStatus::Ready {
+            order.finalize_csr(&signing_request(domain, &key)?).await?;
+        }
+        let chain = order.poll_certificate(&POLLING).await?;
+        // Resuming would only fetch the same certificate again, if it turns out to be unusable.
+        let resumable = attempt.order.take();
+        let usable = Usable::new(domain, &chain, key).map_err(|error| {
+            Failure::refusal(format!(
+                "the authority sent an unusable certificate: {error}"
+            ))
+        })?;
+        let expires = usable.validity.not_after;
+        if usable.validity.has_expired(SystemTime::now()) {
+            let expires = rfc3339(expires);
+            let message = format!("the new certificate expired at {expires}; check the clock");
+            return Err(Failure::refusal(message));
+        }
+        attempt.order = resumable;
+        let stored = self.store.put_certificate(domain, chain, open.key, expires);
+        Ok(stored.await?)
+    }
+
+    async fn account(&self) -> Result<Account, Failure> {
+        if let Some(stored) = self.store.account()? {
+            let credentials = serde_json::from_slice(&stored).map_err(Error::from)?;
+            return Ok(self
+                .authority
+                .account()
+                .from_credentials(credentials)
+                .await?);
+        }
+        let contact = self.config.email.as_ref().map(|to| format!("mailto:{to}"));
+        let contact = contact.as_deref();
+        let new = NewAccount {
+            contact: contact.as_slice(),
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let directory = self.config.directory.clone();
+        let (account, credentials) = self
+            .authority
+            .account()
+            .create(&new, directory, None)
+            .await?;
+        let credentials = serde_json::to_vec(&credentials).map_err(Error::from)?;
+        self.store.put_account(&credentials).await?;
+        Ok(account)
+    }
+
+    /// Resumes the last order if the authority still has it, or else creates one.
+    async fn open_order(
+        &self,
+        account: &Account,
+        domain: &str,
+        attempt: &mut Attempt,
+    ) -> Result<(Order, OpenOrder), Failure> {
+        if let Some(open) = attempt.order.clone() {
+            match account.order(open.url.clone()).await {
+                Ok(mut order) => {
+                    if order.state().status != OrderStatus::Invalid {
+                        return Ok((order, open));
+                    }
+                }
+                Err(Error::Api(problem)) if !is(&problem, "badNonce") => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let identifiers = [Identifier::Dns(domain.to_owned())];
+        let order = match account.new_order(&NewOrder::new(&identifiers)).await {
+            Err(Error::Api(problem)) if is(&problem, "accountDoesNotExist") => {
+                self.store.delete_account().await?;
+                let message = "the authority has lost the account; the next attempt creates one";
+                return Err(Failure::outage(message));
+            }
+            created => created?,
+        };
+        let open = OpenOrder {
+            url: order.url().to_owned(),
+            key: self
+                .store
+                .encrypt(&KeyPair::generate()?.serialize_der())
+                .await?,
+        };
+        attempt.order = Some(open.clone());
+        self.store.put_attempt(domain, attempt).await?;
+        Ok((order, open))
+    }
+
+    /// Returns once the order is ready.
+    async fn authorize(&self, order: &mut Order) -> Result<(), Failure> {
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization?;
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+            let mut challenge = authorization
+                .challenge(ChallengeType::Http01)
+                .ok_or_else(|| Failure::refusal("the authority offers no HTTP-01 challenge"))?;
+            let response = challenge.key_authorization();
+            self.publish(&challenge.token, response.as_str()).await?;
+            if challenge.status == ChallengeStatus::Pending {
+                challenge.set_ready().await?;
+            }
+        }
+        let summary = match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => return Ok(()),
+            Ok(_) => Failure::refusal("the authority rejected the order without a reason"),
+            Err(Error::Api(problem)) if !is(&problem, "badNonce") => Error::Api(problem).into(),
+            Err(error) => return Err(error.into()),
+        };
+        // The challenge has the cause, such as the address that the authority reached.
+        let mut authorizations = order.authorizations();
+        while let Some(Ok(mut authorization)) = authorizations.next().await {
+            if let Ok(state) = authorization.refresh().await
+                && let Some(problem) = state.challenges.iter().find_map(|it| it.error.as_ref())
+            {
+                return Err(Failure::refusal(format!(
+                    "validation failed: {}",
+                    explain(problem)
+                )));
+            }
+        }
+        Err(summary)
+    }
+}
+
+/// The authority's own words, and the kind of the error.
+pub(crate) fn explain(problem: &Problem) -> String {
+    let subproblems = problem.subproblems.iter().map(|it| &it.detail);
+    let details = [&problem.detail].into_iter().chain(subproblems).flatten();
+    let details = Vec::from_iter(details.map(String::as_str)).join("; ");
+    let kind = problem.r#type.as_deref().unwrap_or("unknown");
+    format!("{details} ({})", kind.trim_start_matches(ERROR_PREFIX))
+}
+
+fn is(problem: &Problem, kind: &str) -> bool {
+    problem
+        .r#type
+        .as_deref()
+        .and_then(|it| it.strip_prefix(ERROR_PREFIX))
+        == Some(kind)
+}
+
+fn signing_request(domain: &str, key: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+    let mut parameters = CertificateParams::new([domain.to_owned()])?;
+    parameters.distinguished_name = DistinguishedName::new();
+    let request = parameters.serialize_request(&KeyPair::try_from(key)?)?;
+    Ok(request.der().to_vec())
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Api(problem) if is(&problem, "badNonce") => Self::outage(explain(&problem)),
+            Error::Api(problem) => Self::refusal(explain(&problem)),
+            Error::Timeout(_) => Self::outage("the authority has not finished the order in time"),
+            Error::Other(other) => match other.downcast() {
+                Ok(failure) => *failure,
+                Err(other) => Self::refusal(other.to_string()),
+            },
+            other => Self::refusal(format!(
+                "the authority's response is not valid ACME: {other}"
+            )),
+        }
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::outage(describe(&error))
+    }
+}
+
+impl From<rcgen::Error> for Failure {
+    fn from(error: rcgen::Error) -> Self {
+        Self::refusal(format!("cannot make a signing request: {error}"))
+    }
+}

@@ -1,0 +1,168 @@
+//! The status, findings and metrics of the certificates that this node presents to clients.
+//!
+//! An expiry is always that of the certificate in use, not of a file or a record that failed to load.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_api_types::https::{CertificateList, CertificateStatus};
+use basic_agent_api_types::{millis, rfc3339, rfc3339_of_ms};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_peer::Validity;
+use basic_balancer::ServerTls;
+
+use crate::duty::Acme;
+
+/// The certificates from ACME and from files.
+#[derive(Debug)]
+pub struct Certificates {
+    node: String,
+    acme: Option<Arc<Acme>>,
+    /// Each with the setting that names its file.
+    files: Vec<(&'static str, ServerTls)>,
+}
+
+struct Entry<'a> {
+    name: &'a str,
+    validity: Option<Validity>,
+    /// `None` for a file.
+    next_order: Option<u64>,
+    error: Option<String>,
+}
+
+impl Certificates {
+    /// `files` are the operator's own certificates, each with the name of its setting.
+    pub fn new(
+        node: &str,
+        acme: Option<Arc<Acme>>,
+        files: Vec<(&'static str, ServerTls)>,
+    ) -> Arc<Self> {
+        let node = node.to_owned();
+        Arc::new(Self { node, acme, files })
+    }
+
+    /// `None` without `[proxy] domains`.
+    pub fn acme(&self) -> Option<&Arc<Acme>> {
+        self.acme.as_ref()
+    }
+
+    /// The domains in the order of the settings, then the files.
+    pub fn list(&self) -> CertificateList {
+        let mut list = CertificateList::default();
+        for entry in self.entries() {
+            let mut status = CertificateStatus::default();
+            status.name = entry.name.to_owned();
+            status.expires = entry.validity.map(|it| rfc3339(it.not_after));
+            let now = millis(SystemTime::now());
+            status.next_order = entry.next_order.map(|due| rfc3339_of_ms(due.max(now)));
+            status.error = entry.error;
+            list.items.push(status);
+        }
+        list
+    }
+
+    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        let domains = self.acme.iter().flat_map(|acme| {
+            let domains = acme.config.domains.iter();
+            domains.map(|domain| Entry::of_domain(acme, domain))
+        });
+        domains.chain(self.files.iter().map(|(name, tls)| Entry {
+            name,
+            validity: Validity::served_by(tls),
+            next_order: None,
+            error: None,
+        }))
+    }
+}
+
+impl<'a> Entry<'a> {
+    fn of_domain(acme: &Acme, name: &'a str) -> Self {
+        let progress = acme.store.progress(name).ok();
+        let next_order = Some(progress.as_ref().map_or(0, |progress| progress.due()));
+        let attempt = progress.and_then(|progress| progress.attempt);
+        let failure = attempt.and_then(|it| Some(format!("{}, on {}", it.error?, it.node)));
+        Self {
+            name,
+            validity: acme.resolver.validity(name),
+            next_order,
+            error: acme.local_error(name).or(failure),
+        }
+    }
+
+    /// A domain has no certificate, or its last order failed.
+    fn order_finding(&self) -> Option<Finding> {
+        let (name, due) = (self.name, self.next_order?);
+        let code = Code::SettingsNotApplied;
+        let Some(error) = &self.error else {
+            let waiting = Finding::warning(code, format!("{name} has no certificate yet"))
+                .cause("the first order has not finished")
+                .next("`basic-agent certificates` shows its progress");
+            return self.validity.is_none().then_some(waiting);
+        };
+        let finding = match self.validity {
+            Some(_) => Finding::warning(
+                code,
+                format!("the certificate for {name} cannot be renewed"),
+            ),
+            None => Finding::error(code, format!("{name} has no certificate")),
+        };
+        let retry = rfc3339_of_ms(due.max(millis(SystemTime::now())));
+        Some(finding.cause(error).evidence(format!("the next attempt is at {retry}")).next(format!(
+            "the cluster retries by itself. If validation failed, make port 80 of every address of {name} lead to \
+             [proxy] http_listen, and run `basic-agent certificates --renew {name}`"
+        )))
+    }
+
+    fn expiry_finding(&self, node: &str, now: SystemTime) -> Option<Finding> {
+        let validity = self.validity.filter(|it| it.is_expiring(now))?;
+        let (severity, verb) = match validity.has_expired(now) {
+            true => (Severity::Error, "expired"),
+            false => (Severity::Warning, "expires"),
+        };
+        let (name, time) = (self.name, rfc3339(validity.not_after));
+        let fact = format!("the certificate for {name} {verb} at {time}");
+        let finding = Finding::new(severity, Code::TokenExpiring, fact);
+        Some(match self.next_order {
+            Some(_) => finding
+                .cause(
+                    self.error
+                        .as_deref()
+                        .unwrap_or("its renewal has not finished"),
+                )
+                .next("`basic-agent certificates` shows the next attempt"),
+            None => finding
+                .about(node)
+                .cause("no newer certificate has been loaded from its file")
+                .next("replace the certificate and its key; the agent reloads them"),
+        })
+    }
+}
+
+impl Monitored for Certificates {
+    fn findings(&self) -> Vec<Finding> {
+        let of_entry = |entry: Entry<'_>| {
+            let subject = format!("certificate {}", entry.name);
+            let found = [
+                entry.order_finding(),
+                entry.expiry_finding(&self.node, SystemTime::now()),
+            ];
+            found
+                .into_iter()
+                .flatten()
+                .map(move |it| it.subject(&subject))
+        };
+        self.entries().flat_map(of_entry).collect()
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let seconds = |validity: Validity| millis(validity.not_after) as f64 / 1000.0;
+        encoder.gauges(
+            "certificate_expiry_timestamp_seconds",
+            "When a certificate for clients expires; 0 for a domain that has none.",
+            self.entries()
+                .map(|it| ([("name", it.name)], it.validity.map_or(0.0, seconds))),
+        )
+    }
+}

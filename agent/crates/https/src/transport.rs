@@ -1,0 +1,162 @@
+//! Connects `instant-acme` to the agent's HTTP client, with its root certificates and proxy rules.
+//!
+//! Responses are bounded in size and time. An outage or a rate limit becomes a [`Failure`] here, because the
+//! library drops `Retry-After`, and expects JSON where a load balancer sends HTML.
+
+use std::pin::Pin;
+use std::time::{Duration, SystemTime};
+
+use basic_agent_config::HttpsConfig;
+use basic_agent_http::{Client, SetupError, Url};
+use basic_agent_peer::{CertificateFileError, read_roots};
+use bytes::Bytes;
+use http::header::{RETRY_AFTER, USER_AGENT};
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use instant_acme::{
+    Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem,
+};
+use rustls::RootCertStore;
+
+use crate::describe;
+use crate::schedule::Failure;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+/// The way to a certificate authority.
+#[derive(Clone, Debug)]
+pub struct Authority(Client);
+
+/// Why the settings for the authority cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AuthorityError {
+    /// The directory's URL is invalid.
+    #[error("[proxy] acme_directory is not a valid URL")]
+    Url,
+    /// The file with the roots is missing, or has none.
+    #[error(transparent)]
+    Roots(#[from] CertificateFileError),
+    /// The client cannot be created.
+    #[error(transparent)]
+    Client(#[from] SetupError),
+}
+
+impl Authority {
+    /// Reads the root certificates, and contacts nobody. `None` without domains.
+    pub fn open(config: &HttpsConfig) -> Result<Option<Self>, AuthorityError> {
+        if config.domains.is_empty() {
+            return Ok(None);
+        }
+        let url = Url::parse(&config.directory).map_err(|_| AuthorityError::Url)?;
+        let client = match Self::roots(config)? {
+            Some(roots) => Client::with_roots(&url, REQUEST_TIMEOUT, roots)?,
+            None => Client::new(&url, REQUEST_TIMEOUT)?,
+        };
+        Ok(Some(Self(client)))
+    }
+
+    /// Reads `[proxy] acme_ca_file`, if it is set.
+    pub fn roots(config: &HttpsConfig) -> Result<Option<RootCertStore>, CertificateFileError> {
+        let read = |path| read_roots("[proxy] acme_ca_file", path);
+        config.ca_file.as_deref().map(read).transpose()
+    }
+
+    pub(crate) fn account(&self) -> AccountBuilder {
+        Account::builder_with_http(Box::new(self.clone()))
+    }
+
+    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
+        let target = self.0.target();
+        let failed = |error: &dyn std::error::Error| {
+            Failure::outage(format!(
+                "the request to {target} failed: {}",
+                describe(error)
+            ))
+        };
+        let (mut head, body) = request.into_parts();
+        let url = Url::parse(&head.uri.to_string()).map_err(|error| failed(&error))?;
+        if url.scheme() != "https" {
+            return Err(Failure::refusal(format!(
+                "{target} referred to a URL without TLS"
+            )));
+        }
+        // RFC 8555, section 6.1, asks for the names of both the program and the library.
+        let library = head.headers.remove(USER_AGENT);
+        let library = library.as_ref().and_then(|name| name.to_str().ok());
+        let agent = [basic_agent_http::USER_AGENT, library.unwrap_or_default()].join(" ");
+        let Ok(body) = body.collect().await;
+        let request = self.0.request(head.method, url).headers(head.headers);
+        let request = request.header(USER_AGENT, agent).body(body.to_bytes());
+        let sent = request.send().await;
+        let mut response = sent.map_err(|error| failed(&error.without_url()))?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(|error| failed(&error))? {
+            body.extend_from_slice(&chunk);
+            if body.len() > RESPONSE_BYTES_MAX {
+                return Err(Failure::refusal(format!(
+                    "the response of {target} is too large"
+                )));
+            }
+        }
+        let (status, headers) = (response.status(), response.headers());
+        if let Some(mut failure) = failure(target, status, &body) {
+            failure.retry_after = retry_after(headers, SystemTime::now()).unwrap_or_default();
+            return Err(failure);
+        }
+        let mut whole = Response::new(Full::new(Bytes::from(body)));
+        (*whole.status_mut(), *whole.headers_mut()) = (status, headers.clone());
+        Ok(whole.into())
+    }
+}
+
+impl HttpClient for Authority {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+        let authority = self.clone();
+        Box::pin(async move {
+            let sent = authority.send(request).await;
+            sent.map_err(|failure| Error::Other(Box::new(failure)))
+        })
+    }
+}
+
+/// `None` for a response that the library handles: a success, or a problem other than a rate limit or an outage.
+fn failure(target: &str, status: StatusCode, body: &[u8]) -> Option<Failure> {
+    if status.is_success() {
+        return None;
+    }
+    let problem = serde_json::from_slice::<Problem>(body).ok();
+    let kind = problem
+        .as_ref()
+        .and_then(|problem| problem.r#type.as_deref());
+    let is_limit = status == StatusCode::TOO_MANY_REQUESTS
+        || kind.is_some_and(|kind| kind.ends_with(":rateLimited"));
+    if !is_limit && !status.is_server_error() && kind.is_some() {
+        return None;
+    }
+    let mut message = format!("{target} responded with {status}");
+    if let Some(problem) = &problem {
+        message = format!("{message}: {}", crate::order::explain(problem));
+    }
+    Some(if is_limit {
+        Failure::refusal(format!("a rate limit is reached: {message}"))
+    } else {
+        Failure::outage(message)
+    })
+}
+
+/// Seconds or an HTTP date. Unlike for a webhook, a delay of days is normal here.
+fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
+    match text.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(now)
+            .ok(),
+    }
+}
