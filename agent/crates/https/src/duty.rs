@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::{millis, rfc3339_of_ms};
 use basic_agent_config::HttpsConfig;
@@ -31,6 +31,8 @@ const AWAIT_CHALLENGE: &str = "acme.await-challenge.1";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A node is a candidate this long before a domain is due by its own clock, so that all agree on the candidates.
 const CLOCK_MARGIN_MS: u64 = 60_000;
+/// How long others wait for a node that is ordering. Its disk may hang.
+const ORDER_MAX: Duration = Duration::from_secs(300);
 /// How long a node that cannot write leaves the orders to others.
 const WRITE_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -51,7 +53,7 @@ pub struct Acme {
 enum State {
     CatchingUp,
     Idle,
-    Ordering,
+    Ordering(Instant),
     /// The store failed, so neither a certificate nor a backoff could be kept.
     Unable(String),
 }
@@ -209,12 +211,13 @@ impl Acme {
         // The state is read first: an order stores its result before it ends.
         let state = self.state.lock().clone();
         let progress = self.store.progress(domain).ok()?;
-        let is_able = matches!(state, State::Idle | State::Ordering);
+        let is_ordering = matches!(state, State::Ordering(since) if since.elapsed() < ORDER_MAX);
+        let is_able = is_ordering || matches!(state, State::Idle);
         let is_due = progress.due() <= millis(SystemTime::now()) + CLOCK_MARGIN_MS;
         Some(Standing {
             version: progress.version(),
             is_candidate: is_able && is_due && self.has(domain),
-            is_ordering: matches!(state, State::Ordering),
+            is_ordering,
         })
     }
 
@@ -225,7 +228,7 @@ impl Acme {
         if due > millis(SystemTime::now()) || !self.is_owner(domain, version, &attempt).await {
             return Ok(());
         }
-        *self.state.lock() = State::Ordering;
+        *self.state.lock() = State::Ordering(Instant::now());
         // Nodes that have just started may have seen different candidates. At least one notices the other now.
         if self.candidates(domain, version).await.is_none() {
             return Ok(());
