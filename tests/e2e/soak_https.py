@@ -25,9 +25,9 @@ def test_the_node_that_orders_dies_during_validation(agents, authority):
 
     def kill_the_owner(path, _):
         if path.startswith("/authZ") and not killed.is_set():
-            killed.set()
             (owner,) = (node for node in agents if orders(node) > before[node])
             owner.kill()
+            killed.set()
 
     authority.fault = kill_the_owner
     agents[0].cli("certificates --renew", WWW)

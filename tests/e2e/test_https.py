@@ -9,7 +9,6 @@ import threading
 import time
 from datetime import datetime
 
-
 from authority import exchange, handshake, presented, self_signed
 from support import cluster_findings, holds, request, run, wait, wait_no_findings
 
