@@ -99,7 +99,11 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
     for (table, key) in OWN_KEYS {
         plan.table(table).remove(key);
     }
-    for (table, key) in [("proxy", "listen"), ("api", "probe_listen")] {
+    for (table, key) in [
+        ("proxy", "listen"),
+        ("proxy", "http_listen"),
+        ("api", "probe_listen"),
+    ] {
         if let Some(listen) = plan.get(table, key).and_then(|it| it.parse().ok()) {
             plan.set(table, key, crate::setup::listen_for(listen).to_string());
         }
