@@ -3,7 +3,10 @@
 //! The stream is frames of [`crate::codec`]: the format's version, then an [`Item`] for each path, then `None`, and
 //! then the same for the SQLite databases. A file's content follows its item as a transfer. Each file is as it was
 //! when it was read; files are not a snapshot of one moment.
+//!
+//! In [`ROLLBACK_VERSION`], the names of directories follow the version. Their other paths are to be deleted.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufWriter, PipeReader, Read, Write};
@@ -16,14 +19,15 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::entry::{Content, Entry, Key, display};
+use crate::entry::{Content, Entry, Key, display, now, parents};
 use crate::install::Staged;
 use crate::transfer::{self, Received};
 use crate::tree::Tree;
 use crate::{Config, Directories, codec};
 
 /// Version 1 ends before the databases.
-pub(crate) const VERSION: u32 = 2;
+const VERSION: u32 = 2;
+pub(crate) const ROLLBACK_VERSION: u32 = 3;
 const FAILURES_LISTED: usize = 100;
 
 /// The result of restoring the files of a backup.
@@ -37,6 +41,8 @@ pub struct FilesRestored {
     pub unchanged: u64,
     /// The files that were changed or deleted since the backup, and were not restored.
     pub superseded: u64,
+    /// The newer files and links that a rollback to a time has moved to the trash.
+    pub deleted: u64,
     /// Paths that could not be restored.
     pub failed: u64,
     /// Up to 100 of those, each as `PATH: CAUSE`.
@@ -145,19 +151,29 @@ impl Directories {
     /// The archive is corrupt, truncated or too new. What was restored until then stays.
     pub fn restore(&self, mut archive: impl Read, overwrite: bool) -> io::Result<FilesRestored> {
         let version = codec::read::<u32>(&mut archive)?;
-        if version > VERSION {
+        if version > ROLLBACK_VERSION {
             return Err(io::Error::other(
                 "a newer agent wrote the files of this backup",
             ));
         }
+        let complete: Vec<String> = match version {
+            ROLLBACK_VERSION => codec::read(&mut archive)?,
+            _ => Vec::new(),
+        };
         let mut restore = Restore {
             directories: self,
             overwrite,
+            complete: if overwrite { complete } else { Vec::new() },
+            seen: HashSet::new(),
+            began: now(),
             result: FilesRestored::default(),
         };
         restore.section(&mut archive, Restore::file)?;
         if version > 1 {
             restore.section(&mut archive, Restore::database)?;
+        }
+        for tree in &self.0.trees {
+            restore.delete_others(tree, b"")?;
         }
         Ok(restore.result)
     }
@@ -195,6 +211,12 @@ impl Directories {
 struct Restore<'a> {
     directories: &'a Directories,
     overwrite: bool,
+    /// The directories whose other paths are deleted.
+    complete: Vec<String>,
+    /// The archive's paths in those, so far.
+    seen: HashSet<blake3::Hash>,
+    /// What the app writes from then on stays, because the restored database may refer to it.
+    began: u64,
     result: FilesRestored,
 }
 
@@ -212,6 +234,9 @@ impl Restore<'_> {
             mut entry,
         }) = codec::read(archive)?
         {
+            if self.complete.contains(&directory) {
+                self.seen.insert(path_id(&directory, &key));
+            }
             let tree = trees.iter().find(|tree| tree.name == directory);
             let unknown = || io::Error::other("this node has no such directory");
             let mut staged = Ok(None);
@@ -229,17 +254,63 @@ impl Restore<'_> {
             let restored = staged.and_then(|staged| {
                 let tree = tree.ok_or_else(unknown)?;
                 tree.pace()?;
+                self.clear_way(tree, &key, &entry)?;
                 put(self, tree, &key, entry, staged)
             });
             if let Err(error) = restored {
-                self.result.failed += 1;
-                if self.result.failures.len() < FAILURES_LISTED {
-                    let failure = format!("{directory}/{}: {error}", display(&key));
-                    self.result.failures.push(failure);
-                }
+                self.fail(&directory, &key, &error);
             }
         }
         Ok(())
+    }
+
+    fn fail(&mut self, directory: &str, key: &[u8], error: &io::Error) {
+        self.result.failed += 1;
+        if self.result.failures.len() < FAILURES_LISTED {
+            let failure = format!("{directory}/{}: {error}", display(key));
+            self.result.failures.push(failure);
+        }
+    }
+
+    /// In a rollback, deletes a file that has replaced a directory above `key`, and what is below a former file.
+    fn clear_way(&mut self, tree: &Tree, key: &[u8], entry: &Entry) -> io::Result<()> {
+        if !self.complete.contains(&tree.name) {
+            return Ok(());
+        }
+        for parent in parents(key) {
+            let record = tree.index().get(parent)?;
+            if record.is_some_and(|it| it.entry.content.has_data()) {
+                tree.put_back(parent, Entry::default(), None)?;
+                self.result.deleted += 1;
+            }
+        }
+        match entry.content.has_data() {
+            true => self.delete_others(tree, key),
+            false => Ok(()),
+        }
+    }
+
+    /// In a rollback, moves the paths below `top` that the archive lacks to the trash.
+    fn delete_others(&mut self, tree: &Tree, top: &[u8]) -> io::Result<()> {
+        if !self.complete.contains(&tree.name) {
+            return Ok(());
+        }
+        tree.each_below(top, |key, record| {
+            let Entry { content, stamp, .. } = record.entry;
+            if content == Content::Deleted
+                || stamp.time >= self.began
+                || self.seen.contains(&path_id(&tree.name, key))
+            {
+                return Ok(());
+            }
+            match tree.put_back(key, Entry::default(), None) {
+                Ok(()) => self.result.deleted += u64::from(content.has_data()),
+                // It holds something that stays.
+                Err(_) if content == Content::Directory => {}
+                Err(error) => self.fail(&tree.name, key, &error),
+            }
+            Ok(())
+        })
     }
 
     fn file(
@@ -315,6 +386,10 @@ fn copy_database(tree: &Tree, key: &[u8], settings: &Settings) -> io::Result<(It
     Ok((item, copy))
 }
 
+fn path_id(directory: &str, key: &[u8]) -> blake3::Hash {
+    blake3::hash(&[directory.as_bytes(), b"/", key].concat())
+}
+
 /// Only `key` can add symbolic links to it.
 fn path_of(tree: &Tree, key: &[u8]) -> PathBuf {
     crate::resolve(&tree.root.path).join(OsStr::from_bytes(key))
@@ -322,35 +397,46 @@ fn path_of(tree: &Tree, key: &[u8]) -> PathBuf {
 
 fn write_tree(tree: &Tree, to: &mut impl Write) -> io::Result<()> {
     let feed = tree.index().summary.feed;
-    tree.each_below(b"", |key, record| {
-        let at_path = |error: io::Error| {
-            let root = tree.root.path.display();
-            io::Error::other(format!("cannot read {root}/{}: {error}", display(key)))
-        };
-        let file = match record.entry.content {
-            Content::Deleted => return Ok(()),
-            Content::File { .. } => match tree.open_copy(key) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                file => Some(file.map_err(at_path)?),
-            },
-            Content::Directory | Content::Link(_) => None,
-        };
-        let item = Item {
-            directory: tree.name.clone(),
-            key: key.to_vec(),
-            entry: record.entry,
-        };
-        codec::write(to, &Some(item))?;
-        if let Some(file) = file {
-            let size = file.metadata()?.len();
-            transfer::send(to, Ok(file.take(size)), &[])?.map_err(at_path)?;
-        }
-        Ok(())
+    tree.each_below(b"", |key, record| match record.entry.content {
+        Content::Deleted => Ok(()),
+        _ => write_version(tree, key, record.entry, Some, to),
     })?;
     match tree.index().summary.feed == feed {
         true => Ok(()),
         false => Err(io::Error::other("a directory was wiped during the backup")),
     }
+}
+
+/// Writes a path's item as `frame` makes it, and then a file's content. A file that has just been deleted is left out.
+pub(crate) fn write_version<T: Encode>(
+    tree: &Tree,
+    key: &[u8],
+    entry: Entry,
+    frame: fn(Item) -> T,
+    to: &mut impl Write,
+) -> io::Result<()> {
+    let at_path = |error: io::Error| {
+        let root = tree.root.path.display();
+        io::Error::other(format!("cannot read {root}/{}: {error}", display(key)))
+    };
+    let file = match entry.content {
+        Content::File { .. } => match tree.open_copy(key) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            file => Some(file.map_err(at_path)?),
+        },
+        _ => None,
+    };
+    let item = Item {
+        directory: tree.name.clone(),
+        key: key.to_vec(),
+        entry,
+    };
+    codec::write(to, &frame(item))?;
+    if let Some(file) = file {
+        let size = file.metadata()?.len();
+        transfer::send(to, Ok(file.take(size)), &[])?.map_err(at_path)?;
+    }
+    Ok(())
 }
 
 impl Read for Archive {

@@ -2,10 +2,10 @@
 //!
 //! The stream is [`Change`]s in frames of [`crate::codec`]. A file's content follows its item as a transfer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufRead, Read as _, Write};
+use std::io::{self, BufRead, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
@@ -13,9 +13,8 @@ use std::path::{Component, Path, PathBuf};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Item, VERSION};
-use crate::entry::{Content, Entry, Key, display};
-use crate::tree::Tree;
+use crate::archive::{Item, ROLLBACK_VERSION, write_version};
+use crate::entry::{Content, Entry, Key};
 use crate::{Directories, codec, transfer};
 
 const OMITTED_MAX: usize = 20;
@@ -36,6 +35,8 @@ pub struct ReplayedFiles {
     /// By directory and path, each with the file that holds its content.
     files: BTreeMap<(String, Key), (Entry, Option<PathBuf>)>,
     databases: BTreeMap<(String, Key), (Entry, Option<PathBuf>)>,
+    /// The directories that the stream has, also the empty ones.
+    names: BTreeSet<String>,
 }
 
 #[derive(Encode, Decode)]
@@ -66,7 +67,9 @@ impl Directories {
             while position < head {
                 let (records, end) = tree.index().after(position)?;
                 for (key, record) in records {
-                    write_version(tree, key, record.entry, &mut to)?;
+                    if !tree.ignore.covers(&key) {
+                        write_version(tree, &key, record.entry, Change::Put, &mut to)?;
+                    }
                 }
                 position = end;
             }
@@ -101,9 +104,11 @@ impl ReplayedFiles {
             BTreeMap::<(String, Key), (_, Option<PathBuf>)>::new(),
             0_u64,
         );
+        let mut names = BTreeSet::new();
         while !stream.fill_buf()?.is_empty() {
             let replaced = match codec::read(&mut stream)? {
                 Change::Clear(name) => {
+                    names.insert(name.clone());
                     let old = files.extract_if(.., |(directory, _), _| *directory == name);
                     old.map(|(_, old)| old).collect()
                 }
@@ -137,7 +142,11 @@ impl ReplayedFiles {
         let databases: io::Result<BTreeMap<_, _>> = databases.into_iter().map(database).collect();
         let databases = databases?;
         files.retain(|path, _| !databases.contains_key(path));
-        Ok(Self { files, databases })
+        Ok(Self {
+            files,
+            databases,
+            names,
+        })
     }
 
     /// The name of each path's directory.
@@ -145,12 +154,13 @@ impl ReplayedFiles {
         (self.files.keys().chain(self.databases.keys())).map(|(directory, _)| directory)
     }
 
-    /// Writes what [`Directories::restore`] reads.
+    /// Writes what [`Directories::restore`] reads. With `overwrite`, that also deletes the newer paths.
     ///
     /// # Errors
     /// A file cannot be read or written.
     pub fn write_archive(&self, mut to: impl Write) -> io::Result<()> {
-        codec::write(&mut to, &VERSION)?;
+        codec::write(&mut to, &ROLLBACK_VERSION)?;
+        codec::write(&mut to, &Vec::from_iter(&self.names))?;
         for section in [&self.files, &self.databases] {
             // Directories come after their contents.
             for ((directory, key), (entry, content)) in section.iter().rev() {
@@ -194,30 +204,4 @@ impl ReplayedFiles {
         }
         Ok(())
     }
-}
-
-fn write_version(tree: &Tree, key: Key, entry: Entry, to: &mut impl Write) -> io::Result<()> {
-    let place = format!("{}/{}", tree.root.path.display(), display(&key));
-    let at_path = |error: io::Error| io::Error::other(format!("cannot read {place}: {error}"));
-    let file = match entry.content {
-        _ if tree.ignore.covers(&key) => return Ok(()),
-        Content::File { .. } => match tree.open_copy(&key) {
-            // Its deletion comes later in the feed.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => Some(file.map_err(at_path)?),
-        },
-        _ => None,
-    };
-    let directory = tree.name.clone();
-    let item = Item {
-        directory,
-        key,
-        entry,
-    };
-    codec::write(to, &Change::Put(item))?;
-    if let Some(file) = file {
-        let size = file.metadata()?.len();
-        transfer::send(to, Ok(file.take(size)), &[])?.map_err(at_path)?;
-    }
-    Ok(())
 }

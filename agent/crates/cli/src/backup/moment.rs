@@ -54,7 +54,7 @@ impl Restore {
         };
         if receiver.is_some() && !self.yes {
             output.remark(format_args!(
-                "This replaces the cluster's database and overwrites its files with those of {time}."
+                "This replaces the cluster's database and files with those of {time}. Newer files go to the trash."
             ));
             if !io::stdin().is_terminal() || !output.confirms() {
                 return Err(unusable(
@@ -185,8 +185,12 @@ impl Restore {
             None => {}
         }
         if let Some(archive) = archive {
-            report.note_files(uploads.files(archive).await?, output);
-            output.remark("files that were created since then remain");
+            let files = uploads.files(archive).await?;
+            let deleted = files.deleted;
+            report.note_files(files, output);
+            output.remark(format_args!(
+                "{deleted} newer files were moved to the trash; newer SQLite databases in directories remain"
+            ));
         }
         output.remark("documents and shared configuration are not part of the continuous backup");
         let text = format!("restored the state of {:.3}\n", state.moment);
