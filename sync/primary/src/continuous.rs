@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use basic_sql::{Code, Error};
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use crate::directory::Directory;
 use crate::history::Log;
 use crate::status::Role;
-use crate::tool::Tool;
+use crate::tool::{self, Tool};
 use crate::view::View;
 use crate::{Config, Primary, Result, dump, engine, pages};
 
@@ -43,6 +44,15 @@ pub struct LogCursor {
     pub(crate) offset: u64,
     /// A recovery that ends before this LSN has failed.
     pub(crate) record_end: u64,
+    /// How many writers' binary logs precede the current one's in the stream.
+    #[serde(default)]
+    pub(crate) writer: u32,
+    /// GTIDs that the stream has for certain. It may have later ones too, up to `log`.
+    #[serde(default)]
+    pub(crate) gtids: String,
+    /// When PostgreSQL's position was read.
+    #[serde(default)]
+    pub(crate) read_at: Option<SystemTime>,
     /// It was not stored. SQLite's sequence numbers can repeat after a crash.
     #[serde(skip)]
     is_live: bool,
@@ -200,14 +210,15 @@ pub(crate) fn write_bytes(
     to.write_all(content)
 }
 
-/// Writes a part of a log file, by default up to its end. Returns false if the server has removed the file.
+/// Writes a part of a log file, by default up to its end. `name` may begin with a label and a slash, which are
+/// only part of its name in the stream. Returns false if the server has removed the file.
 pub(crate) fn write_range(
     directory: &Directory,
     name: &str,
     (at, end): (u64, Option<u64>),
     to: Sink<'_>,
 ) -> io::Result<bool> {
-    let path = directory.join(name);
+    let path = directory.join(name.rsplit('/').next().unwrap_or(name));
     // The owner could point a link at the agent's secrets.
     let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::CLOEXEC;
     let mut source = match rustix::fs::open(&path, flags, rustix::fs::Mode::empty()) {
@@ -224,7 +235,7 @@ pub(crate) fn write_range(
 
 /// Writes a program's output as the base copy.
 pub(crate) async fn write_base(program: &Tool, to: Sink<'_>) -> Result<()> {
-    let mut running = program.spawn(std::process::Stdio::null(), std::process::Stdio::piped())?;
+    let mut running = program.spawn(Stdio::null(), Stdio::piped())?;
     let mut output = running.child.stdout.take().expect("it is piped");
     let copying = async {
         let (mut at, mut chunk) = (0, vec![0; CHUNK_BYTES]);
@@ -235,6 +246,17 @@ pub(crate) async fn write_base(program: &Tool, to: Sink<'_>) -> Result<()> {
         Ok(())
     };
     tokio::try_join!(copying, running.finish()).map(drop)
+}
+
+/// Unpacks a base copy that is a tar archive into the new directory `data`.
+pub(crate) async fn untar(base: File, data: &Directory) -> Result<()> {
+    data.create()?;
+    let unpacking = tar(data)?.args(["-xf", "-"]).spawn(base, Stdio::null())?;
+    unpacking.finish().await.map(drop)
+}
+
+pub(crate) fn tar(directory: &Directory) -> Result<Tool> {
+    Ok(Tool::new(&tool::find(&["tar"], None)?, directory.owner).in_directory(&directory.path))
 }
 
 /// The stream's base copy.

@@ -293,7 +293,7 @@ impl Directory {
         self.sibling(".diverged")
     }
 
-    /// Where MySQL clones itself for a continuous backup.
+    /// Where MariaDB and MySQL keep a base copy until a continuous backup has stored it.
     pub(crate) fn base_copy(&self) -> Self {
         self.sibling(".base-copy")
     }
@@ -342,8 +342,14 @@ impl Directory {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        rustix::fs::statvfs(&self.path).is_ok_and(|disk| {
-            disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_MIN
+        !self.has_space(0)
+    }
+
+    /// Whether its disk would not be full with this many more bytes.
+    pub(crate) fn has_space(&self, bytes: u64) -> bool {
+        !rustix::fs::statvfs(&self.path).is_ok_and(|disk| {
+            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+            disk.f_blocks > 0 && free < FREE_MIN.saturating_add(bytes)
         })
     }
 

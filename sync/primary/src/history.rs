@@ -68,8 +68,12 @@ impl Log {
         *end = to.max(*end);
     }
 
+    pub(crate) fn end(&self, source: &str) -> u64 {
+        self.0.get(source).copied().unwrap_or(0)
+    }
+
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        (other.0.iter()).all(|(source, end)| self.0.get(source).unwrap_or(&0) >= end)
+        (other.0.iter()).all(|(source, end)| self.end(source) >= *end)
     }
 
     pub(crate) fn total(&self) -> u64 {

@@ -101,6 +101,14 @@ impl Mysql {
             let _ = tokio::io::copy(&mut snapshot, &mut input).await;
         }
         unpacking.finish().await?;
+        // The copy has the tables with a DATA DIRECTORY inside it, but still links to the source's files.
+        for database in target.names()?.iter().map(|name| target.child(name)) {
+            if database.path.is_dir() {
+                let names = database.names()?;
+                let mut links = names.iter().filter(|name| name.ends_with(".isl"));
+                links.try_for_each(|name| database.remove(name))?;
+            }
+        }
         // That file names the plugin and the keys of an encrypted server.
         let prepare = Tool::new(
             &tool::find(&["mariadb-backup"], Some(&self.program))?,

@@ -4,6 +4,7 @@
 //! none of them.
 
 mod accounts;
+mod binlog;
 mod continuous;
 mod copy;
 mod gtid;
@@ -395,20 +396,17 @@ impl Engine for Mysql {
         is_same_writer: bool,
         to: Sink<'_>,
     ) -> Result<Option<LogCursor>> {
-        match is_same_writer {
-            true => self.write_binlog(port, since, to).await,
-            false => Ok(None),
-        }
+        self.write_binlog(port, since, is_same_writer, to).await
     }
 
     async fn replay(
         &self,
         files: &Files,
-        _: &LogCursor,
+        end: &LogCursor,
         data: &Directory,
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)> {
-        self.replay_binlog(files, data, dump).await
+        self.replay_binlog(files, end, data, dump).await
     }
 
     fn shell(&self) -> Result<Tool> {

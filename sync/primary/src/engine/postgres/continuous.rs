@@ -3,9 +3,9 @@
 //! The log is read from `pg_wal`, so `archive_command` remains the user's, and no slot holds segments back.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::process::Stdio;
-use std::time::Duration;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, SystemTime};
 
 use basic_sql::{Code, Error};
 use tokio::time::sleep;
@@ -18,16 +18,21 @@ use crate::directory::Directory;
 use crate::dump::Definitions;
 use crate::engine::LOOPBACK;
 use crate::history::Log;
-use crate::tool::{self, Tool};
+use crate::tool::Tool;
 
 const POSITION: &str = "SELECT concat_ws(' ', pg_current_wal_flush_lsn(), left(pg_walfile_name(pg_current_wal_lsn()), 8), \
     pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size'))";
+const TABLESPACES: &str = "pg_tblspc";
 /// The longest header of a page of the log.
 const PAGE_HEADER_BYTES: u64 = 40;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The server must reach nothing outside its directory.
 const SCRATCH_SETTINGS: &str = "listen_addresses = ''\nrestore_command = 'false'\nhot_standby = off\nfsync = off\n\
     autovacuum = off\nmax_logical_replication_workers = 0\nlog_min_messages = fatal\n";
+/// The log does not say how many prepared transactions its replay needs space for.
+const PREPARED_TRANSACTIONS: &str = "max_prepared_transactions = 1000\n";
+/// Such a transaction was not committed, and its locks would stop the dump.
+const ROLLBACKS: &str = "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = current_database()";
 
 impl Postgres {
     pub(super) async fn write_wal(
@@ -36,8 +41,20 @@ impl Postgres {
         since: Option<&LogCursor>,
         to: Sink<'_>,
     ) -> Result<Option<LogCursor>> {
+        let read_at = SystemTime::now();
         let client = connect(&self.config, LOOPBACK, port, "postgres").await?;
         let position = column(&client, POSITION).await?.concat();
+        if !self.directory.child(TABLESPACES).names()?.is_empty() {
+            let message = "the log of a server with tablespaces cannot be replayed";
+            return Err(Error::new(Code::Unsupported, message)
+                .next("move their tables to the default tablespace, and drop them"));
+        }
+        // The log since then may create a tablespace that is gone again.
+        let changed = self.directory.join(TABLESPACES).metadata()?.modified()?;
+        let last = since.and_then(|since| since.read_at);
+        if last.is_some_and(|last| (last..SystemTime::now()).contains(&changed)) {
+            return Ok(None);
+        }
         let parse = || {
             let [lsn, timeline, segment, page] = *Vec::from_iter(position.split(' ')) else {
                 return None;
@@ -48,6 +65,7 @@ impl Postgres {
         let (end, timeline, (segment, page)) = parse().ok_or_else(unreadable)?;
         let mut cursor = since.cloned().unwrap_or_default();
         (cursor.log, cursor.offset) = (Log::at(end), end);
+        cursor.read_at = Some(read_at);
         timeline.clone_into(&mut cursor.file);
         // The log is flushed up to the end of a record, or of a page.
         if end % page > PAGE_HEADER_BYTES {
@@ -108,10 +126,9 @@ impl Postgres {
         data: &Directory,
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)> {
-        data.create()?;
-        let tar = Tool::new(&tool::find(&["tar"], None)?, data.owner).args(["-xf", "-"]);
-        let tar = tar.in_directory(&data.path);
-        (tar.spawn(continuous::base(files)?, Stdio::null())?.finish()).await?;
+        continuous::untar(continuous::base(files)?, data).await?;
+        // A replayed CREATE TABLESPACE must fail. It would lead the scratch server to the live server's files.
+        fs::set_permissions(data.join(TABLESPACES), Permissions::from_mode(0o500))?;
         let log = data.child("pg_wal");
         for (name, path) in files.iter().filter(|(name, _)| is_log_file(name)) {
             // The base copy has its segments whole, and the stream may lack the start of the first.
@@ -120,7 +137,9 @@ impl Postgres {
             }
         }
         let timeline = u32::from_str_radix(&end.file, 16).map_err(|_| unreadable())?;
-        let settings = format!("{SCRATCH_SETTINGS}recovery_target_timeline = '{timeline}'\n");
+        let settings = format!(
+            "{SCRATCH_SETTINGS}{PREPARED_TRANSACTIONS}recovery_target_timeline = '{timeline}'\n"
+        );
         for (name, content) in [
             ("postgresql.conf", settings.as_str()),
             ("postgresql.auto.conf", ""),
@@ -163,6 +182,10 @@ impl Postgres {
         if parse_lsn(&reached).is_none_or(|lsn| lsn < end.record_end) {
             let message = format!("the log is corrupt: its replay has stopped early, at {reached}");
             return Err(Error::new(Code::Invalid, message).next("choose an earlier time"));
+        }
+        let own = connect(&self.config, &host, url.port, url.name).await?;
+        for rollback in column(&own, ROLLBACKS).await? {
+            column(&own, &rollback).await?;
         }
         self.dump_database(url.name, dump.try_clone()?).await?;
         let databases = column(&client, super::session::DATABASES).await?;
