@@ -93,16 +93,32 @@ impl Storage {
 /// The piece with the last mark up to `time`, or why that time cannot be restored.
 fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
     let spans = pieces::join(chains.iter().flat_map(Chain::marks));
+    let covers = |chain: &Chain| {
+        pieces::join(chain.marks())
+            .iter()
+            .any(|it| it.contains(time))
+    };
     let near = chains.iter().filter_map(|chain| {
-        let (reach, piece) = chain.piece_at(time)?;
+        let (reach, piece) = chain.first_piece_at(time)?;
         (time - reach <= MARK_DISTANCE_MAX).then_some((reach, chain, piece))
     });
+    // After a clock was set back, two chains have that time. The later one may hold the mistake.
     let near = Vec::from_iter(near);
-    let best = near.iter().max_by_key(|(reach, ..)| *reach);
+    let best = near.iter().find(|(_, chain, _)| covers(chain));
+    let best = best.or(near.iter().max_by_key(|(reach, ..)| *reach));
     if let Some((_, chain, piece)) = best.filter(|_| spans.iter().any(|it| it.contains(time))) {
-        return match near.iter().all(|(_, other, _)| other.owner == chain.owner) {
-            true => Ok((chain, *piece)),
-            false => Err(
+        // The other cluster counts also if it has a gap at that time.
+        let mut others = chains
+            .iter()
+            .filter(|it| it.owner != chain.owner && !it.owner.is_empty());
+        let surrounds = |other: &Chain| {
+            let own = chains.iter().filter(|it| it.owner == other.owner);
+            other.marks().any(|span| span.from <= time)
+                && own.flat_map(Chain::marks).any(|span| span.until >= time)
+        };
+        return match others.any(surrounds) {
+            false => Ok((chain, *piece)),
+            true => Err(
                 "two clusters have stored that time there; each needs a directory of its own"
                     .to_owned(),
             ),
@@ -125,4 +141,37 @@ fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
     let nearest = pieces::describe(&pieces::join(nearest)).into_iter();
     let nearest = nearest.map(|span| format!("; {} to {} can be restored", span.from, span.until));
     Err(cause.to_owned() + &String::from_iter(nearest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::pieces::tests::chain;
+    use super::*;
+
+    fn chosen(chains: &[Chain], second: i64) -> Result<(&str, u64), String> {
+        choose(chains, second * 1000).map(|(chain, piece)| (&*chain.name, piece.number))
+    }
+
+    #[test]
+    fn a_time_that_occurred_twice_means_the_first() {
+        let (before, after) = ([(10_000, 12_800), (13_800, 15_800)], (11_500, 13_500));
+        let one = [chain("a", "x", &[before[0], before[1], after])];
+        assert_eq!(chosen(&one, 13), Ok(("a", 1)));
+        let two = [chain("a", "x", &before), chain("b", "x", &[after])];
+        assert_eq!(chosen(&two, 13), Ok(("a", 1)));
+    }
+
+    #[test]
+    fn the_times_after_a_jump_into_the_future_can_be_restored() {
+        let marks = [(10_000, 12_000), (900_000, 902_000), (20_000, 22_000)];
+        assert_eq!(chosen(&[chain("a", "x", &marks)], 21), Ok(("a", 3)));
+    }
+
+    #[test]
+    fn another_cluster_does_not_fill_a_gap() {
+        let own = chain("a", "x", &[(10_000, 20_000), (90_000, 99_000)]);
+        let chains = [own, chain("b", "y", &[(40_000, 50_000)])];
+        assert!(chosen(&chains, 45).unwrap_err().contains("two clusters"));
+        assert_eq!(chosen(&chains, 15), Ok(("a", 1)));
+    }
 }

@@ -45,6 +45,8 @@ const SPANS: &str = "spans";
 const FAILURE_DELAY: Duration = Duration::from_secs(5);
 /// Every node reports that the newest restorable moment is older than this.
 const AGE_MAX: Duration = Duration::from_secs(60);
+/// How often the writer lists the storage to notice lost objects, unless `[backup] interval` is shorter.
+const CHECK_INTERVAL: Duration = Duration::from_secs(900);
 
 /// This node's part in the continuous backup.
 #[derive(Debug)]
@@ -52,6 +54,7 @@ pub struct Continuous {
     node: String,
     location: Location,
     config: OffsiteConfig,
+    check_interval: Duration,
     primary: Primary,
     directories: Option<Directories>,
     records: Records,
@@ -60,7 +63,7 @@ pub struct Continuous {
     spans: watch::Sender<Vec<Span>>,
     /// Why the log is not shipped, and since when.
     failure: watch::Sender<Option<(String, Instant)>>,
-    /// Why no new chain was begun or no old one deleted, while the log is shipped.
+    /// Why the chains were not checked, begun or deleted, while the log is shipped.
     maintenance_failure: watch::Sender<Option<String>>,
 }
 
@@ -76,6 +79,7 @@ impl Continuous {
             node: node.to_owned(),
             location: Location::of(config, offsite).filter(|_| offsite.continuous)?,
             config: offsite.clone(),
+            check_interval: config.backup.interval.min(CHECK_INTERVAL),
             primary,
             directories,
             records,
@@ -111,7 +115,7 @@ impl Continuous {
                 .cause("the writer is taking a base copy, has slow or failing storage, or lacks [backup] continuous")
                 .next("see `basic-agent status` on the writer"),
             (None, Some(error)) => {
-                let fact = "the continuous backup cannot replace its base copy";
+                let fact = "the continuous backup cannot check, replace or delete its base copies";
                 (Finding::warning(Code::BackupFailed, fact).cause(error))
                     .next("remove the cause; until then the stored log grows")
             }
@@ -124,7 +128,10 @@ impl Continuous {
 
 /// The newest moment that the cluster's continuous backup can restore.
 pub(crate) fn newest_moment(records: &Records) -> Option<Timestamp> {
-    Timestamp::from_millisecond(published(records).last()?.until).ok()
+    // A span from a clock that was far ahead must not hide that the backup has stopped.
+    let limit = (Timestamp::now() + AGE_MAX).as_millisecond();
+    let newest = (published(records).into_iter()).rfind(|span| span.from <= limit)?;
+    Timestamp::from_millisecond(newest.until).ok()
 }
 
 fn published(records: &Records) -> Vec<Span> {

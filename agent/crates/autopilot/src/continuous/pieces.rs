@@ -106,6 +106,23 @@ impl Chain {
         pieces.max_by_key(|(time, _)| *time)
     }
 
+    /// Like [`Chain::piece_at`]. If a clock that was set back has shown `time` twice, it takes the first.
+    pub(super) fn first_piece_at(&self, time: i64) -> Option<(i64, Piece)> {
+        let found = self.piece_at(time)?;
+        let path = self.path_to(found.1).into_iter();
+        let marked = path.filter_map(|piece| Some((piece.marks?, piece)));
+        let mut before = None;
+        for (marks, piece) in marked {
+            if marks.from <= time {
+                before = Some((marks.until.min(time), piece));
+            }
+            if marks.until >= time && before.is_some_and(|(it, _)| time - it <= MARK_DISTANCE_MAX) {
+                return before;
+            }
+        }
+        Some(found)
+    }
+
     /// The pieces from the first up to `last`.
     pub(super) fn path_to(&self, last: Piece) -> Vec<Piece> {
         let before = |piece: &Piece| self.pieces.get(&piece.previous).copied();
@@ -139,4 +156,18 @@ pub(super) fn describe(spans: &[Span]) -> Vec<RestorableSpan> {
         (from <= until).then_some(described)
     };
     spans.iter().filter_map(seconds).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A chain with one piece for each span.
+    pub(in super::super) fn chain(name: &str, owner: &str, spans: &[(i64, i64)]) -> Chain {
+        let piece = |(id, (from, until)): (u64, &(i64, i64))| {
+            format!("{id}-{id:x}-{:x}-{from}-{until}", id - 1)
+        };
+        let objects = Vec::from_iter((1..).zip(spans).map(piece));
+        Chain::new(name.to_owned(), owner.to_owned(), &objects)
+    }
 }

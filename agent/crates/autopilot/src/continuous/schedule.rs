@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use basic_agent_http::retry::RetryPolicy;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
 use super::capture::{self, MARK};
 use super::pieces::{self, Chain, MARK_DISTANCE_MAX, Span};
 use super::shipper::Shipper;
-use super::{Continuous, Storage, now, published};
+use super::storage::require_alone;
+use super::{Continuous, Storage, now, other, published};
 use crate::backups::cluster_ids;
 use crate::offsite::{Error, Result};
 
@@ -24,6 +25,7 @@ const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between base copies, unless `retention` is shorter.
 const BASE_INTERVAL: Duration = Duration::from_secs(86_400);
 const BASE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+const CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// A chain that ended longer ago is not continued, because the directories may have forgotten deletions since.
 const PAUSE_MAX_MS: i64 = 3_600_000;
 
@@ -68,7 +70,7 @@ impl Continuous {
             let chain = shipper.chain.clone();
             current = tokio::select! {
                 ended = shipper.end() => ended.map(|()| None)?,
-                next = self.renew(&storage, &ids, &owner, &chain) => Some(next),
+                next = self.renew(&storage, &ids, &owner, &chain) => Some(next?),
             };
         }
     }
@@ -120,41 +122,50 @@ impl Continuous {
         Ok(shipper)
     }
 
-    /// Applies the retention, and returns the successor of the chain `current` when it is due.
+    /// Applies the retention and checks the storage, and returns the successor of the chain `current` when it is due.
+    /// Fails if that chain must not be continued.
     async fn renew(
         self: &Arc<Self>,
         storage: &Storage,
         ids: &[String],
         owner: &str,
         current: &str,
-    ) -> Shipper {
+    ) -> Result<Shipper> {
         let age = now() - current.parse().unwrap_or(0);
         let age = Duration::from_millis(age.try_into().unwrap_or(0));
-        let mut delay = BASE_INTERVAL.min(self.config.retention).saturating_sub(age);
+        let mut due = Instant::now() + BASE_INTERVAL.min(self.config.retention).saturating_sub(age);
         let mut failure = None;
         loop {
             let pruned = self.prune(storage, ids, Some(current)).await;
-            let error = failure.or(pruned.as_ref().err().map(ToString::to_string));
-            self.maintenance_failure.send_replace(error);
-            // A chain that has lost a piece restores nothing from there on.
-            if !matches!(pruned, Ok(false)) || delay == BASE_RETRY_INTERVAL {
-                sleep(delay).await;
+            if let Ok(Some(fault)) = pruned {
+                return Err(other(fault));
             }
-            match self.begin(storage, ids, owner).await {
-                Ok(shipper) => return shipper,
-                Err(error) => (failure, delay) = (Some(error.to_string()), BASE_RETRY_INTERVAL),
+            let delay = match pruned {
+                Ok(_) => self.check_interval,
+                Err(_) => self.check_interval.min(CHECK_RETRY_INTERVAL),
+            };
+            let error = failure.clone().or(pruned.err().map(|it| it.to_string()));
+            self.maintenance_failure.send_replace(error);
+            sleep_until(due.min(Instant::now() + delay)).await;
+            if Instant::now() >= due {
+                match self.begin(storage, ids, owner).await {
+                    Ok(shipper) => return Ok(shipper),
+                    Err(error) => failure = Some(error.to_string()),
+                }
+                due = Instant::now() + BASE_RETRY_INTERVAL;
             }
         }
     }
 
-    /// Deletes this cluster's expired chains, and updates the spans. Returns whether `current` is whole.
+    /// Deletes this cluster's expired chains, and updates the spans. Returns why `current` must end, if it must.
     async fn prune(
         &self,
         storage: &Storage,
         ids: &[String],
         current: Option<&str>,
-    ) -> Result<bool> {
+    ) -> Result<Option<String>> {
         let (began, mut chains) = (now(), storage.chains().await?);
+        let rival = require_alone(&chains, ids).err();
         chains.retain(|chain| ids.contains(&chain.owner));
         let retention = i64::try_from(self.config.retention.as_millis()).unwrap_or(i64::MAX);
         let is_current = |chain: &Chain| Some(&*chain.name) == current;
@@ -172,19 +183,53 @@ impl Continuous {
                 });
             *spans = pieces::join(kept.iter().flat_map(|chain| chain.marks()).chain(recent));
         });
+        self.publish_spans().await;
+        if current.is_some() && !kept.iter().any(|it| is_current(it) && it.lost.is_empty()) {
+            let fault =
+                "a part of the log is missing from the storage, so a new base copy is needed";
+            return Ok(Some(fault.to_owned()));
+        }
         for chain in expired {
             storage.delete_chain(&chain.name).await?;
         }
-        Ok((kept.into_iter()).all(|chain| !is_current(chain) || chain.lost.is_empty()))
+        Ok(rival.map(|error| error.to_string()))
     }
 }
 
-/// The chains, of all of a cluster in order, that never had a mark, or that precede one which reaches back to `limit`.
+/// The chains of a cluster that never had a mark, or that precede a whole one which reaches back to `limit`. They are
+/// compared by their marks, because a wrong clock may have named one.
 fn expired(chains: &[Chain], limit: i64) -> Vec<&String> {
-    let reaches = |chain: &Chain| chain.lost.is_empty() && chain.marks().any(|it| it.from <= limit);
-    let oldest_needed = chains.iter().rposition(reaches).unwrap_or(0);
-    let is_unused = |chain: &Chain| chain.lost.is_empty() && chain.marks().next().is_none();
-    let expired =
-        (chains.iter().enumerate()).filter(|(at, it)| *at < oldest_needed || is_unused(it));
-    expired.map(|(_, chain)| &chain.name).collect()
+    let first = |chain: &Chain| {
+        let marks = chain.marks().chain(chain.lost.iter().copied());
+        marks.map(|span| span.from).min()
+    };
+    let whole = chains.iter().filter(|chain| chain.lost.is_empty());
+    let needed = whole.filter_map(first).filter(|from| *from <= limit).max();
+    let is_expired = |chain: &&Chain| first(chain).is_none_or(|from| Some(from) < needed);
+    (chains.iter().filter(is_expired).map(|chain| &chain.name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::pieces::tests::chain;
+    use super::*;
+
+    #[test]
+    fn a_chain_expires_only_behind_a_whole_one_that_covers_the_retention() {
+        let chains = [chain("a", "x", &[(10, 20)]), chain("b", "x", &[(20, 30)])];
+        assert!(expired(&chains, 19).is_empty());
+        assert_eq!(expired(&chains, i64::MAX), ["a"]);
+        let mut broken = chains.clone();
+        broken[1].lost.push(Span {
+            from: 40,
+            until: 50,
+        });
+        assert!(expired(&broken, i64::MAX).is_empty());
+    }
+
+    #[test]
+    fn a_chain_that_a_wrong_clock_has_named_expires_no_newer_one() {
+        let future = chain("z", "x", &[(900, 901), (10, 20)]);
+        assert!(expired(&[chain("b", "x", &[(20, 30)]), future], 15).is_empty());
+    }
 }

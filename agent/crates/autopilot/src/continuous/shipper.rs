@@ -125,9 +125,13 @@ impl Continuous {
                 let seconds = (marks.from - spans[before - 1].until) / 1000;
                 warn!(seconds, "the continuous backup has a gap");
             }
-            spans.drain(..spans.len().saturating_sub(SPANS_MAX));
         });
-        let spans = self.spans.borrow().clone();
+        self.publish_spans().await;
+    }
+
+    pub(super) async fn publish_spans(&self) {
+        let mut spans = self.spans.borrow().clone();
+        spans.drain(..spans.len().saturating_sub(SPANS_MAX));
         if let Err(error) = self.records.put(STATE, SPANS, &spans).await {
             debug!(%error, "the restorable spans cannot be published");
         }

@@ -19,6 +19,8 @@ use crate::backups::MARKER_FILE;
 use crate::offsite::{CONCURRENCY, Cipher, Error, Repository, Result};
 
 const FOLDER: &str = "continuous";
+/// A cluster whose newest mark is older than this has stopped writing.
+const IDLE_MS: u64 = 15_000;
 
 /// Where a continuous backup is.
 #[derive(Clone, Debug)]
@@ -82,10 +84,11 @@ impl Storage {
         Ok(pieces::describe(&spans))
     }
 
-    /// Fails if the prefix is not one of `ids`'. The scheduled backups claim it.
+    /// Fails if the prefix is not one of `ids`'. The scheduled backups claim it. A directory belongs to the cluster
+    /// that is writing there.
     pub(super) async fn require_owner(&self, ids: &[String]) -> Result<()> {
         let Store::Bucket(repository) = &self.0 else {
-            return Ok(());
+            return require_alone(&self.chains().await?, ids);
         };
         match repository.owner().await? {
             Some(owner) if ids.contains(&owner.id) => Ok(()),
@@ -257,6 +260,18 @@ impl fmt::Display for Location {
             Self::Bucket(url) => url.fmt(f),
             Self::Directory(path) => path.display().fmt(f),
         }
+    }
+}
+
+/// Fails while another cluster than that of `ids` stores its log, because no time of either could be restored.
+pub(super) fn require_alone(chains: &[Chain], ids: &[String]) -> Result<()> {
+    let is_foreign = |chain: &&Chain| !chain.owner.is_empty() && !ids.contains(&chain.owner);
+    let mut marks = chains.iter().filter(is_foreign).flat_map(Chain::marks);
+    match marks.any(|span| span.until.abs_diff(super::now()) < IDLE_MS) {
+        true => Err(super::other(
+            "another cluster stores its log there; each needs a place of its own",
+        )),
+        false => Ok(()),
     }
 }
 
