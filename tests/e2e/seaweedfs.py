@@ -4,7 +4,7 @@ import http.client
 import json
 import os
 import threading
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from support import TIMEOUT, Process, free_ports, request, run, wait
@@ -50,10 +50,14 @@ class SeaweedFS:
 
 
 class Proxy(ThreadingHTTPServer):
-    """`fault(method, path)` may return a status and S3's error code, or block."""
+    """`fault(method, path)` may return a status and S3's error code, or block.
 
-    def __init__(self, storage, tls=None, address="127.0.0.1"):
-        super().__init__((address, free_ports()), Forward)
+    With `network`, it listens in that namespace.
+    """
+
+    def __init__(self, storage, tls=None, address="127.0.0.1", network=None):
+        with network or nullcontext():
+            super().__init__((address, free_ports()), Forward)
         self.storage, self.fault, self.chunks = storage, lambda method, path: None, []
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)

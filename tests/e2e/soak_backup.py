@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from contextlib import closing, suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -24,7 +24,7 @@ from managed import ERRORS, dump
 from nodes import ITEMS
 from seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
 from support import holds, repeating, request, run, wait
-from test_continuous import restorable_moment
+from test_continuous import primary, restorable_moment, restored, write  # noqa: F401
 from test_dashboard import browser, ui  # noqa: F401
 from writer_app import APP, writer_hosts
 
@@ -490,3 +490,199 @@ def test_a_restore_to_a_time_has_the_sqlite_files_of_directories(engine, directo
         host.cli("restore --yes --at", moment)
         assert "kept" in host.each("SELECT text FROM notes")
         assert (uploads / "link").read_bytes() == content
+
+
+@pytest.fixture
+def lone(primary, site):  # noqa: F811
+    """One host with a continuous backup to the site, which is not started yet."""
+    with closing(Proxy(site.storage, network=primary[0].network)) as site.proxy:
+        site.configure(primary, interval="1h", continuous=True)
+        yield primary[0]
+
+
+def add_noise(host, engine, megabytes):
+    """Commits rows that do not compress. Returns how long the slowest commit took."""
+    slowest = 0
+    for _ in range(megabytes):
+        began = time.monotonic()
+        if engine == "sqlite":
+            host.each(f"INSERT INTO noise VALUES (randomblob({MIB}))")
+        else:
+            text = random.randbytes(MIB).hex()
+            value = f"decode('{text}', 'hex')" if engine == "postgres" else f"x'{text}'"
+            host.db.sql(f"INSERT INTO noise VALUES ({value})")
+        slowest = max(slowest, time.monotonic() - began)
+    return slowest
+
+
+def noise_table(engine):
+    return f"CREATE TABLE noise (content {'BYTEA' if engine == 'postgres' else 'LONGBLOB'})"
+
+
+def resident_bytes(host):
+    status = Path(f"/proc/{host.agent.child.pid}/status").read_text()
+    return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) << 10
+
+
+def test_the_continuous_backup_reports_faults_of_the_storage(primary, lone, site):  # noqa: F811
+    primary.start(*ITEMS, nodes=1)
+    first, numbers = restorable_moment(lone), count()
+
+    def check(fault, text):
+        site.proxy.fault = lambda *_: fault
+        assert "the continuous backup to" in wait_status(lone, text)
+        write(lone, f"INSERT INTO items (name, amount) VALUES ('item {next(numbers)}', 1)")
+        site.proxy.fault = lambda *_: None
+        wait(lambda: "continuous backup to" not in lone.cli("status", code=None))
+
+    check((507, "StorageFull"), "StorageFull")
+    check((403, "InvalidAccessKeyId"), "InvalidAccessKeyId")
+    check((503, "ServiceUnavailable"), "ServiceUnavailable")
+    assert "item 2" in restored(lone, restorable_moment(lone))
+    assert "item 0" not in restored(lone, first)
+    site.proxy.close()
+    wait_status(lone, "Connection refused")
+    write(lone, "DELETE FROM items")
+
+
+def test_a_hung_storage_fills_neither_memory_nor_disk(primary, lone, site, engine):  # noqa: F811
+    if engine != "sqlite":
+        lone.settings["database"]["log_max"] = "32MiB"
+    if engine == "postgres":
+        lone.settings["database"]["command"] += ["--max_wal_size=32MB", "--min_wal_size=32MB"]
+    primary.start(*ITEMS, noise_table(engine), nodes=1)
+    before, hang, memory = restorable_moment(lone), threading.Event(), resident_bytes(lone)
+    began = time.monotonic()
+    site.proxy.fault = lambda *_: hang.wait(300) and None
+    assert add_noise(lone, engine, 200) < 10
+    write(lone, "DROP TABLE noise")
+    write(lone, "INSERT INTO items (name, amount) VALUES ('plum', 3)")
+    during = datetime.fromtimestamp(int(time.time()), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    if engine != "sqlite":
+        logs = "pg_wal/0*" if engine == "postgres" else "basic-agent-log.0*"
+
+        def is_trimmed():
+            lone.db.sql("CHECKPOINT" if engine == "postgres" else "DO 0")
+            return sum(file.stat().st_size for file in lone.data_dir.glob(logs)) < 100 * MIB
+
+        wait(is_trimmed)
+    assert resident_bytes(lone) - memory < 100 * MIB
+    # The finding is due after a minute, and writes go on until then.
+    holds(
+        lambda: write(lone, "UPDATE items SET amount = amount + 1"), began + 45 - time.monotonic()
+    )
+    wait_status(lone, "the continuous backup")
+    hang.set()
+    assert "plum" in restored(lone, restorable_moment(lone))
+    # SQLite has no log to lose, so its chain goes on.
+    assert len(site.objects("chains")) == (1 if engine == "sqlite" else 2)
+    assert "plum" not in restored(lone, before)
+    assert "a gap at that time" in lone.cli("restore --yes --at", during, code=1)
+    assert len(lone.db.sql("SELECT * FROM items")) == 3
+
+
+@pytest.mark.engines("mariadb")
+def test_a_storage_that_hangs_during_a_base_copy_stops_no_write(primary, lone, site):  # noqa: F811
+    # mariadb-backup holds its locks while it copies such a table.
+    primary[0].create(*ITEMS, noise_table("mariadb") + " ENGINE = MyISAM")
+    with lone.by_hand():
+        add_noise(lone, "mariadb", 80)
+    hang, waiting = threading.Event(), threading.Event()
+    site.proxy.fault = lambda method, path: (
+        method == "PUT" and "/log/" in path and (waiting.set() or hang.wait(300)) and None
+    )
+    primary.start(nodes=1)
+    wait(waiting.is_set)
+    statements = ["SET lock_wait_timeout = 10", "UPDATE items SET amount = amount + 1"]
+    statements += ["INSERT INTO noise VALUES ('')", "CREATE OR REPLACE TABLE newer (id INT)"]
+    holds(lambda: lone.db.sql(*statements), 15)
+    hang.set()
+    assert "newer" in restored(lone, restorable_moment(lone))
+    assert not list(lone.data_dir.parent.glob("*.base-copy"))
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_base_copy_does_not_fill_the_disk(managed, directory):
+    host = managed[0]
+    run("mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", host.db.directory)
+    try:
+        shutil.chown(host.db.directory, host.owner, host.owner)
+        host.create(*ITEMS)
+        ballast = host.db.directory / "ballast"
+        run("fallocate", "-l", shutil.disk_usage(ballast.parent).free - 100 * MIB, ballast)
+        managed.configure("backup", dir=str(directory / "backups"), continuous=True)
+        managed.start(nodes=1)
+        wait_status(host, "a base copy needs")
+        host.add_item("plum")
+        ballast.unlink()
+        assert "plum" in restored(host, restorable_moment(host))
+    finally:
+        host.kill()
+        run("umount", "--lazy", host.db.directory)
+
+
+@pytest.mark.engines("sqlite")
+@pytest.mark.parametrize("lost", ["piece", "everything"])
+def test_lost_objects_are_noticed_and_replaced(primary, lone, site, lost):  # noqa: F811
+    lone.settings["backup"]["interval"] = "5s"
+    primary.start(*ITEMS, nodes=1)
+    before = restorable_moment(lone)
+    [chain] = site.objects("chains")
+    pieces = sorted(site.objects(f"log/{chain.split('/')[-1]}"))
+    for key in pieces[:1] if lost == "piece" else [chain, *pieces]:
+        site.storage.send("DELETE", key)
+    wait(lambda: lone.get("/v1/backups").json()["restorable"][0]["from"] > before)
+    assert "apple" in restored(lone, restorable_moment(lone))
+    assert "nothing was changed" in lone.cli("restore --yes --at", before, code=1)
+
+
+@pytest.mark.engines("sqlite")
+def test_retention_keeps_the_last_chain_while_no_new_one_is_stored(primary, lone, site):  # noqa: F811
+    lone.settings["backup"]["retention"] = "8s"
+    primary.start(*ITEMS, nodes=1)
+    moment = restorable_moment(lone)
+    site.proxy.fault = lambda method, path: method == "PUT" and "/log/" in path and (403, "Full")
+    # After a restart, SQLite needs a new base copy.
+    lone.stop()
+    primary.start(nodes=1)
+    wait_status(lone, "the continuous backup to")
+    holds(lambda: "apple" in restored(lone, moment), 20)
+
+
+@pytest.mark.engines("sqlite")
+@pytest.mark.parametrize("place", ["url", "dir"])
+def test_a_second_cluster_stores_no_log_in_the_same_place(primary, lone, site, place, directory):  # noqa: F811
+    other = primary[1]
+    other.settings["peer"]["seeds"] = []
+    other.db.sql("CREATE TABLE strangers (id INT)")
+    with closing(Proxy(site.storage, network=other.network)) as proxy:
+        other.settings["backup"] = lone.settings["backup"] | {"endpoint": proxy.url}
+        if place == "dir":
+            for host in (lone, other):
+                host.settings["backup"] = {"dir": str(directory / "backups"), "continuous": True}
+        primary.start(*ITEMS, nodes=1)
+        restorable_moment(lone)
+        other.start()
+        assert "another cluster" in wait_status(other, "the continuous backup to")
+        other.each("INSERT INTO strangers VALUES (1)")
+        content = restored(lone, restorable_moment(lone))
+        assert "apple" in content and "strangers" not in content
+
+
+@pytest.mark.engines("postgres")
+def test_the_own_archive_command_keeps_working(managed, directory):
+    host, archive = managed[0], managed[0].db.directory / "archive"
+    archive.mkdir()
+    shutil.chown(archive, host.owner)
+    command = ["--archive_mode=on", f"--archive_command=cp %p {archive}/%f"]
+    host.settings["database"]["command"] += command
+    managed.configure("backup", dir=str(directory / "backups"), continuous=True)
+    managed.start(*ITEMS, nodes=1)
+    restorable_moment(host)
+    host.add_item("plum")
+    [segment] = host.db.column("SELECT pg_walfile_name(pg_switch_wal())")
+    wait(lambda: b"plum" in (archive / segment).read_bytes())
+    moment, archived = restorable_moment(host), contents(archive)
+    # The scratch server begins a timeline, which must not reach the archive.
+    assert "plum" in restored(host, moment)
+    assert contents(archive) == archived

@@ -1,14 +1,16 @@
-"""Continuous backup, and the restore to a time. See also soak_backup.py."""
+"""Continuous backup, and the restore to a time. See also soak_backup.py and soak_continuous.py."""
 
 import shutil
+import tempfile
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
 from nodes import ITEMS
 from support import wait
-from writer_app import writer_hosts
+from writer_app import WriterHost, writer_hosts
 
 
 @pytest.fixture
@@ -23,11 +25,26 @@ def primary(engine, directory, request):
 def restorable_moment(node):
     """Returns a second after this call, once it can be restored."""
     moment = datetime.fromtimestamp(int(time.time()) + 3, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    wait(lambda: node.get("/v1/backups").json()["restorable"][-1]["until"] >= moment)
-    return moment
+
+    def first_stored():
+        span = node.get("/v1/backups").json()["restorable"][-1]
+        return span["until"] >= moment and max(moment, span["from"])
+
+    return wait(first_stored)
 
 
-def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, engine, directory):
+def write(host, statement):
+    (host.each if isinstance(host, WriterHost) else host.db.sql)(statement)
+
+
+def restored(host, moment):
+    """The text of the database's dump or file at that time."""
+    with tempfile.TemporaryDirectory(dir=host.config.parent) as target:
+        host.cli("restore --at", moment, "--to", target)
+        return next(Path(target).glob("database.*")).read_bytes().decode(errors="replace")
+
+
+def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):
     store, target = directory / "backups", directory / "then"
     primary.configure("backup", dir=str(store), continuous=True)
     uploads = {host: host.config.with_name("uploads") for host in primary}
@@ -36,19 +53,20 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
         host.settings["app"]["directories"] = {"uploads": str(path)}
     primary.start(*ITEMS)
 
-    def write(host, statement, text):
-        (host.each if engine == "sqlite" else host.db.sql)(statement)
+    def change(host, statement, text):
+        write(host, statement)
         (uploads[host] / "note").write_text(text)
         return restorable_moment(host)
 
     old = primary.roles()[0]
     restorable_moment(old)
-    first = write(old, "INSERT INTO items (name, amount) VALUES ('plum', 3)", "first")
+    first = change(old, "INSERT INTO items (name, amount) VALUES ('plum', 3)", "first")
     old.kill()
     new = primary.roles()[0]
     restorable_moment(new)
-    second = write(new, "INSERT INTO items (name, amount) VALUES ('quince', 4)", "second")
-    write(new, "DROP TABLE items", "wrong")
+    second = change(new, "INSERT INTO items (name, amount) VALUES ('quince', 4)", "second")
+    (uploads[new] / "newer").write_text("newer")
+    change(new, "DROP TABLE items", "wrong")
     assert "newest restorable moment" in new.cli("status", code=None)
     assert "restore --at: any second from" in new.cli("backup list")
 
@@ -76,3 +94,4 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
     assert [name for (name,) in rows] == ["apple", "pear", "plum", "quince"]
     for host in primary.without(old):
         wait(lambda at: (uploads[at] / "note").read_text() == "second", host)
+        wait(lambda at: not (uploads[at] / "newer").exists(), host)
