@@ -62,3 +62,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Scheduled backups fail on {{ $labels.instance }}. Run basic-agent backup list.
+      - alert: BasicAgentBackupDrillFailing
+        expr: max by (job) (basic_agent_backup_drill_failing) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The last backup drill failed, or the next is overdue. Run basic-agent status.

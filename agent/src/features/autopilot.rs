@@ -5,6 +5,7 @@ use std::sync::Arc;
 use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
 use basic_agent_autopilot::continuous::Continuous;
+use basic_agent_autopilot::drill::Drills;
 use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
 use basic_agent_rollout::files::parse_env;
@@ -49,6 +50,15 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         context.roles.writer.clone(),
         backups.clone(),
     );
+    let drills = Drills::new(
+        (config, &offsite),
+        (core.cluster.clone(), core.records.clone(), core.rpc.clone()),
+        context.roles.writer.clone(),
+        backups.clone(),
+    );
+    safety.report_on(drills.clone());
+    tasks.spawn("backup drills", drills.clone().run());
+    features.monitored.push(drills.clone());
     tasks.spawn("data safety", safety.clone().run());
     features.monitored.push(safety.clone());
     if let Some(backups) = &backups {
@@ -84,6 +94,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         api::nodes::backup_routes(ClusterBackups::new(backups.clone(), core.rpc.clone())),
         api::autopilot::routes(context.apps.clone(), backups, advisor),
         api::autopilot::safety_routes(safety),
+        api::autopilot::drill_routes(drills),
         api::discovery::routes(core.cluster.clone()),
     ]);
 }

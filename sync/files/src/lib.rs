@@ -15,6 +15,7 @@
 mod archive;
 mod calls;
 mod catch_up;
+mod check;
 mod codec;
 mod continuous;
 mod databases;
@@ -60,6 +61,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use archive::{Archive, FilesRestored, SqliteAccess};
+pub use check::{ArchiveCheck, check_archive};
 pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;

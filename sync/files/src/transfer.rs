@@ -156,8 +156,8 @@ pub(crate) fn receive(
     }
 }
 
-/// Reads a transfer without a basis into an ordinary file.
-pub(crate) fn receive_plain(from: &mut impl Read, to: &mut File) -> io::Result<()> {
+/// Reads a transfer without a basis.
+pub(crate) fn receive_plain(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     loop {
         match codec::read(from)? {
             Piece::Data(bytes) => to.write_all(&bytes)?,

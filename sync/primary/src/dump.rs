@@ -49,7 +49,7 @@ pub(crate) struct Replacement<'a> {
 /// The file that receives the database that a restore replaces.
 pub(crate) struct SavedCopy {
     pub(crate) path: PathBuf,
-    preamble: String,
+    pub(crate) preamble: String,
 }
 
 impl Primary {
@@ -72,7 +72,7 @@ impl Primary {
     }
 
     async fn replace_with(&self, mut script: File, delete_newer: bool) -> Result<Restored> {
-        let wanted = self.read_preamble(&mut script)?;
+        let wanted = read_preamble(&self.0.config, &mut script)?;
         let (engine, session) = self.writer_session().await?;
         if !delete_newer && !session.tables().await?.is_empty() {
             return Err(has_tables());
@@ -118,38 +118,37 @@ impl Primary {
         let session = engine.connect_to(url.host, url.port).await?;
         Ok((engine, session))
     }
+}
 
-    /// Checks both ends of the script, and moves to the engine's dump.
-    fn read_preamble(&self, script: &mut File) -> Result<Option<Definitions>> {
-        let truncated = || {
-            Error::new(Code::Invalid, "the backup's database is truncated")
-                .next("use another backup")
-        };
-        script.rewind()?;
-        let mut lines = BufReader::new((&*script).take(LINE_BYTES_MAX));
-        let (mut first, mut line) = (Vec::new(), Vec::new());
-        lines.read_until(b'\n', &mut first)?;
-        let mut definitions = None;
-        if first == header(&self.0.config, VERSION).as_bytes() {
-            lines.read_until(b'\n', &mut line)?;
-            let json = line.strip_prefix(b"-- ").unwrap_or_default();
-            definitions = Some(serde_json::from_slice(json).map_err(|_| truncated())?);
-        } else if first != header(&self.0.config, 1).as_bytes() {
-            return Err(Error::new(
-                Code::Invalid,
-                "the backup is of another topology, engine or database name, or of a newer agent",
-            )
-            .next("restore it with the [database] settings that it was made with"));
-        }
-        let mut end = [0; TRAILER.len()];
-        let read = (script.seek(SeekFrom::End(-(TRAILER.len() as i64))))
-            .and_then(|_| script.read_exact(&mut end));
-        if read.is_err() || end != TRAILER.as_bytes() {
-            return Err(truncated());
-        }
-        script.seek(SeekFrom::Start((first.len() + line.len()) as u64))?;
-        Ok(definitions)
+/// Checks both ends of the script, and moves to the engine's dump.
+pub(crate) fn read_preamble(config: &Config, script: &mut File) -> Result<Option<Definitions>> {
+    let truncated = || {
+        Error::new(Code::Invalid, "the backup's database is truncated").next("use another backup")
+    };
+    script.rewind()?;
+    let mut lines = BufReader::new((&*script).take(LINE_BYTES_MAX));
+    let (mut first, mut line) = (Vec::new(), Vec::new());
+    lines.read_until(b'\n', &mut first)?;
+    let mut definitions = None;
+    if first == header(config, VERSION).as_bytes() {
+        lines.read_until(b'\n', &mut line)?;
+        let json = line.strip_prefix(b"-- ").unwrap_or_default();
+        definitions = Some(serde_json::from_slice(json).map_err(|_| truncated())?);
+    } else if first != header(config, 1).as_bytes() {
+        return Err(Error::new(
+            Code::Invalid,
+            "the backup is of another topology, engine or database name, or of a newer agent",
+        )
+        .next("restore it with the [database] settings that it was made with"));
     }
+    let mut end = [0; TRAILER.len()];
+    let read = (script.seek(SeekFrom::End(-(TRAILER.len() as i64))))
+        .and_then(|_| script.read_exact(&mut end));
+    if read.is_err() || end != TRAILER.as_bytes() {
+        return Err(truncated());
+    }
+    script.seek(SeekFrom::Start((first.len() + line.len()) as u64))?;
+    Ok(definitions)
 }
 
 impl SavedCopy {

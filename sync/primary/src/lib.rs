@@ -14,6 +14,7 @@
 //! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
 //! - `admin`, `dump`: operators' commands.
 //! - `continuous`: the base copies and the log of a continuous backup.
+//! - `drill`: the trial restore of a backup.
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
@@ -23,6 +24,7 @@ mod cancellation;
 mod continuous;
 mod control_loop;
 mod directory;
+mod drill;
 mod dump;
 mod engine;
 mod founding;
@@ -54,6 +56,7 @@ use tokio::time::{sleep, timeout};
 
 pub use admin::{examine, shell, uninstall};
 pub use continuous::{LogCursor, Replayed, replay};
+pub use drill::{Checked, check_dump, check_sqlite};
 pub use pages::Permit;
 pub use server::{Launch, Launcher};
 

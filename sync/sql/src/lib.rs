@@ -45,7 +45,7 @@ pub use cluster::{
     NodeReport, Permit, Position, Primary, Remembered, Report, State, Stream, TableReader,
     Topology, Transfer, Verification,
 };
-pub use cluster::{Backup, Restore, Restored};
+pub use cluster::{Backup, Restore, Restored, extract_dump};
 pub use dump::{copy_sqlite, replace_sqlite};
 pub use error::{Code, Error};
 pub use ownership::share_sqlite_files;

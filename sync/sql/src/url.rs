@@ -66,6 +66,12 @@ impl DatabaseUrl {
         }
     }
 
+    /// The same account and database on a server at this port of 127.0.0.1.
+    pub fn on_loopback(self, port: u16) -> Self {
+        let host = "127.0.0.1".to_owned();
+        Self { host, port, ..self }
+    }
+
     /// The password, from its file if there is one. Never log it.
     pub fn password(&self) -> Result<Option<String>> {
         let Some(path) = &self.password_file else {

@@ -25,6 +25,28 @@ pub struct Safety {
     pub restorable_until: Option<String>,
     /// When the writer took over from another node, by failover or handover, if that is known.
     pub writer_changed: Option<String>,
+    /// The cluster's last backup drill.
+    pub drill: Option<Drill>,
+    /// Whether no scheduled drill has finished for two intervals.
+    #[serde(default)]
+    pub drill_is_overdue: bool,
+}
+
+/// A trial restore of the newest backup.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[schema(as = safety::Drill)]
+pub struct Drill {
+    /// The node that ran it.
+    pub node: String,
+    /// When it ended.
+    pub finished: String,
+    /// How long the download, the restore and the checks took.
+    pub duration_ms: u64,
+    /// What it has checked and what it could not, in words.
+    pub checked: Vec<String>,
+    /// Why it failed.
+    pub error: Option<String>,
 }
 
 /// What the failure of a host would mean.

@@ -10,9 +10,10 @@ use basic_agent_api_types::autopilot::{
     AppProcess, AppProcesses, AppRestart, BackupReport, ScalingAdvice,
 };
 use basic_agent_api_types::inspection::Inspection;
-use basic_agent_api_types::safety::Safety;
+use basic_agent_api_types::safety::{Drill, Safety};
 use basic_agent_autopilot::apps::{Apps, RestartError};
 use basic_agent_autopilot::backups::Backups;
+use basic_agent_autopilot::drill::{DrillError, Drills};
 use basic_agent_autopilot::inspection::Inspections;
 use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
@@ -61,10 +62,28 @@ pub fn safety_routes(monitor: Arc<SafetyMonitor>) -> OpenApiRouter {
         .with_state(monitor)
 }
 
-/// Returns how many hosts may fail now, the cluster's newest backup, and the last change of writer.
+/// Returns how many hosts may fail now, the cluster's newest backup, the last drill and the last change of writer.
 #[utoipa::path(get, path = "/v1/safety", responses((status = 200, body = Safety)))]
 async fn safety(State(monitor): State<Arc<SafetyMonitor>>) -> Json<Safety> {
     Json(monitor.report())
+}
+
+/// The route of the backup drill.
+pub fn drill_routes(drills: Arc<Drills>) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(drill))
+        .with_state(drills)
+}
+
+/// Restores the newest backup on trial, on a standby if there is one. A drill that fails has an `error`.
+#[utoipa::path(post, path = "/v1/backups/drill", responses((status = 200, body = Drill)))]
+async fn drill(State(drills): State<Arc<Drills>>, caller: Caller) -> Reply<Drill> {
+    caller.require_verified_admin("a backup drill")?;
+    let refusal = |error: DrillError| match error {
+        DrillError::NoBackup => Problem::conflict("not-configured", error.to_string()),
+        _ => Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    };
+    Ok(Json(drills.request().await.map_err(refusal)?))
 }
 
 /// Lists the app process of every node.

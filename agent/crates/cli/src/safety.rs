@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use basic_agent_api_types::safety::{BackupState, Redundancy, Safety};
 
 use crate::output::{Colour, Output, counted, shown};
-use crate::time::age_of;
+use crate::time::{age_of, span};
 
 /// `refusal` is why the agent's own store refuses writes, if it does.
 pub(super) fn line(
@@ -28,6 +28,7 @@ pub(super) fn line(
         .into_iter()
         .chain([redundancy(safety), backups(safety, now)])
         .chain(restorable)
+        .chain(drill(safety, now))
         .chain(changed);
     let parts: Vec<_> = parts
         .map(|(colour, text)| output.paint(colour, &text))
@@ -98,4 +99,24 @@ fn backups(safety: &Safety, now: SystemTime) -> (Option<Colour>, String) {
             "no backups are scheduled".to_owned(),
         ),
     }
+}
+
+fn drill(safety: &Safety, now: SystemTime) -> Option<(Option<Colour>, String)> {
+    let (colour, text) = match &safety.drill {
+        None if safety.backups == BackupState::None => return None,
+        None => (Colour::Doubtful, "no drill has run yet".to_owned()),
+        Some(drill) => {
+            let (age, time) = (age_of(&drill.finished, now)?, span(drill.duration_ms));
+            if drill.error.is_some() {
+                let text = format!("the last drill FAILED {age} ago");
+                return Some((Some(Colour::Bad), text));
+            }
+            let text = format!("the last drill passed {age} ago, in {time}");
+            (Colour::Good, text)
+        }
+    };
+    Some(match safety.drill_is_overdue {
+        true => (Some(Colour::Doubtful), text + ", and one is overdue"),
+        false => (Some(colour), text),
+    })
 }

@@ -25,6 +25,8 @@ pub struct OffsiteConfig {
     pub retention: Duration,
     /// Whether the writer also ships its log, to `url` or to `[backup] dir`.
     pub continuous: bool,
+    /// The time between scheduled drills, if there are any.
+    pub drill_interval: Option<Duration>,
 }
 
 /// `s3://BUCKET/PREFIX`.

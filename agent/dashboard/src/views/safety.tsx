@@ -1,5 +1,5 @@
-// Whether the data is safe: how many hosts may fail, the newest backup and the last change of writer.
-import { visible } from "../format";
+// Whether the data is safe: how many hosts may fail, the newest backup, the last drill and the last change of writer.
+import { duration, visible } from "../format";
 import { explain, t, type Message } from "../i18n";
 import { useApi } from "../resource";
 import { link } from "../router";
@@ -13,8 +13,14 @@ interface Report {
   backup_taken: string | null;
   backup_is_offsite: boolean;
   backup_omits: boolean;
+  restorable_until: string | null;
   writer_changed: string | null;
+  drill: { node: string; finished: string; duration_ms: number; error: string | null } | null;
+  drill_is_overdue: boolean;
 }
+
+/** Beyond this age of the newest restorable moment, the agents warn too. */
+const RESTORABLE_AGE_MAX_MS = 60_000;
 
 const REDUNDANCY: Record<string, Message> = {
   automatic: "No commit is lost, and another node takes over",
@@ -33,7 +39,7 @@ export function Safety() {
   // A report that could not be refreshed proves nothing.
   const { data: report, error } = useApi<Report>("safety", 1000);
   if (!report || error) return null;
-  const { outage, redundancy, backups, backup_taken: taken } = report;
+  const { outage, redundancy, backups, backup_taken: taken, restorable_until: restorable } = report;
   const place = report.backup_is_offsite ? "Off-site" : "In a directory";
   const note = BACKUP_FAULTS[backups] ?? (taken ? place : "There is no backup yet");
   return (
@@ -63,15 +69,47 @@ export function Safety() {
             {report.backup_omits && <small>{t("It leaves something out")}</small>}
           </dd>
         </div>
-        {report.writer_changed && (
+        {restorable && (
+          <div>
+            <dt>{t("Newest restorable moment")}</dt>
+            <dd>
+              <Figure warn={Date.now() - Date.parse(restorable) > RESTORABLE_AGE_MAX_MS}>
+                <Time at={restorable} />
+              </Figure>
+              <small>{t("Continuous backup")}</small>
+            </dd>
+          </div>
+        )}
+        {(backups !== "none" || report.drill) && <LastDrill {...report} />}
+        {(report.writer_changed || ["automatic", "manual"].includes(redundancy)) && (
           <div>
             <dt>{t("Last change of writer")}</dt>
-            <dd>
-              <Time at={report.writer_changed} />
-            </dd>
+            <dd>{report.writer_changed ? <Time at={report.writer_changed} /> : t("None")}</dd>
           </div>
         )}
       </dl>
     </Card>
+  );
+}
+
+function LastDrill({ drill, drill_is_overdue: isOverdue }: Report) {
+  const hasFailed = !!drill?.error;
+  return (
+    <div>
+      <dt>{t("Last restore drill")}</dt>
+      <dd>
+        <Figure warn={!drill || isOverdue} bad={hasFailed}>
+          {drill ? <Time at={drill.finished} /> : t("None")}
+        </Figure>
+        <small>
+          {!drill
+            ? t("No backup has been test-restored")
+            : hasFailed
+              ? t("Failed on {0}", visible(drill.node))
+              : t("Passed on {0} in {1}", visible(drill.node), duration(drill.duration_ms))}
+        </small>
+        {isOverdue && <small>{t("The next one is overdue")}</small>}
+      </dd>
+    </div>
   );
 }

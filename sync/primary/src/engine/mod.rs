@@ -22,7 +22,7 @@ use crate::server::{Launch, Launcher};
 use crate::tool::{self, Tool};
 use crate::{Config, Result};
 
-const LOOPBACK: &str = "127.0.0.1";
+pub(crate) const LOOPBACK: &str = "127.0.0.1";
 /// The file in the data directory with the id of the server that the agent runs.
 pub(crate) const PID_FILE: &str = "basic-agent.pid";
 
@@ -179,6 +179,8 @@ pub(crate) trait Engine: Send + Sync {
         data: &Directory,
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)>;
+    /// A server for disposable data on the URL's port, which neither replicates nor archives. It writes [`PID_FILE`].
+    fn scratch_server(&self, node: &Node) -> Tool;
     /// The interactive client, connected to the relay.
     fn shell(&self) -> Result<Tool>;
     /// The packet that tells a new client why it is refused.

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Cursor, Read, Seek as _, Write as _};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -359,28 +359,42 @@ impl Read for Backup {
 impl Parts {
     fn read(mut file: SpooledTempFile, config: &Config) -> Result<Self> {
         file.rewind()?;
-        let (mut reader, mut line) = (BufReader::new(&mut file), Vec::new());
-        spool::skip(&mut reader).map_err(|_| {
-            let message = "the backup's database is truncated, or of another topology";
-            Error::new(Code::Invalid, message)
-                .next("restore it with the [database] settings that it was made with")
-        })?;
-        (reader.by_ref().take(SUPPLEMENT_BYTES_MAX)).read_until(b'\n', &mut line)?;
-        let supplement: Option<Supplement> = match line.is_empty() {
-            true => None,
-            false => Some(serde_json::from_slice(&line).map_err(|_| codec::corrupt())?),
-        };
-        let mut dump = tempfile::tempfile_in(&config.directory)?;
-        let length = io::copy(&mut reader, &mut dump)?;
-        if length != supplement.as_ref().map_or(0, |it| it.dump_bytes) {
-            return Err(codec::corrupt());
-        }
+        let dump = tempfile::tempfile_in(&config.directory)?;
+        let supplement = split(BufReader::new(&mut file), &dump)?;
+        let length = dump.metadata()?.len();
         Ok(Self {
             rows: Delta::open(file, config.url.dialect)?,
             supplement,
             dump: (length > 0).then_some(dump),
         })
     }
+}
+
+/// Copies the engine's dump, if there is one, out of a backup of topology `per-node` or `shared`. Blocks.
+///
+/// # Errors
+/// If the backup is truncated, or of another topology.
+pub fn extract_dump(backup: impl BufRead, dump: &File) -> Result<()> {
+    split(backup, dump).map(drop)
+}
+
+fn split(mut reader: impl BufRead, mut dump: &File) -> Result<Option<Supplement>> {
+    let mut line = Vec::new();
+    spool::skip(&mut reader).map_err(|_| {
+        let message = "the backup's database is truncated, or of another topology";
+        Error::new(Code::Invalid, message)
+            .next("restore it with the [database] settings that it was made with")
+    })?;
+    (reader.by_ref().take(SUPPLEMENT_BYTES_MAX)).read_until(b'\n', &mut line)?;
+    let supplement: Option<Supplement> = match line.is_empty() {
+        true => None,
+        false => Some(serde_json::from_slice(&line).map_err(|_| codec::corrupt())?),
+    };
+    let length = io::copy(&mut reader, &mut dump)?;
+    if length != supplement.as_ref().map_or(0, |it| it.dump_bytes) {
+        return Err(codec::corrupt());
+    }
+    Ok(supplement)
 }
 
 fn refusal() -> Error {

@@ -42,7 +42,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 pub use admin::{LostValues, Verification};
-pub use backup::{Backup, Restore, Restored};
+pub use backup::{Backup, Restore, Restored, extract_dump};
 pub use hold::{Acknowledgement, Permit};
 pub use link::{Joining, Link, Position, Transfer};
 pub use primary::Primary;

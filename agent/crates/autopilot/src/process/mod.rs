@@ -214,7 +214,7 @@ pub fn is_executable(program: &str) -> bool {
 }
 
 /// On Linux this still works after a package upgrade has replaced the file.
-fn own_binary() -> io::Result<PathBuf> {
+pub(crate) fn own_binary() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") {
         Ok("/proc/self/exe".into())
     } else {

@@ -6,7 +6,7 @@ mod redundancy;
 mod schedules;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_agent_api_types::finding::Finding;
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use crate::backups::Backups;
+use crate::drill::Drills;
 use redundancy::Live;
 use schedules::Schedule;
 
@@ -40,6 +41,7 @@ pub struct SafetyMonitor {
     records: Records,
     writer: Writer,
     backups: Option<Arc<Backups>>,
+    drills: OnceLock<Arc<Drills>>,
     schedules: watch::Sender<Vec<(String, Schedule)>>,
 }
 
@@ -62,8 +64,14 @@ impl SafetyMonitor {
             records,
             writer,
             backups,
+            drills: OnceLock::new(),
             schedules: watch::Sender::default(),
         })
+    }
+
+    /// Adds the backup drills to the reports.
+    pub fn report_on(&self, drills: Arc<Drills>) {
+        self.drills.get_or_init(|| drills);
     }
 
     /// The state now.
@@ -87,6 +95,9 @@ impl SafetyMonitor {
         let takeover = self.records.get::<Takeover>(TAKEOVERS, LAST).ok().flatten();
         let takeover = takeover.filter(|it| status.report.writer.as_ref() == Some(&it.node));
         safety.writer_changed = takeover.map(|it| format!("{:.0}", it.at));
+        if let Some(drills) = self.drills.get() {
+            (safety.drill, safety.drill_is_overdue) = drills.report();
+        }
         safety
     }
 

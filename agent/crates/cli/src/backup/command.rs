@@ -11,6 +11,7 @@ use super::super::flags::{ClientArgs, FormatArgs};
 use super::super::output::Output;
 use super::super::{CliError, block_on};
 use super::destination::Destination;
+use super::drill::Drill;
 use super::storage::{List, Release};
 use super::survey::{Survey, moment};
 use super::verify::Verify;
@@ -29,6 +30,8 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Have a standby restore the newest backup into a scratch server and check it. Exit code 1 if that fails.
+    Drill(Drill),
     /// List this node's scheduled backups.
     List(List),
     /// Let another cluster store its backups under an off-site prefix, after the one that owned it was lost. Deletes no backup.
@@ -73,6 +76,7 @@ impl Backup {
         output: &mut Output,
     ) -> Result<(), CliError> {
         match self.action {
+            Some(Action::Drill(drill)) => drill.execute(environment, output),
             Some(Action::List(list)) => list.execute(environment, output),
             Some(Action::Release(release)) => release.execute(environment, output),
             Some(Action::Verify(verify)) => block_on(verify.execute(environment, output)),

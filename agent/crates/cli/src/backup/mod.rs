@@ -9,6 +9,7 @@
 mod attachments;
 mod command;
 mod destination;
+mod drill;
 mod error;
 mod files;
 mod key;

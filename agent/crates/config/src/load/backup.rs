@@ -1,11 +1,15 @@
 //! Reads `[backup]`.
 
+use std::time::Duration;
+
 use super::{Reader, Sources};
 use crate::Config;
 use crate::autopilot::BackupConfig;
 use crate::offsite::OffsiteConfig;
 use crate::problem::ConfigErrors;
 use crate::schema::backup as keys;
+
+const DRILL_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
 
 impl Sources {
     /// Reads only `[backup]`, for a command that reaches the storage without an agent.
@@ -28,7 +32,7 @@ impl Reader {
             keep: self.required(&keys::KEEP),
             key_file: self.optional(&keys::KEY_FILE),
         };
-        let offsite = OffsiteConfig {
+        let mut offsite = OffsiteConfig {
             url: self.optional(&keys::URL),
             endpoint: self.optional(&keys::ENDPOINT).map(|endpoint| endpoint.0),
             region: self.required(&keys::REGION).0,
@@ -36,7 +40,11 @@ impl Reader {
             key_file: config.key_file.clone(),
             retention: self.required(&keys::RETENTION),
             continuous: self.required(&keys::CONTINUOUS),
+            drill_interval: self.optional(&keys::DRILL_INTERVAL),
         };
+        // A configuration with only `dir` may predate drills, and its hosts were not sized for them.
+        let usual = (offsite.url.is_some() || offsite.continuous).then_some(DRILL_INTERVAL);
+        offsite.drill_interval = (offsite.drill_interval.or(usual)).filter(|it| !it.is_zero());
         // `config show` prints the default too, and its output must load.
         let retention = humantime::format_duration(offsite.retention).to_string();
         let has_retention = keys::RETENTION.default() != Some(retention.as_str());

@@ -17,6 +17,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &CREDENTIALS_FILE,
     &RETENTION,
     &CONTINUOUS,
+    &DRILL_INTERVAL,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -98,3 +99,10 @@ pub(crate) static CONTINUOUS: Key<bool> = Key::new(
     Initial::Default("false"),
     "Also store the database's log and changed files every few seconds, for restore --at. Needs topology primary.",
 );
+
+pub(crate) static DRILL_INTERVAL: Key<Duration> = Key::new(
+    id("drill_interval"),
+    Initial::Unset { example: "7days" },
+    "Time between trial restores of the newest backup; 0s for none. Unset, it is 7days with url or continuous, else 0s.",
+)
+.within(Duration::ZERO, Duration::from_secs(366 * 86_400));

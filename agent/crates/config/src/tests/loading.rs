@@ -279,7 +279,7 @@ fn every_key_of_the_schema_is_in_force_once_it_is_set() {
     // A unit excludes a command, and an environment file hides its arguments from `show`.
     let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]";
     let offsite = "[backup]\nurl = 's3://b/p'\nendpoint = 'http://127.0.0.1:1'\nregion = 'r'\n\
-        credentials_file = 'c'\nkey_file = 'k'\nretention = '1h'\ncontinuous = false";
+        credentials_file = 'c'\nkey_file = 'k'\nretention = '1h'\ncontinuous = false\ndrill_interval = '1day'";
     let files =
         [EVERY_KEY, detected, offsite].map(|file| Given::nothing().file(file).load().unwrap());
     for key in KEYS {

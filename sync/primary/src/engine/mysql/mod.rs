@@ -411,6 +411,23 @@ impl Engine for Mysql {
         self.replay_binlog(files, data, dump).await
     }
 
+    fn scratch_server(&self, node: &Node) -> Tool {
+        let server = self.server_in(&self.directory, node);
+        server.option("port", self.config.endpoint().port).args([
+            "--bind-address=127.0.0.1",
+            "--skip-networking=OFF",
+            "--skip-log-bin",
+            "--skip-log-error",
+            "--general-log=OFF",
+            "--slow-query-log=OFF",
+            "--relay-log=basic-agent-relay",
+            "--relay-log-index=basic-agent-relay.index",
+            "--max-allowed-packet=1G",
+            "--innodb-buffer-pool-size=128M",
+            "--innodb-flush-log-at-trx-commit=0",
+        ])
+    }
+
     fn shell(&self) -> Result<Tool> {
         let url = self.config.endpoint();
         let client = self.tool("mariadb", "mysql")?.option("database", url.name);

@@ -414,6 +414,26 @@ impl Engine for Postgres {
         self.replay_wal(files, end, data, dump).await
     }
 
+    /// `[database] command` may name the live server's settings, so its options are left out.
+    fn scratch_server(&self, _: &Node) -> Tool {
+        Tool::new(&self.program, self.directory.owner)
+            .args(["-D", &self.directory.path.display().to_string()])
+            .option("listen_addresses", LOOPBACK)
+            .option("port", self.config.endpoint().port)
+            .option("unix_socket_directories", "")
+            .option("external_pid_file", PID_FILE)
+            .args([
+                "--fsync=off",
+                "--wal_level=minimal",
+                "--max_wal_senders=0",
+                "--max_logical_replication_workers=0",
+                "--autovacuum=off",
+                // A restore locks all tables in one transaction.
+                "--max_locks_per_transaction=1024",
+                "--log_min_messages=fatal",
+            ])
+    }
+
     fn shell(&self) -> Result<Tool> {
         self.relay_client("psql")
     }

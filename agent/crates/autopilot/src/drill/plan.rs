@@ -1,0 +1,139 @@
+//! What the agent tells the process of a drill, `basic-agent backup drill --worker`, and what that reports.
+//!
+//! The agent passes its own settings, because the file may have changed since, and flags are not in it.
+
+use std::path::PathBuf;
+
+use basic_agent_config::{Config, OffsiteConfig, StorageUrl};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::continuous::Location;
+
+/// What to restore, and where. It may hold a password.
+#[derive(Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Plan {
+    /// An empty directory.
+    pub scratch: PathBuf,
+    /// The newest backup, if they are in a directory.
+    pub name: String,
+    /// The moment to restore from the continuous backup.
+    pub moment: Option<Timestamp>,
+    /// The node's database.
+    pub database: Option<PlannedDatabase>,
+    directory: PathBuf,
+    url: Option<String>,
+    endpoint: Option<String>,
+    region: String,
+    credentials_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
+}
+
+/// The settings of `[database]` that a drill needs.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PlannedDatabase {
+    url: String,
+    password_file: Option<PathBuf>,
+    is_primary: bool,
+    /// The data directory and the command of a server that the agent runs.
+    server: Option<(PathBuf, Vec<String>)>,
+}
+
+/// The result of a drill's process.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// What it has checked, in words.
+    pub checked: Vec<String>,
+    /// Why it has failed.
+    pub error: Option<String>,
+}
+
+impl Plan {
+    /// The environment variable that holds it, as JSON. The programs that the process starts do not inherit it.
+    pub const VARIABLE: &str = "BASIC_AGENT_DRILL_PLAN";
+
+    pub(super) fn new(config: &Config, offsite: &OffsiteConfig) -> Self {
+        let (database, server) = (&config.database, config.database.primary());
+        // A server's user cannot enter the agent's data directory.
+        let scratch = match server {
+            Some(server) => {
+                let data = server.data_dir.canonicalize();
+                let data = data.unwrap_or_else(|_| server.data_dir.components().collect());
+                data.with_added_extension("drill")
+            }
+            None => config.node.data_dir.join("drill"),
+        };
+        Self {
+            scratch: std::path::absolute(&scratch).unwrap_or(scratch),
+            name: String::new(),
+            moment: None,
+            database: database.url.as_ref().map(|url| PlannedDatabase {
+                url: url.expose().to_owned(),
+                password_file: database.password_file.clone(),
+                is_primary: server.is_some() || database.replicates_pages(),
+                server: server.map(|it| (it.data_dir.clone(), it.command.words().to_vec())),
+            }),
+            directory: config.backup.dir.clone().unwrap_or_default(),
+            url: offsite.url.as_ref().map(ToString::to_string),
+            endpoint: offsite.endpoint.clone(),
+            region: offsite.region.clone(),
+            credentials_file: offsite.credentials_file.clone(),
+            key_file: offsite.key_file.clone(),
+        }
+    }
+
+    /// Where the backups are, and how they are read.
+    pub fn storage(&self) -> (Location, OffsiteConfig) {
+        let mut config = OffsiteConfig::default();
+        (config.endpoint, config.region) = (self.endpoint.clone(), self.region.clone());
+        (config.credentials_file, config.key_file) =
+            (self.credentials_file.clone(), self.key_file.clone());
+        let url = self.url.as_deref().and_then(StorageUrl::parse);
+        let directory = || Location::Directory(self.directory.clone());
+        (url.map_or_else(directory, Location::Bucket), config)
+    }
+}
+
+impl PlannedDatabase {
+    /// Whether the topology is `primary`, whose backup is only a dump.
+    pub fn is_primary(&self) -> bool {
+        self.is_primary
+    }
+
+    /// `data_dir` is empty for a server that the agent does not run.
+    pub fn settings(&self) -> basic_primary::Config {
+        let url: basic_sql::DatabaseUrl = self.url.parse().expect("the agent has parsed it");
+        let url = url.with_password_file(self.password_file.clone());
+        let mut settings = basic_primary::Config::new("", Some(url), PathBuf::new());
+        if let Some(server) = &self.server {
+            (settings.data_dir, settings.command) = server.clone();
+        }
+        settings
+    }
+}
+
+impl Outcome {
+    /// Begins the line of the process's output that holds it, as JSON.
+    pub const PREFIX: &str = "drill outcome: ";
+
+    pub(super) fn failure(cause: impl ToString) -> Self {
+        Self {
+            checked: Vec::new(),
+            error: Some(cause.to_string()),
+        }
+    }
+}
+
+impl std::fmt::Debug for Plan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Plan").finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for PlannedDatabase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PlannedDatabase").finish_non_exhaustive()
+    }
+}

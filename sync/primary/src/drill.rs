@@ -1,0 +1,135 @@
+//! Restores a backup's database where no client can reach it, and reads the result.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_sql::{Code, Error};
+use basic_writer::Node;
+use rusqlite::{Connection, ErrorCode};
+use tokio::time::sleep;
+
+use crate::accounts::Restoration;
+use crate::directory::Directory;
+use crate::dump::{self, Replacement, SavedCopy};
+use crate::engine::{self, Engine, LOOPBACK, PID_FILE};
+use crate::{Config, Launcher, Result};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What was checked in a restored database.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Checked {
+    /// The product, and a server's version.
+    pub engine: String,
+    /// The tables that were read.
+    pub tables: usize,
+    /// What was not restored or not checked, in words.
+    pub omitted: Vec<String>,
+}
+
+/// Creates a server like that of `config` in the directory `scratch`, which its user must be able to reach. Restores a
+/// dump there as a restore on a new host does, and reads every table.
+///
+/// # Errors
+/// If the server does not start, or rejects the dump.
+pub async fn check_dump(
+    config: &Config,
+    script: File,
+    scratch: &Path,
+    launcher: &Launcher,
+) -> Result<Checked> {
+    let installed = engine::open(&Arc::new(config.clone())).await?;
+    let mut directory = Directory::open(scratch)?.child("server");
+    directory.owner = installed.directory().owner;
+    directory.create()?;
+    let (data, node) = (directory.child("data"), Node::new("scratch", 0));
+    installed.initialize(&data, &node, launcher).await?;
+    data.remove(PID_FILE)?;
+    let listener = std::net::TcpListener::bind((LOOPBACK, 0))?;
+    // No path and no address of these settings leads to the live server.
+    let config = Arc::new(Config {
+        url: (config.url.clone()).on_loopback(listener.local_addr()?.port()),
+        data_dir: data.path,
+        directory: directory.path.clone(),
+        socket: None,
+        ..config.clone()
+    });
+    let engine = engine::open(&config).await?;
+    drop(listener);
+    let server = engine.scratch_server(&node);
+    let checked = server.serve(restore(&*engine, &config, script)).await?;
+    directory.delete().map(|()| checked)
+}
+
+/// Runs SQLite's integrity check on a copy of a database. Blocks.
+///
+/// # Errors
+/// If the copy is corrupt.
+pub fn check_sqlite(path: &Path) -> Result<Checked> {
+    let db = Connection::open(path)?;
+    let count = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*' AND name NOT GLOB '_basic_agent_*'";
+    let mut checked = Checked {
+        engine: "SQLite".to_owned(),
+        tables: db.query_row(count, [], |row| row.get::<_, u32>(0))? as usize,
+        omitted: Vec::new(),
+    };
+    match db.query_row("PRAGMA integrity_check(1)", [], |row| {
+        row.get::<_, String>(0)
+    }) {
+        Ok(verdict) if verdict == "ok" => {}
+        Ok(verdict) => {
+            let message = format!("SQLite's integrity check reports: {verdict}");
+            return Err(Error::new(Code::Invalid, message));
+        }
+        // Only the app has its own collations and functions.
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::Unknown) => {
+            (checked.omitted).push(format!("the integrity check cannot run: {error}"));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(checked)
+}
+
+async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Result<Checked> {
+    let (wanted, url) = (dump::read_preamble(config, &mut script)?, config.endpoint());
+    // The server writes that file once it has the port. Until then, another could respond there.
+    while !engine.directory().join(PID_FILE).exists() {
+        sleep(POLL_INTERVAL).await;
+    }
+    let session = loop {
+        match engine.connect_to(url.host, url.port).await {
+            Err(error) if error.code == Code::Connection => sleep(POLL_INTERVAL).await,
+            session => break session?,
+        }
+    };
+    session.create_database().await?;
+    let current = engine.definitions().await?;
+    let accounts = wanted.as_ref().map_or(&[][..], |it| &it.accounts);
+    let accounts = Restoration::begin(&*session, accounts, &current.accounts, url.user).await;
+    let replacement = Replacement {
+        script,
+        wanted: wanted.as_ref(),
+        current: &current,
+        saved: &SavedCopy {
+            path: config.directory.join("empty.sql"),
+            preamble: String::new(),
+        },
+    };
+    let mut omitted = engine.replace(replacement).await?;
+    let session = engine.connect_to(url.host, url.port).await?;
+    omitted.extend(accounts.finish(&*session).await);
+    let checksums = session.checksums().await?;
+    // MySQL returns NULL for a table that it cannot read.
+    if let Some((table, _)) = checksums.iter().find(|(_, sum)| sum.is_empty()) {
+        let message = format!("the restored table {table} cannot be read");
+        return Err(Error::new(Code::Invalid, message));
+    }
+    Ok(Checked {
+        engine: engine.version().to_owned(),
+        tables: checksums.len(),
+        omitted,
+    })
+}
