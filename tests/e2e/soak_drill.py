@@ -19,7 +19,7 @@ from nodes import ITEMS
 from soak_backup import MIB, site, storage, wait_status  # noqa: F401
 from support import SCRIPTS, run, wait
 from test_continuous import primary, restorable_moment  # noqa: F401
-from test_drill import corrupt, drill, scratch, with_uploads
+from test_drill import check_standby, corrupt, drill, scratch, with_uploads
 
 
 def processes_in(host, path):
@@ -30,6 +30,36 @@ def processes_in(host, path):
             if os.readlink(f"/proc/{pid}/cwd").startswith(str(path)):
                 found[pid] = Path(f"/proc/{pid}/comm").read_text()
     return found
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_standby_restores_the_backup_and_its_log(managed, engine, directory, monkeypatch):
+    """A server that starts deletes such files, which may be the live server's temporary tables."""
+    shared = directory / "tmp"
+    shared.mkdir()
+    shared.chmod(0o777)
+    monkeypatch.setenv("TMPDIR", str(shared))
+    start = managed.start
+
+    def start_and_use(*statements, **options):
+        start(*statements, **options)
+        (shared / "#sql-live").touch()
+
+    managed.start = start_and_use
+    check_standby(managed, engine, directory)
+    assert (shared / "#sql-live").exists()
+
+
+def test_drills_are_overdue_while_their_node_is_down(agents, directory):
+    first, second, _ = agents
+    second.settings["backup"] = {"dir": str(directory / "backups"), "drill_interval": "1s"}
+    agents.start(nodes=2)
+    wait_status(first, "the last drill passed")
+    second.kill()
+    wait_status(first, "warning: the backup drill is overdue")
+    assert "and one is overdue" in first.cli("status", code=None).splitlines()[0]
+    second.start()
+    wait(lambda: "overdue" not in first.cli("status", code=None))
 
 
 def test_a_drill_only_reads_the_storage_and_names_a_corrupt_object(agents, site):  # noqa: F811
@@ -57,7 +87,7 @@ def test_a_killed_agent_leaves_no_server_and_no_data(managed, directory):
     managed.configure("backup", dir=str(directory / "backups"))
     managed.start(*ITEMS, nodes=1)
     before, server = dump(host.db), host.server()
-    assert "read 1 table" in "\n".join(drill(host)["checked"])
+    assert "server, and read 1 table" in "\n".join(drill(host)["checked"])
     assert (dump(host.db), host.server()) == (before, server)
     with ThreadPoolExecutor(1) as pool:
         command = pool.submit(host.cli, "backup drill", code=None)

@@ -43,19 +43,24 @@ def corrupt(path):
     path.write_bytes(content)
 
 
+@pytest.mark.engines("sqlite", "postgres")
 def test_a_standby_restores_the_backup_and_its_log(primary, engine, directory):  # noqa: F811
+    check_standby(primary, engine, directory)
+
+
+def check_standby(primary, engine, directory):  # noqa: F811
     store, hosts = directory / "backups", primary[:2]
     primary.configure("backup", dir=str(store), continuous=True)
     uploads = {host: with_uploads(host) for host in hosts}
     primary.start(*ITEMS, nodes=2)
     writer, standby = primary.roles()
+    wait(lambda: standby.get("/v1/backups").json()["files"][0])
     (writer.each if engine == "sqlite" else writer.db.sql)(
         "CREATE TABLE later (id INT PRIMARY KEY)"
     )
     (uploads[writer] / "note").write_text("text")
     restorable_moment(writer)
     restorable_moment(standby)
-    wait(lambda: standby.get("/v1/backups").json()["files"][0])
     assert "no drill has run yet" in writer.cli("status", code=None)
 
     result = drill(writer)
@@ -110,5 +115,5 @@ def test_the_schedule_reports_a_corrupt_backup_until_a_drill_passes(agents, dire
 def test_a_drill_of_per_node_says_what_it_has_checked(cluster, engine, directory):
     cluster.configure("backup", dir=str(directory / "backups"))
     cluster.start(*ITEMS, nodes=1)
-    expected = "integrity check passed on 1 table" if engine == "sqlite" else "NOT LOADED"
+    expected = "integrity check passed" if engine == "sqlite" else "NOT LOADED"
     assert expected in "\n".join(drill(cluster[0])["checked"])

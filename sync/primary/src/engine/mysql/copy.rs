@@ -190,6 +190,7 @@ impl Mysql {
         };
         let installer = installer
             .args(["--skip-log-bin"])
+            .args(super::own_tmpdir(target))
             .option("datadir", target.path.display());
         installer.run().await.map(drop)
     }

@@ -158,6 +158,7 @@ impl Mysql {
             .option("socket", SOCKET)
             .option("pid-file", directory.join(PID_FILE).display())
             .args([self.signature(node)])
+            .args(own_tmpdir(directory).filter(|_| directory.path != self.directory.path))
             .option(
                 "innodb-temp-data-file-path",
                 format!("{TEMPORARY_FILE}:12M:autoextend"),
@@ -412,7 +413,7 @@ impl Engine for Mysql {
     }
 
     fn scratch_server(&self, node: &Node) -> Tool {
-        let server = self.server_in(&self.directory, node);
+        let server = (self.server_in(&self.directory, node)).args(own_tmpdir(&self.directory));
         server.option("port", self.config.endpoint().port).args([
             "--bind-address=127.0.0.1",
             "--skip-networking=OFF",
@@ -448,6 +449,12 @@ impl Engine for Mysql {
         .concat();
         [&payload.len().to_le_bytes()[..3], &[0], &payload].concat()
     }
+}
+
+/// A server that starts deletes all temporary tables in its `tmpdir`, also those of another that is running.
+fn own_tmpdir(data: &Directory) -> Option<String> {
+    // A colon would separate two directories.
+    Some(format!("--tmpdir={}", data.parent().path.display())).filter(|it| !it.contains(':'))
 }
 
 /// A string, for a session without NO_BACKSLASH_ESCAPES.

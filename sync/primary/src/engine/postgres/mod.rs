@@ -424,8 +424,7 @@ impl Engine for Postgres {
             .option("external_pid_file", PID_FILE)
             .args([
                 "--fsync=off",
-                "--wal_level=minimal",
-                "--max_wal_senders=0",
+                "--max_wal_size=256MB",
                 "--max_logical_replication_workers=0",
                 "--autovacuum=off",
                 // A restore locks all tables in one transaction.

@@ -181,9 +181,13 @@ impl Worker {
         } else {
             let file = File::create_new(&dump)?;
             basic_sql::extract_dump(BufReader::new(File::open(backup)?), &file)?;
-            if !is_sqlite || file.metadata()?.len() == 0 {
-                let line = "database: complete, but NOT LOADED into a server, because the agent runs none in this topology";
-                self.checked.push(line.to_owned());
+            let has_dump = file.metadata()?.len() > 0;
+            if !is_sqlite || !has_dump {
+                let cause = match has_dump {
+                    true => "the agent runs no server in this topology",
+                    false => "the backup has only the replicated rows",
+                };
+                (self.checked).push(format!("database: read, but NOT LOADED, because {cause}"));
                 return Ok(());
             }
         }
