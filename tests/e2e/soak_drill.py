@@ -20,6 +20,7 @@ from soak_backup import MIB, site, storage, wait_status  # noqa: F401
 from support import SCRIPTS, run, wait
 from test_continuous import primary, restorable_moment  # noqa: F401
 from test_drill import check_standby, corrupt, drill, scratch, with_uploads
+from test_restore import MYSQL, POSTGRES
 
 
 def processes_in(host, path):
@@ -82,12 +83,12 @@ def test_a_drill_only_reads_the_storage_and_names_a_corrupt_object(agents, site)
 
 
 @pytest.mark.engines(*SERVERS)
-def test_a_killed_agent_leaves_no_server_and_no_data(managed, directory):
+def test_a_killed_agent_leaves_no_server_and_no_data(managed, engine, directory):
     host = managed[0]
     managed.configure("backup", dir=str(directory / "backups"))
-    managed.start(*ITEMS, nodes=1)
+    managed.start(*ITEMS, *(POSTGRES if engine == "postgres" else MYSQL), nodes=1)
     before, server = dump(host.db), host.server()
-    assert "server, and read 1 table" in "\n".join(drill(host)["checked"])
+    assert drill(host)["checked"][-1].endswith("server, and read 1 table")
     assert (dump(host.db), host.server()) == (before, server)
     with ThreadPoolExecutor(1) as pool:
         command = pool.submit(host.cli, "backup drill", code=None)
@@ -101,6 +102,19 @@ def test_a_killed_agent_leaves_no_server_and_no_data(managed, directory):
     managed.start(nodes=1)
     wait(lambda: not scratch(host).exists())
     drill(host)
+
+
+@pytest.mark.engines("postgres")
+def test_an_intact_backup_that_the_server_rejects_fails_the_drill(managed, directory):
+    host, store = managed[0], directory / "backups"
+    function = "CREATE OR REPLACE FUNCTION is_valid() RETURNS bool LANGUAGE sql RETURN"
+    constraint = "ALTER TABLE items ADD CONSTRAINT valid CHECK (is_valid())"
+    managed.configure("backup", dir=str(store))
+    managed.start(*ITEMS, f"{function} true", constraint, f"{function} false", nodes=1)
+    error = drill(host, passes=False)["error"]
+    assert 'violates check constraint "valid"' in error and "apple" not in error
+    host.cli("backup verify", *store.glob("*.backup"))
+    assert not scratch(host).exists() and processes_in(host, scratch(host)) == {}
 
 
 def test_a_drill_leaves_free_space(agents, directory):

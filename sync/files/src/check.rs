@@ -1,14 +1,17 @@
-//! Reads an archive without restoring it, for a backup drill. Blocking.
+//! Reads a backup's files without restoring them, for a backup drill. Blocking.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::archive::{Item, VERSION};
+use crate::archive::Item;
 use crate::entry::{Content, display};
-use crate::{codec, transfer};
+use crate::{ReplayedFiles, codec, transfer};
 
-/// What [`check_archive`] has read.
+/// The newest version of a backup's archive.
+const VERSION: u32 = 2;
+
+/// What a check has read.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ArchiveCheck {
@@ -36,13 +39,10 @@ pub fn check_archive(
         ));
     }
     while let Some(item) = codec::read::<Option<Item>>(&mut archive)? {
-        if let Content::File { hash, .. } = item.entry.content {
+        if matches!(item.entry.content, Content::File { .. }) {
             let mut hasher = blake3::Hasher::new();
             transfer::receive_plain(&mut archive, &mut hasher)?;
-            match hasher.finalize() == hash {
-                true => result.matching += 1,
-                false => result.differing += 1,
-            }
+            result.compare(&item.entry.content, hasher.finalize());
         }
     }
     while version > 1
@@ -54,4 +54,29 @@ pub fn check_archive(
         result.databases += 1;
     }
     Ok(result)
+}
+
+impl ReplayedFiles {
+    /// Hashes each file, other than SQLite's.
+    ///
+    /// # Errors
+    /// One cannot be read.
+    pub fn check(&self) -> io::Result<ArchiveCheck> {
+        let mut result = ArchiveCheck::default();
+        for (entry, path) in self.contents() {
+            let mut hasher = blake3::Hasher::new();
+            io::copy(&mut File::open(path)?, &mut hasher)?;
+            result.compare(&entry.content, hasher.finalize());
+        }
+        Ok(result)
+    }
+}
+
+impl ArchiveCheck {
+    fn compare(&mut self, recorded: &Content, actual: blake3::Hash) {
+        match recorded {
+            Content::File { hash, .. } if actual == *hash => self.matching += 1,
+            _ => self.differing += 1,
+        }
+    }
 }

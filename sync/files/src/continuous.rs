@@ -169,6 +169,11 @@ impl ReplayedFiles {
         to.flush()
     }
 
+    /// The entry and the content of each ordinary file.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = (&Entry, &PathBuf)> {
+        (self.files.values()).filter_map(|(entry, content)| Some((entry, content.as_ref()?)))
+    }
+
     /// Copies the files to `target/DIRECTORY/PATH`. They belong to the caller.
     ///
     /// # Errors

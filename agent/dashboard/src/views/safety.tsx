@@ -93,23 +93,27 @@ export function Safety() {
 }
 
 function LastDrill({ drill, drill_is_overdue: isOverdue }: Report) {
-  const hasFailed = !!drill?.error;
   return (
     <div>
       <dt>{t("Last restore drill")}</dt>
-      <dd>
-        <Figure warn={!drill || isOverdue} bad={hasFailed}>
-          {drill ? <Time at={drill.finished} /> : t("None")}
-        </Figure>
-        <small>
-          {!drill
-            ? t("No backup has been test-restored")
-            : hasFailed
-              ? t("Failed on {0}", visible(drill.node))
-              : t("Passed on {0} in {1}", visible(drill.node), duration(drill.duration_ms))}
-        </small>
-        {isOverdue && <small>{t("The next one is overdue")}</small>}
-      </dd>
+      {drill?.error ? (
+        <dd>
+          <Figure bad>{t("Failed on {0}", visible(drill.node))}</Figure>
+          <small>
+            <Time at={drill.finished} />
+          </small>
+        </dd>
+      ) : (
+        <dd>
+          <Figure warn={!drill || isOverdue}>{drill ? <Time at={drill.finished} /> : t("None")}</Figure>
+          <small>
+            {drill
+              ? t("Passed on {0} in {1}", visible(drill.node), duration(drill.duration_ms))
+              : t("No backup has been test-restored")}
+          </small>
+          {isOverdue && <small>{t("The next one is overdue")}</small>}
+        </dd>
+      )}
     </div>
   );
 }

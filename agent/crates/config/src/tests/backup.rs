@@ -5,6 +5,22 @@ use super::Given;
 const FILES: &str = "key_file = 'k'\ncredentials_file = 'c'";
 
 #[test]
+fn only_new_kinds_of_backup_have_drills_by_default() {
+    let days = |settings: &str| {
+        let loaded = Given::nothing()
+            .file(&format!("[backup]\n{settings}"))
+            .load();
+        let interval = loaded.unwrap().application().offsite.drill_interval;
+        interval.map(|it| it.as_secs() / 86_400)
+    };
+    let offsite = &format!("url = 's3://b/p'\n{FILES}");
+    assert_eq!(days("dir = 'd'"), None);
+    assert_eq!(days("dir = 'd'\ndrill_interval = '2days'"), Some(2));
+    assert_eq!(days(offsite), Some(7));
+    assert_eq!(days(&format!("{offsite}\ndrill_interval = '0s'")), None);
+}
+
+#[test]
 fn unusable_storage_settings_are_refused_without_showing_secrets() {
     for (keys, expected) in [
         (

@@ -139,7 +139,7 @@ impl Postgres {
         let server = Tool::new(&self.program, data.owner)
             .args(["-D", &path])
             .option("port", self.config.endpoint().port)
-            .option("unix_socket_directories", &path);
+            .option("unix_socket_directories", super::OWN_DIRECTORY);
         let limits = scratch.raised_limits(&server).await?;
         let server = server.args(limits);
         server.serve(scratch.dump_recovered(end, dump)).await
@@ -153,8 +153,12 @@ impl Postgres {
         while !self.is_ready() {
             sleep(POLL_INTERVAL).await;
         }
+        let directory = File::open(&self.directory.path)?;
         let (host, url) = (
-            self.directory.path.to_string_lossy(),
+            format!(
+                "/proc/self/fd/{}",
+                std::os::fd::AsRawFd::as_raw_fd(&directory)
+            ),
             self.config.endpoint(),
         );
         let client = connect(&self.config, &host, url.port, "postgres").await?;

@@ -37,6 +37,8 @@ const STANDBYS_FILE: &str = "basic-agent-standbys.conf";
 /// A standby reads it whenever it connects. Base backups leave out files with this prefix.
 const PASSWORD_FILE: &str = "pgsql_tmp.basic-agent.pgpass";
 const LOCK_FILE: &str = "postmaster.pid";
+/// A short name for the directory of a scratch server, because a socket's path has at most 107 bytes.
+const OWN_DIRECTORY: &str = "/proc/self/cwd";
 const STANDBY_SIGNAL: &str = "standby.signal";
 const OWN_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 /// Settings, with their labels in the output of `pg_controldata`.
@@ -153,9 +155,12 @@ impl Postgres {
     /// A client of the URL's database, through the relay.
     fn relay_client(&self, name: &str) -> Result<Tool> {
         let url = self.config.endpoint();
-        let socket = self.directory.path.to_string_lossy();
-        let host = if self.is_scratch { &socket } else { url.host };
-        let tool = self.client(name, host, url.port)?;
+        let tool = match self.is_scratch {
+            true => {
+                (self.client(name, OWN_DIRECTORY, url.port)?).in_directory(&self.directory.path)
+            }
+            false => self.client(name, url.host, url.port)?,
+        };
         Ok(tool.variable("PGDATABASE", Some(url.name.to_owned())))
     }
 

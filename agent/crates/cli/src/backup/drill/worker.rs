@@ -4,7 +4,7 @@
 
 use std::error::Error;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader, BufWriter, Seek as _, Write as _};
+use std::io::{self, BufReader, Seek as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use basic_agent_autopilot::continuous::{Location, Storage};
 use basic_agent_autopilot::database_server::launcher;
 use basic_agent_autopilot::drill::{Outcome, Plan, PlannedDatabase};
 use basic_agent_autopilot::offsite::Repository;
-use basic_directories::{ReplayedFiles, check_archive};
+use basic_directories::{ArchiveCheck, ReplayedFiles, check_archive};
 use basic_primary::{check_dump, check_sqlite};
 use basic_sync::backup::{Item, Scratch};
 use jiff::Timestamp;
@@ -92,7 +92,10 @@ impl Worker {
         };
         let key = config.key_file.as_deref().map(key::read).transpose()?;
         let source = Source::open(&path, key.as_ref())?;
-        let (database, mut files) = (self.private.join("database"), self.temporary()?);
+        let (database, mut files) = (
+            self.private.join("database"),
+            tempfile::tempfile_in(&self.private)?,
+        );
         let survey = self.unpack(source, &File::create_new(&database)?, &files)?;
         if path == download {
             fs::remove_file(download)?;
@@ -120,12 +123,14 @@ impl Worker {
         let moment = fetched.moment;
         (self.checked).push(format!("continuous backup: replayed up to {moment:.0}"));
         if let Some(stream) = fetched.files {
-            let stream = BufReader::new(stream);
-            let files = ReplayedFiles::read(stream, replayed.sqlite_files, &self.private)?;
-            let mut archive = self.temporary()?;
-            files.write_archive(BufWriter::new(&archive))?;
+            let (stream, mut unchecked) = (BufReader::new(stream), Vec::new());
+            for (name, path) in &replayed.sqlite_files {
+                unchecked.extend(check_file(name, path)?);
+            }
+            let mut found = ReplayedFiles::read(stream, [].into(), &self.private)?.check()?;
+            found.databases = replayed.sqlite_files.len() as u64;
+            self.note_files(&found, &unchecked);
             self.clear()?;
-            self.files(&mut archive)?;
         }
         self.database(replayed.database.as_deref()).await?;
         self.omitted(&[fetched.omitted, replayed.omitted].concat());
@@ -150,11 +155,13 @@ impl Worker {
         archive.rewind()?;
         let (copy, mut unchecked) = (self.private.join("file.sqlite"), Vec::new());
         let found = check_archive(BufReader::new(archive), &copy, |name| {
-            let about = |what| format!("the SQLite file {name}: {what}");
-            let checked = check_sqlite(&copy).map_err(|it| io::Error::other(about(it.message)))?;
-            unchecked.extend(checked.omitted.into_iter().map(about));
-            Ok(())
+            check_file(name, &copy).map(|remarks| unchecked.extend(remarks))
         })?;
+        self.note_files(&found, &unchecked);
+        Ok(())
+    }
+
+    fn note_files(&mut self, found: &ArchiveCheck, unchecked: &[String]) {
         let mut parts = vec![format!("files: {} equal to their hashes", found.matching)];
         if found.differing > 0 {
             parts.push(format!("{} changed while they were read", found.differing));
@@ -166,8 +173,7 @@ impl Worker {
             ));
         }
         self.checked.push(parts.join(", "));
-        self.remarks("not checked", &unchecked);
-        Ok(())
+        self.remarks("not checked", unchecked);
     }
 
     async fn database(&mut self, backup: Option<&Path>) -> Result {
@@ -232,10 +238,6 @@ impl Worker {
         }
     }
 
-    fn temporary(&self) -> io::Result<File> {
-        tempfile::tempfile_in(&self.private)
-    }
-
     /// Frees the space of the last step.
     fn clear(&self) -> io::Result<()> {
         if self.private.exists() {
@@ -243,6 +245,13 @@ impl Worker {
         }
         DirBuilder::new().mode(0o700).create(&self.private)
     }
+}
+
+/// Checks the copy of a SQLite file in the app's directories, and returns what it could not check.
+fn check_file(name: &str, copy: &Path) -> io::Result<Vec<String>> {
+    let about = |what| format!("the SQLite file {name}: {what}");
+    let checked = check_sqlite(copy).map_err(|error| io::Error::other(about(error.message)))?;
+    Ok(checked.omitted.into_iter().map(about).collect())
 }
 
 /// Also drops what follows the words with which MySQL quotes a row, because every reader sees the result.
