@@ -165,22 +165,17 @@ pub async fn replay(
     let mut directory = Directory::open(scratch)?.child("database");
     if end.engine.is_empty() {
         directory.create()?;
-        replayed.sqlite_files = unpack(stream, &directory)?;
+        replayed.sqlite_files = unpack(stream, &directory, None)?;
         replayed.database = replayed.sqlite_files.remove("");
         return Ok(replayed);
     }
-    let other = || {
-        let message = format!("the backup needs the [database] settings of {}", end.engine);
-        Error::new(Code::Invalid, message).next("install that version, and pass its --config")
-    };
-    let config = Arc::new(config.filter(Config::has_server).ok_or_else(other)?);
+    let config = config.filter(Config::has_server);
+    let config = Arc::new(config.ok_or_else(|| other_version(end))?);
     let engine = engine::open(&config).await?;
-    if engine.version() != end.engine {
-        return Err(other());
-    }
+    require_version(&*engine, end)?;
     directory.owner = engine.directory().owner;
     directory.create()?;
-    let files = unpack(stream, &directory)?;
+    let files = unpack(stream, &directory, None)?;
     let dumped = tempfile::tempfile_in(scratch)?;
     let data = directory.child("data");
     let (definitions, mut others) = engine.replay(&files, end, &data, &dumped).await?;
@@ -191,6 +186,18 @@ pub async fn replay(
     dump::write_script(&config, &definitions, dumped, &path)?;
     replayed.database = Some(path);
     Ok(replayed)
+}
+
+pub(crate) fn require_version(engine: &dyn engine::Engine, end: &LogCursor) -> Result<()> {
+    match engine.version() == end.engine {
+        true => Ok(()),
+        false => Err(other_version(end)),
+    }
+}
+
+fn other_version(end: &LogCursor) -> Error {
+    let message = format!("the backup needs the [database] settings of {}", end.engine);
+    Error::new(Code::Invalid, message).next("install that version, and pass its --config")
 }
 
 impl Change {
@@ -269,8 +276,13 @@ pub(crate) fn base(files: &Files) -> Result<File> {
     Ok(file)
 }
 
-/// The files get numbers as names, so that no name in the stream leads outside `directory`.
-fn unpack(stream: impl Read, directory: &Directory) -> io::Result<Files> {
+/// The files get numbers as names, so that no name in the stream leads outside `directory`. With `base`, the base copy goes
+/// there instead.
+pub(crate) fn unpack(
+    stream: impl Read,
+    directory: &Directory,
+    mut base: Option<&mut io::PipeWriter>,
+) -> io::Result<Files> {
     use std::os::unix::fs::{PermissionsExt as _, fchown};
     let (mut stream, mut files, mut count) = (BufReader::new(stream), Files::new(), 0);
     let mut open = |files: &mut Files, name: String| {
@@ -289,9 +301,16 @@ fn unpack(stream: impl Read, directory: &Directory) -> io::Result<Files> {
         }
         match serde_json::from_slice(&line)? {
             Change::Write { file, at, bytes } => {
-                let mut file = open(&mut files, file)?;
-                file.seek(SeekFrom::Start(at))?;
-                if io::copy(&mut (&mut stream).take(bytes), &mut file)? != bytes {
+                let mut content = (&mut stream).take(bytes);
+                let copied = match base.as_deref_mut().filter(|_| file == BASE) {
+                    Some(base) => io::copy(&mut content, base)?,
+                    None => {
+                        let mut file = open(&mut files, file)?;
+                        file.seek(SeekFrom::Start(at))?;
+                        io::copy(&mut content, &mut file)?
+                    }
+                };
+                if copied != bytes {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }

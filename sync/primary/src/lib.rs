@@ -32,6 +32,7 @@ mod history;
 mod pages;
 mod peers;
 mod probe;
+mod rebuild;
 mod reconciler;
 mod relay;
 mod replication;
@@ -58,6 +59,7 @@ pub use admin::{examine, shell, uninstall};
 pub use continuous::{LogCursor, Replayed, replay};
 pub use drill::{Checked, check_dump, check_sqlite};
 pub use pages::Permit;
+pub use rebuild::Rebuild;
 pub use server::{Launch, Launcher};
 
 use self::status::Status;

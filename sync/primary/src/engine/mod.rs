@@ -179,6 +179,13 @@ pub(crate) trait Engine: Send + Sync {
         data: &Directory,
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)>;
+    /// Replays that log on the unpacked base copy in `data`, and leaves a directory that a server can start from.
+    async fn recover(&self, _files: &Files, _end: &LogCursor, _data: &Directory) -> Result<()> {
+        Err(Error::new(
+            Code::Unsupported,
+            "this engine is restored from a dump",
+        ))
+    }
     /// A server for disposable data on the URL's port, which neither replicates nor archives. It writes [`PID_FILE`].
     fn scratch_server(&self, node: &Node) -> Tool;
     /// The interactive client, connected to the relay.

@@ -1,7 +1,7 @@
 //! Downloads the streams of the database and the files, up to a moment.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Seek as _, Write as _};
+use std::io::{Seek as _, Write};
 use std::path::Path;
 
 use basic_primary::LogCursor;
@@ -19,11 +19,11 @@ const SPANS_LISTED: usize = 5;
 /// A continuous backup up to one moment. Its files have no names, so they vanish with the process.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Fetched {
+pub struct Fetched<W = File> {
     /// The last moment that was recorded up to the one asked for.
     pub moment: Timestamp,
     /// The input of [`basic_primary::replay`].
-    pub database: File,
+    pub database: W,
     /// Where that ends.
     pub end: LogCursor,
     /// The input of [`basic_directories::ReplayedFiles::read`], if the cluster had directories.
@@ -41,53 +41,73 @@ impl Storage {
         &self,
         time: Timestamp,
         scratch: &Path,
-        mut progress: impl FnMut(u64),
+        progress: impl FnMut(u64),
     ) -> Result<Fetched> {
+        let database = tempfile::tempfile_in(scratch)?;
+        let mut fetched = self.fetch_to(time, database, scratch, progress).await?;
+        fetched.database.rewind()?;
+        Ok(fetched)
+    }
+
+    /// The same, with the database's stream written to `database`.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub async fn fetch_to<W: Write>(
+        &self,
+        time: Timestamp,
+        mut database: W,
+        scratch: &Path,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Fetched<W>> {
         let (chains, time) = (self.chains().await?, time.as_millisecond());
         let (chain, last) = choose(&chains, time).map_err(other)?;
-        let create = || tempfile::tempfile_in(scratch).map(BufWriter::new);
-        let (mut streams, mut lengths, mut found) = ([create()?, create()?], [0; 2], None);
+        let (mut files, mut bytes, mut found) = (tempfile::tempfile_in(scratch)?, 0, None);
         let read = |piece| async move {
             Ok::<_, Error>((piece, self.read_piece(&chain.name, piece).await?))
         };
         let mut pieces = (stream::iter(chain.path_to(last)).map(read)).buffered(CONCURRENCY);
         while let Some((piece, content)) = pieces.try_next().await? {
             let corrupt = || Error::Corrupt(format!("log/{}/{piece}", chain.name));
-            for (kind, content) in capture::frames(&content).ok_or_else(corrupt)? {
+            let mut frames = capture::frames(&content).ok_or_else(corrupt)?;
+            if piece == last {
+                let (count, mark) = last_mark(&frames, time).ok_or_else(corrupt)?;
+                frames.truncate(count);
+                found = Some(mark);
+            }
+            for (kind, content) in frames {
                 match kind {
-                    DATABASE | FILES => {
-                        let index = usize::from(kind == FILES);
-                        streams[index].write_all(content)?;
-                        lengths[index] += content.len() as u64;
-                    }
-                    MARK if piece == last => {
-                        let mark: Mark = serde_json::from_slice(content).map_err(|_| corrupt())?;
-                        if mark.time <= time {
-                            found = Some((mark, lengths));
-                        }
-                    }
+                    DATABASE => database.write_all(content)?,
+                    FILES => files.write_all(content)?,
                     MARK => {}
                     _ => return Err(other("a newer agent wrote this backup")),
                 }
+                bytes += content.len() as u64;
             }
-            progress(lengths.iter().sum());
+            progress(bytes);
         }
-        let (mark, lengths) = found.ok_or_else(|| Error::Corrupt(last.to_string()))?;
-        let cut = |stream: BufWriter<File>, length| {
-            let mut file = stream.into_inner()?;
-            file.set_len(length)?;
-            file.rewind()?;
-            io::Result::Ok(file)
-        };
-        let ([database, files], has_files) = (streams, mark.files.is_some());
+        let mark = found.ok_or_else(|| Error::Corrupt(last.to_string()))?;
+        files.rewind()?;
         Ok(Fetched {
             moment: Timestamp::from_millisecond(mark.time).map_err(other)?,
-            database: cut(database, lengths[0])?,
+            database,
             end: mark.database,
-            files: Some(cut(files, lengths[1])?).filter(|_| has_files),
+            files: Some(files).filter(|_| mark.files.is_some()),
             omitted: mark.files.map(|files| files.omitted).unwrap_or_default(),
         })
     }
+}
+
+/// The last mark up to `time`, and the number of frames before it. `None` also if a later one is unreadable.
+fn last_mark(frames: &[(u8, &[u8])], time: i64) -> Option<(usize, Mark)> {
+    let marks = (frames.iter().enumerate().rev()).filter(|(_, (kind, _))| *kind == MARK);
+    for (count, (_, json)) in marks {
+        let mark: Mark = serde_json::from_slice(json).ok()?;
+        if mark.time <= time {
+            return Some((count, mark));
+        }
+    }
+    None
 }
 
 /// The piece with the last mark up to `time`, or why that time cannot be restored.

@@ -16,6 +16,7 @@ mod key;
 mod moment;
 mod operation;
 mod preflight;
+mod rebuild;
 mod recovery;
 mod recovery_key;
 mod restore;

@@ -237,7 +237,7 @@ impl Restore {
     }
 }
 
-fn no_space(error: io::Error) -> CliError {
+pub(super) fn no_space(error: io::Error) -> CliError {
     unusable(format!(
         "the backup cannot be unpacked: {error}; set TMPDIR to use another directory"
     ))

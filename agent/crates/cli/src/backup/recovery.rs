@@ -57,9 +57,9 @@ pub(crate) struct Recovery {
     pub(crate) location: Location,
     /// The time to restore from the continuous backup, instead of the backup's database and files.
     pub(crate) moment: Option<Timestamp>,
-    offsite: OffsiteConfig,
+    pub(super) offsite: OffsiteConfig,
     /// Private. It has the key, the credentials, and the backup's documents.
-    scratch: TempDir,
+    pub(super) scratch: TempDir,
 }
 
 impl RecoveryArgs {
@@ -106,13 +106,14 @@ impl RecoveryArgs {
 
 impl Recovery {
     /// The arguments of each `restore` that brings the data back. A shared database may have outlived the hosts.
-    pub(crate) fn restores(&self, is_shared: bool) -> Vec<Vec<OsString>> {
+    pub(crate) fn restores(&self, is_shared: bool, is_rebuilt: bool) -> Vec<Vec<OsString>> {
         let with_key = |words: &[&str], place: OsString| {
             let key = ["--key-file".into(), self.key_file().into(), place];
             Vec::from_iter(words.iter().map(OsString::from).chain(key))
         };
         let backup = self.backup.clone().into();
         match self.moment {
+            _ if is_rebuilt => vec![vec![self.documents().into()]],
             Some(time) => vec![
                 with_key(
                     &["--yes", "--at", &time.to_string()],

@@ -54,12 +54,18 @@ pub(super) fn run(
     let previous = server.map(|it| set_aside(it, &time, undo, output));
     let previous = previous.transpose()?.flatten();
 
+    let rebuilt = block_on(recovery.rebuild(config, output))?;
+    let is_rebuilt = rebuilt.is_some();
     let loader = Loader::start(node, undo)?;
-    for arguments in recovery.restores(config.database.topology == Topology::Shared) {
+    if let Some(rebuilt) = rebuilt {
+        block_on(rebuilt.restore_files(loader.api, output))?;
+    }
+    for arguments in recovery.restores(config.database.topology == Topology::Shared, is_rebuilt) {
         loader.restore(node, &arguments)?;
     }
     loader.stop()?;
     if let Some((server, previous)) = server.zip(previous)
+        && !is_rebuilt
         && previous.join("PG_VERSION").exists()
         && !previous.join(POSTGRES_SETTINGS[0]).exists()
     {

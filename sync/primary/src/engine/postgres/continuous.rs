@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use basic_sql::{Code, Error};
 use tokio::time::sleep;
+use tokio_postgres::Client;
 
 use super::session::{column, connect};
 use super::{Postgres, parse_lsn};
@@ -22,6 +23,14 @@ use crate::tool::Tool;
 
 const POSITION: &str = "SELECT concat_ws(' ', pg_current_wal_flush_lsn(), left(pg_walfile_name(pg_current_wal_lsn()), 8), \
     pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size'))";
+/// The files that a replay overwrites.
+const REPLACED_SETTINGS: [&str; 5] = [
+    "postgresql.conf",
+    "postgresql.auto.conf",
+    "pg_hba.conf",
+    "pg_ident.conf",
+    "recovery.signal",
+];
 const TABLESPACES: &str = "pg_tblspc";
 /// The longest header of a page of the log.
 const PAGE_HEADER_BYTES: u64 = 40;
@@ -127,6 +136,38 @@ impl Postgres {
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)> {
         continuous::untar(continuous::base(files)?, data).await?;
+        let (scratch, server) = self.prepare_replay(files, end, data).await?;
+        server.serve(scratch.dump_recovered(end, dump)).await
+    }
+
+    pub(super) async fn recover_in_place(
+        &self,
+        files: &Files,
+        end: &LogCursor,
+        data: &Directory,
+    ) -> Result<()> {
+        let own = REPLACED_SETTINGS.map(|name| data.read(name).map(|content| (name, content)));
+        let own = own.into_iter().collect::<Result<Vec<_>>>()?;
+        let (scratch, server) = self.prepare_replay(files, end, data).await?;
+        // The server is not stopped cleanly, so its next start syncs all files, and replays only what follows this.
+        let recovering =
+            async { column(&scratch.recovered(end, "postgres").await?, "CHECKPOINT").await };
+        server.serve(recovering).await?;
+        fs::set_permissions(data.join(TABLESPACES), Permissions::from_mode(0o700))?;
+        own.into_iter()
+            .try_for_each(|(name, content)| match content {
+                Some(content) => data.write(name, &content),
+                None => data.remove(name),
+            })
+    }
+
+    /// Returns the engine of the unpacked base copy in `data`, and the server that replays the log there.
+    async fn prepare_replay(
+        &self,
+        files: &Files,
+        end: &LogCursor,
+        data: &Directory,
+    ) -> Result<(Self, Tool)> {
         // A replayed CREATE TABLESPACE must fail. It would lead the scratch server to the live server's files.
         fs::set_permissions(data.join(TABLESPACES), Permissions::from_mode(0o500))?;
         let log = data.child("pg_wal");
@@ -140,13 +181,8 @@ impl Postgres {
         let settings = format!(
             "{SCRATCH_SETTINGS}{PREPARED_TRANSACTIONS}recovery_target_timeline = '{timeline}'\n"
         );
-        for (name, content) in [
-            ("postgresql.conf", settings.as_str()),
-            ("postgresql.auto.conf", ""),
-            ("pg_hba.conf", "local all all trust\n"),
-            ("pg_ident.conf", ""),
-            ("recovery.signal", ""),
-        ] {
+        let contents = [settings.as_str(), "", "local all all trust\n", "", ""];
+        for (name, content) in REPLACED_SETTINGS.into_iter().zip(contents) {
             data.write(name, content.as_bytes())?;
         }
         let scratch = Self {
@@ -160,15 +196,11 @@ impl Postgres {
             .option("port", self.config.endpoint().port)
             .option("unix_socket_directories", super::OWN_DIRECTORY);
         let limits = scratch.raised_limits(&server).await?;
-        let server = server.args(limits);
-        server.serve(scratch.dump_recovered(end, dump)).await
+        Ok((scratch, server.args(limits)))
     }
 
-    async fn dump_recovered(
-        &self,
-        end: &LogCursor,
-        dump: &File,
-    ) -> Result<(Definitions, BTreeSet<String>)> {
+    /// Waits until the whole log is replayed, and connects to a database.
+    async fn recovered(&self, end: &LogCursor, database: &str) -> Result<Client> {
         while !self.is_ready() {
             sleep(POLL_INTERVAL).await;
         }
@@ -180,18 +212,27 @@ impl Postgres {
             ),
             self.config.endpoint(),
         );
-        let client = connect(&self.config, &host, url.port, "postgres").await?;
+        let client = connect(&self.config, &host, url.port, database).await?;
         let reached = column(&client, "SELECT pg_last_wal_replay_lsn()").await?;
         let reached = reached.concat();
         if parse_lsn(&reached).is_none_or(|lsn| lsn < end.record_end) {
             let message = format!("the log is corrupt: its replay has stopped early, at {reached}");
             return Err(Error::new(Code::Invalid, message).next("choose an earlier time"));
         }
-        let own = connect(&self.config, &host, url.port, url.name).await?;
-        for rollback in column(&own, ROLLBACKS).await? {
-            column(&own, &rollback).await?;
+        Ok(client)
+    }
+
+    async fn dump_recovered(
+        &self,
+        end: &LogCursor,
+        dump: &File,
+    ) -> Result<(Definitions, BTreeSet<String>)> {
+        let name = self.config.endpoint().name;
+        let client = self.recovered(end, name).await?;
+        for rollback in column(&client, ROLLBACKS).await? {
+            column(&client, &rollback).await?;
         }
-        self.dump_database(url.name, dump.try_clone()?).await?;
+        self.dump_database(name, dump.try_clone()?).await?;
         let databases = column(&client, super::session::DATABASES).await?;
         Ok((
             self.read_definitions().await?,

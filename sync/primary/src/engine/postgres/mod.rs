@@ -419,6 +419,10 @@ impl Engine for Postgres {
         self.replay_wal(files, end, data, dump).await
     }
 
+    async fn recover(&self, files: &Files, end: &LogCursor, data: &Directory) -> Result<()> {
+        self.recover_in_place(files, end, data).await
+    }
+
     /// `[database] command` may name the live server's settings, so its options are left out.
     fn scratch_server(&self, _: &Node) -> Tool {
         Tool::new(&self.program, self.directory.owner)
