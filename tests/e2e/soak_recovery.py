@@ -123,6 +123,17 @@ class History:
             assert not {number for number, at in self.sent.items() if at > latest} & found
 
 
+def test_a_drill_passes_in_the_services_sandbox(boot, engine):
+    [machine] = boot(1)
+    install(machine, engine, creates_database=True)
+    flags = "--set backup.dir=/var/lib/basic-agent/backups --set backup.continuous=true"
+    set_up(machine, init(machine, PORT, flags))
+    wait(restorable_until, machine)
+    said = wait(machine.sh, f"basic-agent backup drill --config {CONFIG}")
+    assert said.count("database: ") == 2 and "the drill passed" in said
+    print(said, machine.sh(f"basic-agent status --config {CONFIG} | head -1"))
+
+
 def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpoint):
     *old, first_new, second_new, last = machines = boot(6)
     parallel(lambda it: install(it, engine, creates_database=it is old[0]), machines)

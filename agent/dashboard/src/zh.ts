@@ -212,6 +212,7 @@ export const messages = {
   Nodes: "节点",
   "Nodes serving": "服务中的节点",
   "Nodes with labels": "按标签",
+  "None recorded": "无记录",
   None: "无",
   "Not yet confirmed by {0}.": "{0} 尚未确认。",
   Nothing: "无",
@@ -316,6 +317,7 @@ export const messages = {
   "The latest state of each key is sent again.": "将重新发送每个键的最新状态。",
   "The latest writes can be lost": "最近的写入可能丢失",
   "The new group gets this share at once, with no automatic rollback.": "新分组将立即获得该比例的流量，不会自动回滚。",
+  "The database was not loaded": "未实际加载数据库",
   "The next one is overdue": "下一次演练已逾期",
   "The next step begins now, without waiting for the comparison.": "不等待对比结果，立即进入下一阶段。",
   "The node receives no new requests. Requests in flight finish, and replication continues.":

@@ -45,6 +45,8 @@ pub struct Drill {
     pub duration_ms: u64,
     /// What it has checked and what it could not, in words.
     pub checked: Vec<String>,
+    /// Whether it has only read the backup's database, and not loaded it into the engine.
+    pub skipped_database: bool,
     /// Why it failed.
     pub error: Option<String>,
 }

@@ -112,7 +112,10 @@ fn drill(safety: &Safety, now: SystemTime) -> Option<(Option<Colour>, String)> {
                 return Some((Some(Colour::Bad), text));
             }
             let text = format!("the last drill passed {age} ago, in {time}");
-            (Colour::Good, text)
+            match drill.skipped_database {
+                true => (Colour::Doubtful, text + ", without loading the database"),
+                false => (Colour::Good, text),
+            }
         }
     };
     Some(match safety.drill_is_overdue {

@@ -15,7 +15,13 @@ interface Report {
   backup_omits: boolean;
   restorable_until: string | null;
   writer_changed: string | null;
-  drill: { node: string; finished: string; duration_ms: number; error: string | null } | null;
+  drill: {
+    node: string;
+    finished: string;
+    duration_ms: number;
+    skipped_database: boolean;
+    error: string | null;
+  } | null;
   drill_is_overdue: boolean;
 }
 
@@ -84,7 +90,7 @@ export function Safety() {
         {(report.writer_changed || ["automatic", "manual"].includes(redundancy)) && (
           <div>
             <dt>{t("Last change of writer")}</dt>
-            <dd>{report.writer_changed ? <Time at={report.writer_changed} /> : t("None")}</dd>
+            <dd>{report.writer_changed ? <Time at={report.writer_changed} /> : t("None recorded")}</dd>
           </div>
         )}
       </dl>
@@ -111,6 +117,7 @@ function LastDrill({ drill, drill_is_overdue: isOverdue }: Report) {
               ? t("Passed on {0} in {1}", visible(drill.node), duration(drill.duration_ms))
               : t("No backup has been test-restored")}
           </small>
+          {drill?.skipped_database && <small>{t("The database was not loaded")}</small>}
           {isOverdue && <small>{t("The next one is overdue")}</small>}
         </dd>
       )}

@@ -200,7 +200,7 @@ impl Drills {
         let mut drill = Drill::default();
         (drill.node, drill.finished) = (node.to_owned(), format!("{:.3}", Timestamp::now()));
         drill.duration_ms = began.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-        drill.checked = outcome.checked;
+        (drill.checked, drill.skipped_database) = (outcome.checked, outcome.skipped_database);
         drill.error = (outcome.error).map(|it| redact(&it).chars().take(ERROR_CHARS_MAX).collect());
         if let Some(error) = &drill.error {
             error!(error, "the backup drill failed");

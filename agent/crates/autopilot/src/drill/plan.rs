@@ -46,6 +46,8 @@ pub struct PlannedDatabase {
 pub struct Outcome {
     /// What it has checked, in words.
     pub checked: Vec<String>,
+    /// It has not loaded the database into the engine.
+    pub skipped_database: bool,
     /// Why it has failed.
     pub error: Option<String>,
 }
@@ -120,8 +122,8 @@ impl Outcome {
 
     pub(super) fn failure(cause: impl ToString) -> Self {
         Self {
-            checked: Vec::new(),
             error: Some(cause.to_string()),
+            ..Self::default()
         }
     }
 }

@@ -87,7 +87,7 @@ fn status_begins_with_the_datas_safety_and_an_outage_with_its_cause() {
     for (facts, expected) in [
         (
             r#""redundancy":"automatic","hosts_may_fail":1,"backups":"scheduled","backup_taken":"2999-01-01T00:00:00Z""#,
-            "data: 1 host may fail without losing a commit; the newest backup is 0s old (off-site)\n",
+            "data: 1 host may fail without losing a commit; the newest backup is 0s old (off-site); no drill has run yet\n",
         ),
         (
             r#""outage":"no majority","redundancy":"none","hosts_may_fail":0,"backups":"none""#,

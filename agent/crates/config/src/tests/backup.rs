@@ -8,7 +8,7 @@ const FILES: &str = "key_file = 'k'\ncredentials_file = 'c'";
 fn only_new_kinds_of_backup_have_drills_by_default() {
     let days = |settings: &str| {
         let loaded = Given::nothing()
-            .file(&format!("[backup]\n{settings}"))
+            .file(format!("[backup]\n{settings}"))
             .load();
         let interval = loaded.unwrap().application().offsite.drill_interval;
         interval.map(|it| it.as_secs() / 86_400)

@@ -36,6 +36,7 @@ struct Worker {
     /// A directory in the scratch directory that no other user can enter.
     private: PathBuf,
     checked: Vec<String>,
+    skipped_database: bool,
 }
 
 pub(super) fn execute(output: &mut Output) -> std::result::Result<(), CliError> {
@@ -48,11 +49,13 @@ pub(super) fn execute(output: &mut Output) -> std::result::Result<(), CliError> 
         private: plan.scratch.join("private"),
         plan,
         checked: Vec::new(),
+        skipped_database: false,
     };
     let result = block_on(async { Ok(worker.run().await) })?;
     let mut outcome = Outcome::default();
     let lines = worker.checked.iter().take(LINES_MAX);
     outcome.checked = lines.map(|line| shorten(line, LINE_CHARS_MAX)).collect();
+    outcome.skipped_database = worker.skipped_database;
     outcome.error = (result.err()).map(|error| shorten(&error.to_string(), ERROR_CHARS_MAX));
     let json = serde_json::json!(outcome);
     output.text(&format!("\n{}{json}\n", Outcome::PREFIX))
@@ -194,6 +197,7 @@ impl Worker {
                     false => "the backup has only the replicated rows",
                 };
                 (self.checked).push(format!("database: read, but NOT LOADED, because {cause}"));
+                self.skipped_database = true;
                 return Ok(());
             }
         }
