@@ -179,6 +179,7 @@ impl Agent {
                 database.started().await;
             }
             roles.writer.started().await;
+            roles.writer.redis().started().await;
             supervisor.start().await;
             if supervisor.is_running() {
                 // The node's own probe is slower, and still reports the time before the launch.
@@ -220,7 +221,9 @@ impl Agent {
                 None => false,
             }
         };
-        let ((), is_joint) = tokio::join!(withdrawing, asking);
+        let redis = self.roles.writer.redis().clone();
+        let ((), is_joint, is_redis_joint) =
+            tokio::join!(withdrawing, asking, redis.stops_with_all());
         self.draining.send_replace(true);
         let limit = config.shutdown_timeout();
         let drain_began = Instant::now();
@@ -268,7 +271,15 @@ impl Agent {
                 "no other node has taken this node's role or vote; the cluster may wait for its return"
             );
         }
-        self.roles.writer.stop().await;
+        if timeout(RESIGN_MAX, redis.leave(is_redis_joint))
+            .await
+            .is_err()
+        {
+            warn!(
+                "no other node has taken this node's role or vote for Redis; it may wait for this node's return"
+            );
+        }
+        tokio::join!(self.roles.writer.stop(), redis.stop());
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {
             warn!(

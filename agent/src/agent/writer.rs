@@ -10,6 +10,7 @@ use basic_agent_autopilot::process::User;
 use basic_agent_autopilot::supervisor::Supervisor;
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
 use basic_agent_rollout::files::parse_env;
+use basic_agent_wiring::redis::RedisNode;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::WriteGate;
@@ -96,12 +97,21 @@ impl Roles {
             Some(placement) => tasks.spawn("what runs on the writer", placement.clone().run()),
             None => Placement::serve_none(rpc),
         }
+        let (redis, running) = RedisNode::open(
+            (config, application),
+            (cluster, rpc, &core.records),
+            voter.cloned(),
+            database_server::redis_launcher(),
+        )
+        .map_err(RunError::feature("Redis"))?;
+        tasks.spawn("Redis", running);
         let writer = Writer::new(
             cluster.identity().id.as_str(),
             database.cloned(),
             primary.clone().filter(|_| is_bare),
             only_on_writer,
-        );
+        )
+        .with_redis(redis);
         Ok((
             Self {
                 writer,

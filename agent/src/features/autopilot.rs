@@ -52,6 +52,10 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     tasks.spawn("data safety", safety.clone().run());
     features.monitored.push(safety.clone());
     if let Some(backups) = &backups {
+        let has_redis = loaded.borrow().application().redis.is_some();
+        if has_redis {
+            backups.omit_redis();
+        }
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
         }
@@ -60,6 +64,9 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
             Continuous::new((config, &offsite), node, stores, core.records.clone())
         });
         if let Some(continuous) = continuous {
+            if has_redis {
+                continuous.omit_redis();
+            }
             backups.report_on(continuous.clone());
             tasks.spawn("continuous backup", continuous.run());
         }

@@ -15,10 +15,10 @@ use crate::history::Lineage;
 use crate::view::{Adoption, Goal, Shutdown, View};
 use crate::{Primary, Result};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
+pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(250);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// A failure after this long is not part of a crash loop.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Replicated data behind the writer's state machine: a server, or a set of SQLite files. It reports

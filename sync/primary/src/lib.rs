@@ -14,6 +14,7 @@
 //! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
 //! - `admin`, `dump`: operators' commands.
 //! - `continuous`: the base copies and the log of a continuous backup.
+//! - [`redis`]: Redis and Valkey, beside any topology.
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
@@ -31,6 +32,7 @@ mod pages;
 mod peers;
 mod probe;
 mod reconciler;
+pub mod redis;
 mod relay;
 mod replication;
 mod report;

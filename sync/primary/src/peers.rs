@@ -28,9 +28,9 @@ use crate::relay::{self, forward};
 use crate::{Primary, Result, replication};
 
 const FRAME_MAX: u32 = 16 << 20;
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// A peer that is silent for this long counts as disconnected.
-const SILENCE_MAX: Duration = Duration::from_millis(1500);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// After this much longer, its relayed connections are closed, which releases their locks.
 const ABSENCE_MAX: Duration = Duration::from_secs(3);
 /// Connections that one standby or copy may have to its source.

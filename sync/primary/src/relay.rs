@@ -29,14 +29,14 @@ pub(crate) const CLIENTS_MAX: usize = 4096;
 /// Other nodes' connections to this node's server. They must leave capacity on the peer port.
 pub(crate) const REMOTE_CLIENTS_MAX: usize = 800;
 /// How long a new connection or a write request waits for a writer.
-const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
-const BIND_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const BIND_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 
-type Accepted = BoxStream<'static, io::Result<Client>>;
+pub(crate) type Accepted = BoxStream<'static, io::Result<Client>>;
 
-struct Client {
-    stream: Box<dyn Stream>,
+pub(crate) struct Client {
+    pub(crate) stream: Box<dyn Stream>,
     is_on_socket: bool,
 }
 
@@ -55,8 +55,9 @@ impl Primary {
     }
 
     pub(crate) async fn relay(&self) {
+        let url = self.0.config.endpoint();
         let mut accepted = loop {
-            let outcome = self.listen().await;
+            let outcome = listen(url.host, url.port, self.0.config.socket.as_deref()).await;
             let state = Some(outcome.as_ref().map(drop).map_err(Clone::clone));
             let previous = self.update(|view| std::mem::replace(&mut view.listening, state));
             match outcome {
@@ -81,41 +82,6 @@ impl Primary {
                 },
             }
         }
-    }
-
-    async fn listen(&self) -> Result<SelectAll<Accepted>> {
-        let (url, mut listeners) = (self.0.config.endpoint(), SelectAll::new());
-        let failed = |address: String, error: io::Error| {
-            let next = match error.kind() {
-                io::ErrorKind::AddrInUse => {
-                    "stop and disable the system's database service; the agent runs the server itself"
-                }
-                _ => "correct [database] url or socket",
-            };
-            Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(next)
-        };
-        let both: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        for address in url
-            .host
-            .parse()
-            .map_or(both.to_vec(), |address| vec![address])
-        {
-            match TcpListener::bind((address, url.port)).await {
-                Ok(listener) => listeners.push(accept_tcp(listener)),
-                // The host has no IPv6.
-                Err(error) if !listeners.is_empty() && error.kind() != io::ErrorKind::AddrInUse => {
-                }
-                Err(error) => return Err(failed(format!("{}:{}", url.host, url.port), error)),
-            }
-        }
-        if let Some(path) = &self.0.config.socket {
-            listeners.push(
-                accept_unix(path)
-                    .await
-                    .map_err(|error| failed(path.display().to_string(), error))?,
-            );
-        }
-        Ok(listeners)
     }
 
     /// The open writer, and its term.
@@ -319,6 +285,41 @@ impl Primary {
 enum Server {
     Local(TcpStream),
     Remote(Box<dyn Stream>),
+}
+
+/// Listens on a loopback address, or on both for a name, and on a Unix socket.
+pub(crate) async fn listen(
+    host: &str,
+    port: u16,
+    socket: Option<&Path>,
+) -> Result<SelectAll<Accepted>> {
+    let mut listeners = SelectAll::new();
+    let failed = |address: String, error: io::Error| {
+        let next = match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                "stop and disable the system's database service; the agent runs the server itself"
+            }
+            _ => "correct [database] url or socket",
+        };
+        Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(next)
+    };
+    let both: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    for address in host.parse().map_or(both.to_vec(), |address| vec![address]) {
+        match TcpListener::bind((address, port)).await {
+            Ok(listener) => listeners.push(accept_tcp(listener)),
+            // The host has no IPv6.
+            Err(error) if !listeners.is_empty() && error.kind() != io::ErrorKind::AddrInUse => {}
+            Err(error) => return Err(failed(format!("{host}:{port}"), error)),
+        }
+    }
+    if let Some(path) = socket {
+        listeners.push(
+            accept_unix(path)
+                .await
+                .map_err(|error| failed(path.display().to_string(), error))?,
+        );
+    }
+    Ok(listeners)
 }
 
 /// Relays until the server has closed its side.

@@ -25,6 +25,9 @@ pub struct Safety {
     pub restorable_until: Option<String>,
     /// When the writer took over from another node, by failover or handover, if that is known.
     pub writer_changed: Option<String>,
+    /// The Redis servers and their writer record, on a node with `[redis]`. `outage` and `redundancy` take them into account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis: Option<crate::database::DatabaseStatus>,
 }
 
 /// What the failure of a host would mean.

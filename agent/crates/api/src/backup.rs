@@ -58,6 +58,7 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
     responses((status = 200, content_type = BACKUP_TYPE, body = String)))]
 #[allow(clippy::too_many_arguments, reason = "each is an extractor")]
 async fn backup(
+    State(api): State<Api>,
     State(store): State<Arc<Documents>>,
     State(cluster): State<Cluster>,
     State(database): State<Option<basic_sql::Database>>,
@@ -95,7 +96,8 @@ async fn backup(
         other => Problem::internal(&other),
     })?;
     let is_witness = cluster.metadata().labels.contains_key(WITNESS_LABEL);
-    let contents = Contents::new(backup, rows, files, is_witness);
+    let has_redis = api.0.has_redis.get().is_some() && query.collections.is_none();
+    let contents = Contents::new(backup, rows, files, is_witness).without_redis(has_redis);
     info!("backup started");
     let headers = [
         (header::CONTENT_TYPE, BACKUP_TYPE),

@@ -143,6 +143,7 @@ struct Shared {
     documents: Arc<state::Documents>,
     features: Features,
     directories: std::sync::OnceLock<basic_directories::Directories>,
+    has_redis: std::sync::OnceLock<()>,
 }
 
 /// What features add to the API.
@@ -194,12 +195,18 @@ impl Api {
             documents,
             features,
             directories: std::sync::OnceLock::new(),
+            has_redis: std::sync::OnceLock::new(),
         }))
     }
 
     /// Adds the replicated directories to the backups.
     pub fn include(&self, directories: basic_directories::Directories) {
         self.0.directories.get_or_init(|| directories);
+    }
+
+    /// Makes the backups say that they lack Redis.
+    pub fn omit_redis(&self) {
+        self.0.has_redis.get_or_init(|| ());
     }
 
     /// Set when the shutdown timeout has cut off requests.

@@ -26,6 +26,7 @@ use tokio::time::sleep;
 use tracing::error;
 
 pub use contents::Contents;
+pub(crate) use contents::REDIS;
 use local::Local;
 pub(crate) use local::MARKER_FILE;
 use remote::Remote;
@@ -50,6 +51,7 @@ pub struct Backups {
     directories: OnceLock<Directories>,
     continuous: OnceLock<Arc<Continuous>>,
     is_witness: bool,
+    has_redis: OnceLock<()>,
     history: watch::Sender<History>,
 }
 
@@ -121,6 +123,7 @@ impl Backups {
             directories: OnceLock::new(),
             continuous: OnceLock::new(),
             is_witness: config.node.is_witness(),
+            has_redis: OnceLock::new(),
             history: watch::Sender::default(),
         })
     }
@@ -128,6 +131,11 @@ impl Backups {
     /// Adds the replicated directories to the backups.
     pub fn include(&self, directories: Directories) {
         self.directories.get_or_init(|| directories);
+    }
+
+    /// Makes the backups say that they lack Redis.
+    pub fn omit_redis(&self) {
+        self.has_redis.get_or_init(|| ());
     }
 
     /// Adds the continuous backup to the reports and the findings.
@@ -256,12 +264,10 @@ impl Backups {
     fn contents(&self, rows: Option<basic_sql::Backup>) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.get().map(Directories::archive);
-        Ok(Contents::new(
-            documents,
-            rows,
-            files.transpose()?,
-            self.is_witness,
-        ))
+        Ok(
+            Contents::new(documents, rows, files.transpose()?, self.is_witness)
+                .without_redis(self.has_redis.get().is_some()),
+        )
     }
 }
 

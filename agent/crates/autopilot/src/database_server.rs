@@ -26,18 +26,30 @@ const LINE_CHARS_MAX: usize = 300;
 
 /// Passes the server's output to standard output, and its errors to the log store.
 pub fn launcher() -> Launcher {
-    Arc::new(|launch| Box::pin(run(launch)))
+    let is_failure = |text: &str| FAILURES.iter().any(|mark| text.contains(mark));
+    Arc::new(move |launch| Box::pin(run(launch, "database", is_failure)))
 }
 
-async fn run(launch: Launch) -> (i32, String) {
+/// The same for Redis, which marks warnings with `#`, and starts no error in its configuration with a process id.
+pub fn redis_launcher() -> Launcher {
+    let is_failure = |text: &str| match text.starts_with(|c: char| c.is_ascii_digit()) {
+        true => text.contains(" # ") && !text.contains(" # WARNING"),
+        // It quotes the line, which may have a password.
+        false => !text.trim().is_empty() && !text.starts_with(">>>") && !text.contains("argv["),
+    };
+    Arc::new(move |launch| Box::pin(run(launch, "redis", is_failure)))
+}
+
+async fn run(launch: Launch, source: &'static str, is_failure: fn(&str) -> bool) -> (i32, String) {
     let (lines, last_lines) = watch::channel(VecDeque::new());
     let on_line = move |line: &[u8]| {
         let text = String::from_utf8_lossy(line);
         // The other lines may quote statements and rows, which only administrators may see.
-        if text.contains("ready to accept") || text.contains("ready for connections") {
+        if text.to_lowercase().contains("ready to accept") || text.contains("ready for connections")
+        {
             lines.send_modify(VecDeque::clear);
-        } else if FAILURES.iter().any(|mark| text.contains(mark)) {
-            logs::append("database", line);
+        } else if is_failure(&text) {
+            logs::append(source, line);
             lines.send_modify(|lines| {
                 if lines.len() == LAST_LINES {
                     lines.pop_front();

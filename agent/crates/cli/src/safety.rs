@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::safety::{BackupState, Redundancy, Safety};
 
 use crate::output::{Colour, Output, counted, shown};
@@ -32,7 +33,18 @@ pub(super) fn line(
     let parts: Vec<_> = parts
         .map(|(colour, text)| output.paint(colour, &text))
         .collect();
-    format!("data: {}\n", parts.join("; "))
+    let redis = safety.redis.as_ref().map(redis).unwrap_or_default();
+    format!("data: {}\n{redis}", parts.join("; "))
+}
+
+fn redis(status: &DatabaseStatus) -> String {
+    let writer = status.report.writer.as_deref().unwrap_or("none");
+    let standbys = match status.failover.standbys.join(", ") {
+        names if names.is_empty() => "none".to_owned(),
+        names => names,
+    };
+    let (writer, standbys) = (shown(writer), shown(&standbys));
+    format!("redis: writer {writer}; in-sync standbys: {standbys}; not in backups\n")
 }
 
 fn redundancy(safety: &Safety) -> (Option<Colour>, String) {

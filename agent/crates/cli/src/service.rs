@@ -99,6 +99,12 @@ impl Service {
         {
             writable.insert(nearest(path.parent().unwrap_or(path))?);
         }
+        if let Some(redis) = &application.redis {
+            writable.insert(nearest(&redis.data_dir)?);
+            if let Some(directory) = redis.socket.as_deref().and_then(Path::parent) {
+                writable.insert(nearest(directory)?);
+            }
+        }
         for path in application
             .working_dir
             .iter()
@@ -107,6 +113,7 @@ impl Service {
             writable.insert(nearest(path)?);
         }
         let needs_root = server.is_some()
+            || application.redis.is_some()
             || application.user.is_some()
             || application.unit.is_some()
             || owners.len() > 1;

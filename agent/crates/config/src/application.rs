@@ -38,6 +38,8 @@ pub struct ApplicationConfig {
     pub dismiss: Vec<String>,
     /// Whether `[database] migrations` is `pause`.
     pub pauses_on_migrations: bool,
+    /// `[redis]`.
+    pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
     /// The keys of `[backup]` for off-site storage.

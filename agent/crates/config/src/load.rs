@@ -4,6 +4,7 @@ mod application;
 mod backup;
 mod database;
 mod observe;
+mod redis;
 mod sink;
 
 use std::collections::BTreeMap;

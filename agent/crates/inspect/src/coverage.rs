@@ -147,6 +147,10 @@ impl Inspector {
         let finding = match (service.is_sql(), is_local) {
             // All nodes use the same server.
             (false, false) => return None,
+            (false, true) if self.is_relayed(connection) => return None,
+            (false, true) if *service == Service::Redis => {
+                finding.next("set [redis] url and data_dir on all nodes, or point every node's app to one Redis server")
+            }
             (false, true) => finding.next(format!(
                 "point every node's app to one {service} server. [app] run_on = \"writer\" also keeps its data in one place, but a failover loses it"
             )),
@@ -159,6 +163,13 @@ impl Inspector {
                 .subject(address)
                 .evidence("the app has connected to it"),
         )
+    }
+
+    fn is_relayed(&self, connection: &Connection) -> bool {
+        (self.application.redis.iter()).any(|redis| match &connection.address {
+            Address::Ip(address) => address.port() == redis.url.port,
+            Address::Unix(path) => redis.socket.as_ref() == Some(path),
+        })
     }
 
     fn is_configured(&self, connection: &Connection) -> bool {

@@ -10,6 +10,7 @@
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
 //! - [`directories`]: members, streams and the commands for replicated directories.
+//! - [`redis`]: members, streams and the writer record for Redis.
 //! - [`hold`]: holds responses until their files and SQLite commits are replicated.
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
@@ -38,6 +39,7 @@ pub mod peers;
 pub mod primary;
 pub mod probes;
 pub mod readiness;
+pub mod redis;
 pub mod reload;
 pub mod routing;
 mod servers;

@@ -40,7 +40,8 @@ fn settings_for(
 ) -> Option<basic_primary::Config> {
     let is_per_node =
         config.database.url.is_some() && config.database.topology == Topology::PerNode;
-    let is_bare = application.needs_writer() && !is_per_node && !config.node.is_witness();
+    let needs_writer = application.needs_writer() || application.redis.is_some();
+    let is_bare = needs_writer && !is_per_node && !config.node.is_witness();
     let bare = || basic_primary::Config::new(node, None, config.node.data_dir.join("database"));
     let mut settings = settings(config, node).or_else(|| is_bare.then(bare))?;
     if replicates_sqlite_files(config, application) {

@@ -7,9 +7,11 @@ use std::time::SystemTime;
 
 use basic_agent_config::{ApplicationConfig, Config, Topology};
 use basic_agent_control::rpc::Rpc;
+use basic_agent_peer::Incoming;
 use basic_membership::replace::replace;
 use basic_membership::{Cluster, MemberState};
 use basic_writer::{Connect, Members, Register, Stream, Voter};
+use tokio::sync::mpsc;
 
 use crate::database::known_members;
 use crate::health::millis;
@@ -33,49 +35,83 @@ pub fn open(
     let is_witness = config.node.is_witness();
     let database = &config.database;
     let is_per_node = database.url.is_some() && database.topology == Topology::PerNode;
-    if !is_witness && !is_per_node && database.primary().is_none() && !application.needs_writer() {
+    let needs_writer = application.needs_writer() || application.redis.is_some();
+    if !is_witness && !is_per_node && database.primary().is_none() && !needs_writer {
         return Ok(None);
     }
-    let path = config.node.data_dir.join(FILE_NAME);
-    let unreadable = |error: io::Error| {
-        let advice = "if it is corrupt, move it away. The node then votes as a new one, and `basic-agent database status` shows whether the cluster waits for its data";
-        io::Error::other(format!("cannot read {}: {error}; {advice}", path.display()))
+    let ballot = Ballot {
+        path: config.node.data_dir.join(FILE_NAME),
+        method: METHOD,
+        incoming: rpc.accept(METHOD),
+        is_witness,
+        disks: disks(config),
     };
-    let saved = match std::fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        other => Some(other.map_err(unreadable)?),
-    };
-    let random = getrandom::u32().map_err(io::Error::other)? >> (u32::BITS - ID_RANDOM_BITS);
-    let id = (millis(SystemTime::now()).max(1) << ID_RANDOM_BITS) | u64::from(random);
-    let name = cluster.identity().id.as_str();
-    let register = Register::open(name, is_witness, saved.as_deref(), id).map_err(unreadable)?;
+    ballot.open(cluster, rpc).map(Some)
+}
 
-    let (known, caller) = (cluster.clone(), rpc.clone());
-    let connect: Connect = Arc::new(move |node| {
-        let (member, rpc) = (known_members(&known).remove(&node), caller.clone());
-        Box::pin(async move {
-            let address = member.ok_or(io::ErrorKind::NotFound)?.address;
-            Ok(Box::new(rpc.open(&node, address, METHOD).await?) as Box<dyn Stream>)
-        })
-    });
-    let (voter, running) = Voter::new(
-        register,
-        Box::new(move |state| replace(&path, state)),
-        connect,
-    );
-    let (handle, cluster, incoming) = (voter.clone(), cluster.clone(), rpc.accept(METHOD));
-    let disks = disks(config);
-    let task = async move {
-        tokio::select! {
-            // A leader that knew no members would take the absent voters for gone.
-            biased;
-            () = stores::follow_members(&cluster, || voter.set_members(members(&cluster))) => {}
-            () = stores::serve(incoming, |peer, stream| Some(voter.clone().serve(peer, stream))) => {}
-            () = voter.watch_disks(disks) => {}
-            () = running => {}
-        }
-    };
-    Ok(Some((handle, task)))
+/// This node's part in the votes on one writer record.
+pub(crate) struct Ballot {
+    pub(crate) path: PathBuf,
+    pub(crate) method: &'static str,
+    /// The connections with that method.
+    pub(crate) incoming: mpsc::Receiver<Incoming>,
+    pub(crate) is_witness: bool,
+    pub(crate) disks: Vec<PathBuf>,
+}
+
+impl Ballot {
+    pub(crate) fn open(
+        self,
+        cluster: &Cluster,
+        rpc: &Rpc,
+    ) -> io::Result<(Voter, impl Future<Output = ()> + Send + use<>)> {
+        let Self {
+            path,
+            method,
+            incoming,
+            is_witness,
+            disks,
+        } = self;
+        let unreadable = |error: io::Error| {
+            let advice = "if it is corrupt, move it away. The node then votes as a new one, and `basic-agent database status` shows whether the cluster waits for its data";
+            io::Error::other(format!("cannot read {}: {error}; {advice}", path.display()))
+        };
+        let saved = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            other => Some(other.map_err(unreadable)?),
+        };
+        let random = getrandom::u32().map_err(io::Error::other)? >> (u32::BITS - ID_RANDOM_BITS);
+        let id = (millis(SystemTime::now()).max(1) << ID_RANDOM_BITS) | u64::from(random);
+        let name = cluster.identity().id.as_str();
+        let register =
+            Register::open(name, is_witness, saved.as_deref(), id).map_err(unreadable)?;
+
+        let (known, caller) = (cluster.clone(), rpc.clone());
+        let connect: Connect = Arc::new(move |node| {
+            let (member, rpc) = (known_members(&known).remove(&node), caller.clone());
+            Box::pin(async move {
+                let address = member.ok_or(io::ErrorKind::NotFound)?.address;
+                Ok(Box::new(rpc.open(&node, address, method).await?) as Box<dyn Stream>)
+            })
+        });
+        let (voter, running) = Voter::new(
+            register,
+            Box::new(move |state| replace(&path, state)),
+            connect,
+        );
+        let (handle, cluster) = (voter.clone(), cluster.clone());
+        let task = async move {
+            tokio::select! {
+                // A leader that knew no members would take the absent voters for gone.
+                biased;
+                () = stores::follow_members(&cluster, || voter.set_members(members(&cluster))) => {}
+                () = stores::serve(incoming, |peer, stream| Some(voter.clone().serve(peer, stream))) => {}
+                () = voter.watch_disks(disks) => {}
+                () = running => {}
+            }
+        };
+        Ok((handle, task))
+    }
 }
 
 /// The directories on whose disks a write depends.

@@ -12,6 +12,8 @@ use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_primary::{Permit, Primary};
 use basic_sql::{Database, Error, Primary as _, Topology};
 
+use crate::redis::RedisNode;
+
 /// A new writer's app starts only once the old one has stopped, and may take long.
 const APP_START_MAX: Duration = Duration::from_secs(60);
 
@@ -23,6 +25,7 @@ pub struct Writer {
     /// It chooses a writer for the app and the jobs, where no replicated database does.
     bare: Option<Primary>,
     app_on_writer: bool,
+    redis: RedisNode,
 }
 
 impl Writer {
@@ -39,7 +42,18 @@ impl Writer {
             database,
             bare,
             app_on_writer,
+            redis: RedisNode::default(),
         }
+    }
+
+    /// Adds the Redis that follows this writer.
+    pub fn with_redis(self, redis: RedisNode) -> Self {
+        Self { redis, ..self }
+    }
+
+    /// The Redis that follows this writer.
+    pub fn redis(&self) -> &RedisNode {
+        &self.redis
     }
 
     /// Who the writer is.
@@ -131,10 +145,11 @@ impl Monitored for Writer {
             .evidence("`basic-agent database writer --json` has the writer record")
             .next(problem.next)
         };
-        problems.map(finding).collect()
+        problems.map(finding).chain(self.redis.findings()).collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        self.redis.metrics(encoder)?;
         encoder.flag(
             "is_writer",
             "Whether this node is the writer, and accepts writes.",

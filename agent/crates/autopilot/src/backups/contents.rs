@@ -11,6 +11,7 @@ use tokio_util::bytes::Bytes;
 
 /// The omissions that a backup lists.
 const OMITTED_MAX: usize = 200;
+pub(crate) const REDIS: &str = "the data in Redis";
 
 /// An unencrypted backup in progress: the database, the files, the notes, and then the documents.
 pub struct Contents {
@@ -39,6 +40,13 @@ impl Contents {
             files,
             notes,
         }
+    }
+
+    /// Says that the backup lacks the cluster's Redis, if there is one.
+    pub fn without_redis(mut self, has_redis: bool) -> Self {
+        (self.notes.omitted).extend(has_redis.then(|| REDIS.to_owned()));
+        self.needs_notes |= has_redis;
+        self
     }
 
     /// The next bytes, or `None` after the end. Blocks.

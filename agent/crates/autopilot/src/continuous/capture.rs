@@ -39,6 +39,8 @@ pub(super) struct Mark {
     pub(super) database: LogCursor,
     /// `None` without directories.
     pub(super) files: Option<FeedCursor>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) omits_redis: bool,
 }
 
 /// A piece that waits for its upload.
@@ -83,6 +85,7 @@ impl Continuous {
                 continue;
             }
             to.mark(&Mark {
+                omits_redis: self.has_redis.get().is_some(),
                 time: now() + 1,
                 database: cursor,
                 files: self.directories.as_ref().map(|_| files.clone()),

@@ -85,7 +85,9 @@ impl Storage {
             database: cut(database, lengths[0])?,
             end: mark.database,
             files: Some(cut(files, lengths[1])?).filter(|_| has_files),
-            omitted: mark.files.map(|files| files.omitted).unwrap_or_default(),
+            omitted: (mark.files.into_iter().flat_map(|files| files.omitted))
+                .chain(mark.omits_redis.then(|| crate::backups::REDIS.to_owned()))
+                .collect(),
         })
     }
 }

@@ -22,7 +22,7 @@ mod shipper;
 mod storage;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
@@ -55,6 +55,7 @@ pub struct Continuous {
     primary: Primary,
     directories: Option<Directories>,
     records: Records,
+    has_redis: OnceLock<()>,
     started: Instant,
     /// What can be restored, oldest first. Current only on the writer.
     spans: watch::Sender<Vec<Span>>,
@@ -65,6 +66,11 @@ pub struct Continuous {
 }
 
 impl Continuous {
+    /// Makes a restore say that it lacks Redis.
+    pub fn omit_redis(&self) {
+        self.has_redis.get_or_init(|| ());
+    }
+
     /// `None` without `[backup] continuous`.
     pub fn new(
         (config, offsite): (&Config, &OffsiteConfig),
@@ -79,6 +85,7 @@ impl Continuous {
             primary,
             directories,
             records,
+            has_redis: OnceLock::new(),
             started: Instant::now(),
             spans: watch::Sender::default(),
             failure: watch::Sender::default(),

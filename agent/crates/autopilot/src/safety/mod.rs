@@ -72,6 +72,9 @@ impl SafetyMonitor {
             (self.writer.status().status, self.live(), Safety::default());
         safety.outage = redundancy::outage(&status, &live);
         (safety.redundancy, safety.hosts_may_fail) = redundancy::judge(&status, &live);
+        if let Some(redis) = self.writer.redis().status() {
+            redundancy::include_redis(&mut safety, redis, &live);
+        }
         safety.backups = self.judge().0;
         let schedules = self.schedules.borrow().clone();
         let taken = schedules

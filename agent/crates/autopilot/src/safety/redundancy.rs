@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::safety::Redundancy;
+use basic_agent_api_types::safety::{Redundancy, Safety};
 use basic_sql::{Code, Error, State, Topology};
 
 /// The members whose heartbeats are current.
@@ -52,6 +52,17 @@ pub(super) fn judge(status: &DatabaseStatus, live: &Live) -> (Redundancy, usize)
         0 | 1 => (Redundancy::None, 0),
         _ => (Redundancy::Asynchronous, copies - 1),
     }
+}
+
+/// The data is as safe as the weaker of the database and Redis.
+pub(super) fn include_redis(safety: &mut Safety, redis: DatabaseStatus, live: &Live) {
+    let (redundancy, hosts) = judge(&redis, live);
+    if hosts == 0 || safety.redundancy == Redundancy::Automatic {
+        safety.redundancy = redundancy;
+    }
+    safety.hosts_may_fail = safety.hosts_may_fail.min(hosts);
+    let outage = outage(&redis, live).map(|cause| format!("Redis: {cause}"));
+    (safety.outage, safety.redis) = (safety.outage.take().or(outage), Some(redis));
 }
 
 /// Why this node accepts no writes.

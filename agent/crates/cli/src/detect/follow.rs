@@ -37,6 +37,17 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
         ));
     }
     copy_settings(&mut plan, choices)?;
+    let theirs = choices.settings.parse::<DocumentMut>().unwrap_or_default();
+    if theirs
+        .get("redis")
+        .is_some_and(|it| it.get("url").is_some())
+        && !request.has("redis.url")
+    {
+        return Err(refuse(
+            "the cluster replicates Redis, which --detect does not take over",
+            "stop and mask this host's Redis service, and add --set redis.url=URL --set redis.data_dir=DIR",
+        ));
+    }
     let client = request.client(plan.get("app", "url"))?;
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
     let observed = match Observed::of(&client, unit.as_deref()) {

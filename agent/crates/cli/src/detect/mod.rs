@@ -144,6 +144,9 @@ fn decide_placement(
 ) {
     let mut connections = observed.iter().flat_map(|it| &it.usage.connections);
     let has_redis = connections.any(|it| it.is_local && it.service == Service::Redis);
+    if has_redis && !request.has("redis.url") {
+        plan.note("the app's Redis is not replicated, so a failover loses its data. To replicate it, stop its service afterwards, and set [redis] url and data_dir on every node");
+    }
     let has_sqlite = observed
         .is_some_and(|it| !it.files.databases.is_empty() || !it.files.idle_databases.is_empty());
     let (run_on, why) = match (request.value("app.run_on"), recipe.runs_on_all()) {

@@ -69,6 +69,7 @@ impl Reader {
         }
         self.application.pauses_on_migrations =
             self.required(&keys::MIGRATIONS) == Migrations::Pause;
+        self.application.redis = self.redis();
         self.has_pages = config.replicates_pages();
         if self.application.needs_writer() {
             self.fence_writer(&mut config);

@@ -18,6 +18,7 @@ pub(super) mod log;
 pub(super) mod node;
 pub(super) mod peer;
 pub(super) mod proxy;
+pub(super) mod redis;
 pub(super) mod replication;
 mod route;
 pub(super) mod scaling;
@@ -105,6 +106,7 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     gossip::KEYS,
     app::KEYS,
     database::KEYS,
+    redis::KEYS,
     api::KEYS,
     proxy::KEYS,
     replication::KEYS,

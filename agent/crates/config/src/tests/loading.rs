@@ -277,7 +277,8 @@ fn keys_variables_and_flags_are_each_unique() {
 #[test]
 fn every_key_of_the_schema_is_in_force_once_it_is_set() {
     // A unit excludes a command, and an environment file hides its arguments from `show`.
-    let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]";
+    let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]\n\
+        [redis]\nurl = 'redis://localhost'\npassword_file = 'p'\ndata_dir = 'r'\ncommand = ['valkey-server']\nsocket = 's'";
     let offsite = "[backup]\nurl = 's3://b/p'\nendpoint = 'http://127.0.0.1:1'\nregion = 'r'\n\
         credentials_file = 'c'\nkey_file = 'k'\nretention = '1h'\ncontinuous = false";
     let files =

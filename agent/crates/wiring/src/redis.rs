@@ -1,0 +1,191 @@
+//! Connects Redis and its writer record to membership and the peer port.
+
+use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
+
+use basic_agent_api_types::database::DatabaseStatus;
+use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_config::{ApplicationConfig, Config, RedisConfig};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::records::Records;
+use basic_agent_control::rpc::Rpc;
+use basic_membership::Cluster;
+use basic_primary::Launcher;
+use basic_primary::redis::{self, Redis};
+use basic_sql::Stream;
+use basic_writer::Voter;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use tracing::warn;
+
+use crate::voting::Ballot;
+use crate::{database, pause, stores};
+
+const FILE_NAME: &str = "redis-writer.json";
+const VOTES_METHOD: &str = "redis.votes.1";
+const METHOD: &str = "redis.1";
+
+/// This node's part in the cluster's Redis. It does nothing in a cluster without one.
+#[derive(Clone, Debug, Default)]
+pub struct RedisNode {
+    redis: Option<Redis>,
+    /// A node without `[redis]` votes as a witness, once another has asked for its votes.
+    voter: Arc<OnceLock<Voter>>,
+}
+
+impl RedisNode {
+    /// Returns the handle and its task. `cluster_voter` is that of the cluster's writer record.
+    ///
+    /// # Errors
+    /// If the stored record cannot be read.
+    pub fn open(
+        (config, application): (&Config, &ApplicationConfig),
+        (cluster, rpc, records): (&Cluster, &Rpc, &Records),
+        cluster_voter: Option<Voter>,
+        launcher: Launcher,
+    ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
+        let (cluster, rpc, records) = (cluster.clone(), rpc.clone(), records.clone());
+        let mut node = Self::default();
+        let mut ballot = Ballot {
+            path: config.node.data_dir.join(FILE_NAME),
+            method: VOTES_METHOD,
+            incoming: rpc.accept(VOTES_METHOD),
+            is_witness: application.redis.is_none(),
+            disks: vec![config.node.data_dir.clone()],
+        };
+        let Some(own) = &application.redis else {
+            let slot = node.voter.clone();
+            let task = async move {
+                if ballot.incoming.recv().await.is_some() {
+                    match ballot.open(&cluster, &rpc) {
+                        Ok((voter, voting)) => {
+                            slot.get_or_init(|| voter);
+                            return voting.await;
+                        }
+                        Err(error) => warn!(%error, "cannot vote for the writer of Redis"),
+                    }
+                }
+                std::future::pending::<()>().await;
+            };
+            return Ok((node, task.boxed()));
+        };
+        ballot.disks.push(own.data_dir.clone());
+        let (voter, voting) = ballot.open(&cluster, &rpc)?;
+        let incoming = rpc.accept(METHOD);
+        let connect: basic_sql::Connect = Box::new(move |node, address| {
+            let rpc = rpc.clone();
+            Box::pin(async move {
+                let stream = rpc.open(&node, address, METHOD).await?;
+                stream.allow_unread_data()?;
+                Ok(Box::new(stream) as Box<dyn Stream>)
+            })
+        });
+        let settings = settings(own, cluster.identity().id.as_str());
+        let redis = Redis::new(settings, voter.clone(), connect, launcher);
+        (node.redis, node.voter) = (Some(redis.clone()), Arc::new(voter.clone().into()));
+        let task = async move {
+            let set_members = || {
+                let members = cluster.members();
+                let is_drained = (members.iter())
+                    .any(|it| it.is_self && (it.directive.drain || it.directive.failed));
+                redis.set_members(database::others(&cluster, &records), is_drained);
+            };
+            let serving = stores::serve(incoming, |peer, stream| {
+                stream.allow_unread_data().ok()?;
+                Some(redis.clone().serve(peer, stream))
+            });
+            tokio::select! {
+                biased;
+                () = stores::follow_members(&cluster, set_members) => {}
+                () = pause::follow(records.clone(), voter) => {}
+                () = voting => {}
+                () = serving => {}
+                () = redis.run(cluster_voter) => {}
+            }
+        };
+        Ok((node, task.boxed()))
+    }
+
+    /// `None` on a node without `[redis]`.
+    pub fn status(&self) -> Option<DatabaseStatus> {
+        let (report, failover) = self.redis.as_ref()?.report();
+        Some(DatabaseStatus::new(report, failover))
+    }
+
+    /// Whether this node has `[redis]`.
+    pub fn is_configured(&self) -> bool {
+        self.redis.is_some()
+    }
+
+    /// Waits until the app can use Redis.
+    pub async fn started(&self) {
+        if let Some(redis) = &self.redis {
+            redis.started().await;
+        }
+    }
+
+    /// See [`Voter::stops_with_all`].
+    pub async fn stops_with_all(&self) -> bool {
+        match self.voter.get() {
+            Some(voter) => voter.stops_with_all().await,
+            None => false,
+        }
+    }
+
+    /// Gives up the roles and the vote, unless all nodes stop together.
+    pub async fn leave(&self, is_joint: bool) {
+        if let Some(redis) = self.redis.as_ref().filter(|_| !is_joint) {
+            redis.leave().await;
+        }
+        if let Some(voter) = self.voter.get() {
+            voter.leave().await;
+        }
+    }
+
+    /// Stops the server.
+    pub async fn stop(&self) {
+        if let Some(redis) = &self.redis {
+            redis.stop().await;
+        }
+    }
+}
+
+impl Monitored for RedisNode {
+    fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for report in self.status().into_iter().flat_map(|it| it.report.nodes) {
+            for problem in report.problems {
+                let severity = match problem.is_warning() {
+                    true => Severity::Warning,
+                    false => Severity::Error,
+                };
+                let fact = format!(
+                    "Redis on {} needs attention ({})",
+                    report.node, problem.code
+                );
+                let finding = Finding::new(severity, Code::Database, fact)
+                    .about(&report.node)
+                    .subject("redis")
+                    .evidence("`redis` in GET /v1/safety has every node's state");
+                findings.push(finding.cause(problem.message).next(problem.next));
+            }
+        }
+        findings
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        self.status().map_or(Ok(()), |status| {
+            let help = "The in-sync standbys of Redis.";
+            encoder.gauge("redis_standbys", help, status.failover.standbys.len())
+        })
+    }
+}
+
+fn settings(own: &RedisConfig, node: &str) -> redis::Config {
+    let (mut settings, own) = (redis::Config::default(), own.clone());
+    (settings.node, settings.command) = (node.to_owned(), own.command.words().to_vec());
+    (settings.host, settings.port) = (own.url.host, own.url.port);
+    (settings.user, settings.password) = (own.url.user, own.url.password);
+    (settings.password_file, settings.socket) = (own.password_file, own.socket);
+    settings.data_dir = own.data_dir;
+    settings
+}

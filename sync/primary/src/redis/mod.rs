@@ -1,0 +1,208 @@
+//! Redis and Valkey: the agents run the servers and relay the clients, and the engine replicates.
+//! `agent/docs/redis.md` has the guarantees.
+//!
+//! Redis has a writer record of its own, with the same election as every other store. So it works beside
+//! any topology, and its standbys and failures do not affect the database's. It hands over to the
+//! cluster's writer whenever that node is in sync.
+//!
+//! Redis replicates asynchronously. So the relay holds whatever the server sends, until an in-sync
+//! standby reports an offset that the writer had reached afterwards.
+//!
+//! - `position`, `status`, `view`, `report`: what the nodes have, and what follows from it. No IO.
+//! - `session`, `server`, `reconciler`: run the server, observe it, and bring it to the view's goal.
+//! - `peers`, `relay`: the connections to other agents, and those of clients.
+
+mod peers;
+mod position;
+mod reconciler;
+mod relay;
+mod report;
+mod server;
+mod session;
+mod status;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use basic_sql::{Connect, Failover, Member, Report};
+use basic_writer::Voter;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use self::status::Status;
+use self::view::{Access, View};
+use crate::relay::REMOTE_CLIENTS_MAX;
+use crate::view::Shutdown;
+use crate::{Launcher, TICK, publish};
+
+/// The settings of one node.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Config {
+    /// This node's name.
+    pub node: String,
+    /// The loopback address or name at which the relay listens.
+    pub host: String,
+    /// The relay's port.
+    pub port: u16,
+    /// A Unix socket on which the relay also listens.
+    pub socket: Option<PathBuf>,
+    /// An ACL user that may run every command, if not the default one.
+    pub user: Option<String>,
+    /// Its password.
+    pub password: Option<String>,
+    /// A file that contains the password instead.
+    pub password_file: Option<PathBuf>,
+    /// The server's directory.
+    pub data_dir: PathBuf,
+    /// The server and its options. Empty for the installed one.
+    pub command: Vec<String>,
+}
+
+/// One node's server and relay. Clones share it.
+#[derive(Clone)]
+pub struct Redis(Arc<Shared>);
+
+struct Shared {
+    config: Config,
+    connect: Connect,
+    launcher: Launcher,
+    voter: Voter,
+    view: watch::Sender<View>,
+    /// Projections of the view, which notify only when they change.
+    status: watch::Sender<Status>,
+    access: watch::Sender<Access>,
+    released: watch::Sender<u64>,
+    /// Numbers the observations as they begin.
+    observations: AtomicU64,
+    observation_wanted: Notify,
+    remote_clients: Semaphore,
+}
+
+impl Redis {
+    /// `voter` is that of Redis's own record, and `connect` must lead to the peer's [`Redis::serve`].
+    pub fn new(config: Config, voter: Voter, connect: Connect, launcher: Launcher) -> Self {
+        let quorum = voter.quorum().borrow().clone();
+        Self(Arc::new(Shared {
+            view: watch::Sender::new(View::new(quorum, Instant::now())),
+            config,
+            connect,
+            launcher,
+            voter,
+            status: watch::Sender::default(),
+            access: watch::Sender::default(),
+            released: watch::Sender::default(),
+            observations: AtomicU64::new(0),
+            observation_wanted: Notify::new(),
+            remote_clients: Semaphore::new(REMOTE_CLIENTS_MAX),
+        }))
+    }
+
+    /// Runs until it is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.
+    pub async fn run(&self, cluster: Option<Voter>) {
+        let mut reconciler = JoinSet::new();
+        reconciler.spawn(self.clone().reconcile());
+        tokio::select! {
+            _ = reconciler.join_next() => {}
+            () = self.follow_voters(cluster) => {}
+            () = self.follow_peers() => {}
+            () = self.relay() => {}
+        }
+    }
+
+    /// Updates the other nodes that are not witnesses, and whether this one is drained.
+    pub fn set_members(&self, others: BTreeMap<String, Member>, is_drained: bool) {
+        self.update(|view| (view.others, view.is_drained) = (others, is_drained));
+    }
+
+    /// Waits until the app can use Redis. Call it once this node knows the other members, because it may then found the record.
+    pub async fn started(&self) {
+        self.update(|view| view.knows_members = true);
+        self.until(View::has_started).await;
+    }
+
+    /// Gives up the roles of writer and standby, and waits as long as the others can take them.
+    pub async fn leave(&self) {
+        self.update(|view| view.is_leaving = true);
+        self.until(|view| !view.election.is_needed()).await;
+    }
+
+    /// Stops the server.
+    pub async fn stop(&self) {
+        self.update(|view| *view.shutdown.get_or_insert(Shutdown::Requested));
+        self.until(|view| view.shutdown == Some(Shutdown::Done))
+            .await;
+    }
+
+    /// The state of every node's server, and the writer record.
+    pub fn report(&self) -> (Report, Failover) {
+        self.view().report()
+    }
+
+    async fn follow_voters(&self, cluster: Option<Voter>) {
+        let (mut quorum, cluster) = (self.0.voter.quorum(), cluster.as_ref().map(Voter::quorum));
+        loop {
+            let current = quorum.borrow_and_update().clone();
+            let record = (cluster.as_ref()).and_then(|it| it.borrow().record_in_use().cloned());
+            self.update(|view| {
+                view.quorum = current;
+                view.follow_cluster(record, Instant::now());
+            });
+            let _ = timeout(TICK, quorum.changed()).await;
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
+        let mut result = None;
+        self.0.view.send_modify(|view| {
+            let (proposal, goal) = (view.proposal.clone(), view.goal());
+            result = Some(change(view));
+            view.settle(Instant::now());
+            publish(&self.0.status, view.own.clone());
+            publish(&self.0.access, view.access());
+            publish(&self.0.released, view.released);
+            if view.proposal != proposal {
+                self.0.voter.propose(view.proposal.clone());
+            }
+            if view.goal() != goal {
+                self.0.observation_wanted.notify_one();
+            }
+        });
+        result.expect("send_modify calls its argument")
+    }
+
+    fn view(&self) -> watch::Ref<'_, View> {
+        self.0.view.borrow()
+    }
+
+    async fn until(&self, condition: impl FnMut(&View) -> bool) {
+        // It fails only without a sender, and `self` holds one.
+        let _ = self.0.view.subscribe().wait_for(condition).await;
+    }
+
+    /// Like [`Redis::until`], without waking for every write.
+    async fn until_access(&self, condition: impl FnMut(&Access) -> bool) {
+        let _ = self.0.access.subscribe().wait_for(condition).await;
+    }
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut config = f.debug_struct("Config");
+        config.field("port", &self.port).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Redis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Redis").field(&self.0.config).finish()
+    }
+}

@@ -1,0 +1,166 @@
+//! Connections between agents. Each begins with a request and its response, framed as those of the database.
+
+use std::io;
+use std::time::Duration;
+
+use basic_sql::Stream;
+use basic_writer::Version;
+use serde::{Deserialize, Serialize};
+use tokio::net::{TcpListener, UnixStream};
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::position::Position;
+use super::status::Status;
+use super::view::is_same_term;
+use super::{Redis, server};
+use crate::TICK;
+use crate::peers::{HEARTBEAT_INTERVAL, SILENCE_MAX, read, write};
+use crate::relay::join;
+
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The response is whether it is accepted.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Request {
+    /// Statuses follow, as frames.
+    Watch,
+    /// The bytes of a connection to the server follow, for an app in that term, ...
+    Client(Option<Version>),
+    /// ... or for a replica. The server must still have the position that made it the source.
+    Replicate(Version, Position),
+}
+
+impl Redis {
+    /// Serves a connection that the named peer has opened.
+    pub async fn serve(self, peer: String, stream: Box<dyn Stream>) {
+        if let Err(error) = self.respond(&peer, stream).await {
+            debug!(%error, peer, "a peer's Redis connection has ended");
+        }
+    }
+
+    pub(super) async fn open(&self, node: &str, request: &Request) -> io::Result<Box<dyn Stream>> {
+        let address = self.view().others.get(node).map(|member| member.address);
+        let opening = async {
+            let address = address.ok_or(io::ErrorKind::NotFound)?;
+            let mut stream = (self.0.connect)(node.to_owned(), address).await?;
+            write(&mut stream, request).await?;
+            match read(&mut stream).await? {
+                true => Ok(stream),
+                false => Err(io::ErrorKind::ConnectionRefused.into()),
+            }
+        };
+        timeout(SILENCE_MAX, opening).await?
+    }
+
+    pub(super) async fn follow_peers(&self) {
+        let expected = || {
+            let view = self.view();
+            let staying = view.others.iter().filter(|(_, member)| !member.left);
+            staying.map(|(node, _)| node.clone()).collect()
+        };
+        let follow = |peer: String| {
+            let this = self.clone();
+            async move {
+                if let Err(error) = this.receive_statuses(&peer).await {
+                    debug!(%error, peer, "no Redis status from a peer");
+                }
+                this.update(|view| view.peers.remove(&peer));
+                false
+            }
+        };
+        basic_writer::follow_peers(expected, follow).await;
+    }
+
+    /// Leads the server's connection to its source. Without a source, that waits in the kernel's backlog. Never returns.
+    pub(super) async fn tunnel(&self, listener: &TcpListener) {
+        loop {
+            let upstream = self.0.access.borrow().upstream.clone();
+            let carrying = async {
+                let Some((term, source)) = &upstream else {
+                    return std::future::pending().await;
+                };
+                let position = (self.view().status(source)).and_then(|it| it.position.clone());
+                let request = Request::Replicate(*term, position.ok_or(io::ErrorKind::NotFound)?);
+                let remote = self.open(source, &request).await?;
+                let (local, _) = listener.accept().await?;
+                local.set_nodelay(true)?;
+                join(Box::new(local), remote).await
+            };
+            tokio::select! {
+                biased;
+                () = self.until_access(|access| access.upstream != upstream) => {}
+                outcome = carrying => {
+                    debug!(?outcome, "a Redis replication connection has ended");
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn receive_statuses(&self, peer: &str) -> io::Result<()> {
+        let mut stream = self.open(peer, &Request::Watch).await?;
+        while self.view().others.contains_key(peer) {
+            let status = timeout(SILENCE_MAX, read(&mut stream)).await??;
+            self.update(|view| view.peers.insert(peer.to_owned(), status));
+            if self.view().is_behind() {
+                self.0.observation_wanted.notify_one();
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_statuses(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
+        let mut statuses = self.0.status.subscribe();
+        write(&mut stream, &true).await?;
+        loop {
+            let status: Status = statuses.borrow_and_update().clone();
+            timeout(SILENCE_MAX, write(&mut stream, &status)).await??;
+            // Replies wait only for what the writer and a standby tell each other.
+            if status.is_streaming && status.source.as_deref() != Some(peer) {
+                sleep(TICK / 2).await;
+            }
+            let _ = timeout(HEARTBEAT_INTERVAL, statuses.changed()).await;
+        }
+    }
+
+    async fn respond(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
+        let request = timeout(SILENCE_MAX, read(&mut stream)).await??;
+        let access = self.0.access.borrow().clone();
+        let is_accepted = match &request {
+            Request::Watch => return self.send_statuses(peer, stream).await,
+            Request::Client(term) => {
+                is_same_term(*term, access.term)
+                    && access.is_open
+                    && access.writer.as_ref() == Some(&self.0.config.node)
+            }
+            Request::Replicate(term, position) => {
+                let view = self.view();
+                is_same_term(Some(*term), access.term)
+                    && view.own.position.as_ref() >= Some(position)
+                    && (view.local.observation.as_ref()).is_some_and(|seen| seen.is_master)
+            }
+        };
+        if !is_accepted || !access.peers.contains(peer) {
+            return write(&mut stream, &false).await;
+        }
+        let serving = async {
+            let is_client = matches!(request, Request::Client(_));
+            let place = is_client.then(|| self.0.remote_clients.try_acquire());
+            let _place = place.transpose().map_err(io::Error::other)?;
+            let server = UnixStream::connect(server::socket(&self.0.config)).await?;
+            write(&mut stream, &true).await?;
+            match is_client {
+                true => self.join_client(access.term, stream, server).await,
+                false => join(stream, Box::new(server)).await,
+            }
+        };
+        // A lost node's blocked client would take an element from a list, and never receive it.
+        tokio::select! {
+            biased;
+            () = self.until_access(|now| now.term != access.term || !now.peers.contains(peer)) => Ok(()),
+            outcome = serving => outcome,
+        }
+    }
+}

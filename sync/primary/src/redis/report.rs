@@ -1,0 +1,112 @@
+//! The state of all nodes' servers, for operators. No IO.
+
+use basic_sql::{Code, Error, Failover, NodeReport, Report, State, Topology};
+
+use super::view::View;
+
+const GIVE_UP: &str = "start those nodes and their Redis; `basic-agent remove NODE` gives up one that is gone, with the writes that only it has";
+
+impl View {
+    pub(super) fn report(&self) -> (Report, Failover) {
+        let others = self.others.iter().filter(|(_, member)| !member.left);
+        let mut names = Vec::from_iter(others.map(|(node, _)| node));
+        names.push(&self.quorum.node.name);
+        names.sort();
+        let nodes = Vec::from_iter(names.into_iter().map(|node| self.node_report(node)));
+        let report = Report {
+            mode: Topology::Primary,
+            engine: Some("redis".to_owned()),
+            state: Some(self.node_report(&self.quorum.node.name).state),
+            writer: self.record().map(|record| record.writer.name.clone()),
+            nodes,
+            ..Report::default()
+        };
+        let describe = |record| Failover::new(record, &self.quorum, self.election.waiting_for());
+        let mut failover = self.record().map(describe).unwrap_or_default();
+        // Without writes, the record keeps a standby whose replication has failed.
+        (failover.standbys).retain(|node| self.status(node).is_some_and(|it| it.is_streaming));
+        (report, failover)
+    }
+
+    /// What only this node can know.
+    pub(super) fn local_problems(&self) -> Vec<Error> {
+        let mut problems = self.local.warnings.clone();
+        problems.extend(self.listening.clone().and_then(Result::err));
+        problems.extend(self.failure.clone());
+        problems.extend(Failover::storage_problem(&self.quorum));
+        problems
+    }
+
+    /// Why this node's relay leads nowhere.
+    pub(super) fn refusal(&self) -> Error {
+        let unfounded = || {
+            let rivals = Vec::from_iter(self.rivals().map(String::as_str)).join(", ");
+            let message = format!(
+                "this node's Redis does not have the cluster's data; waiting for that of {rivals}"
+            );
+            let is_waiting = self.local.position.term.is_none() && !rivals.is_empty();
+            is_waiting.then(|| Error::new(Code::NoWriter, message))
+        };
+        match Failover::refusal(&self.quorum, self.election.waiting_for()).or_else(unfounded) {
+            Some(refusal) => refusal.next(GIVE_UP),
+            None if self.access().is_open => Error::new(
+                Code::Busy,
+                "the writer cannot be reached, or has too many connections from other nodes",
+            ),
+            None => Error::new(Code::NoWriter, "no node's Redis is ready for writes")
+                .next("wait for the failover, or correct what the other findings name"),
+        }
+    }
+
+    fn node_report(&self, node: &str) -> NodeReport {
+        let mut report = NodeReport {
+            node: node.to_owned(),
+            state: State::Unreachable,
+            ..NodeReport::default()
+        };
+        let mut warn = |code, message: &str, next: &str| {
+            report.problems.push(Error::new(code, message).next(next));
+        };
+        let Some(status) = self.status(node) else {
+            // Membership reports a node that is down.
+            if self.others.get(node).is_some_and(|member| member.live) {
+                let next = "set [redis] on every node that is not a witness, and restart its agent";
+                warn(Code::Peer, "its agent does not report a Redis", next);
+            }
+            return report;
+        };
+        let access = self.access();
+        let writer = access.writer.as_ref().and_then(|node| self.status(node));
+        let is_in_sync = status.is_leading || status.is_streaming;
+        if status.position.is_none() && status.problems.is_empty() {
+            let next = "wait while it loads its data; the agent restarts a server that hangs";
+            warn(Code::Busy, "its server does not respond", next);
+        } else if let Some(writer) = writer.filter(|_| status.position.is_some()) {
+            if !is_in_sync {
+                let next = "wait while it copies the data; otherwise compare the nodes' passwords and versions, and read the agent's output";
+                warn(Code::Busy, "its server is not in sync", next);
+            }
+            if writer.users != status.users {
+                let message = "its ACL users or passwords differ from the writer's, so clients may be refused after a failover";
+                let next = "Redis does not replicate them; put the same users in every node's configuration, and restart the agents";
+                warn(Code::Advice, message, next);
+            }
+        }
+        report.state = match status.position {
+            None => State::Unavailable,
+            Some(_) if is_in_sync => State::Ready,
+            Some(_) if status.source.is_some() => State::Copying,
+            Some(_) => State::Waiting,
+        };
+        (report.serving, report.caught_up) = (writer.is_some(), is_in_sync);
+        report.problems.extend(status.problems.iter().cloned());
+        if node == self.quorum.node.name {
+            let others = self.others.values().filter(|member| !member.left).count();
+            let warnings = |record| Failover::warnings(record, &self.quorum, others);
+            let refusal = writer.is_none().then(|| self.refusal());
+            report.problems.extend(refusal);
+            (report.problems).extend(self.record().into_iter().flat_map(warnings));
+        }
+        report
+    }
+}

@@ -1,0 +1,57 @@
+//! What a node tells the others about its server. It is sent as JSON. No IO.
+
+use basic_sql::Error;
+use basic_writer::{Health, Report, Version};
+use serde::{Deserialize, Serialize};
+
+use super::position::{Mark, Position};
+
+/// The fields without a comment are those of [`Report`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub(super) id: Option<u64>,
+    pub(super) version: Option<Version>,
+    /// `None` without a fresh observation.
+    pub(super) position: Option<Position>,
+    /// A server that has reached this has `position`, or with a writer's the same term at its own offset.
+    pub(super) offer: Mark,
+    /// The node that it replicates from, or is about to.
+    pub(super) source: Option<String>,
+    /// It may be the writer or a standby.
+    pub(super) is_ready: bool,
+    pub(super) is_leading: bool,
+    /// It has the data of the current term, and is connected to the writer's server.
+    pub(super) is_streaming: bool,
+    pub(super) is_drained: bool,
+    pub(super) is_full: bool,
+    pub(super) leaving: bool,
+    pub(super) busy: bool,
+    pub(super) waiting: bool,
+    pub(super) sees_writer: bool,
+    /// A digest of the ACL users, which Redis does not replicate.
+    pub(super) users: String,
+    pub(super) problems: Vec<Error>,
+}
+
+impl Status {
+    /// `is_wanted` is false if another node is the cluster's writer.
+    pub(super) fn report(&self, is_wanted: bool) -> Report<Position> {
+        let mut report = Report::default();
+        (report.id, report.version) = (self.id, self.version);
+        report.position.clone_from(&self.position);
+        if self.is_ready {
+            report.health = Health::Ready;
+        }
+        if let Some(position) = &self.position {
+            let intact = position.term.zip(position.offset());
+            (report.data_term, report.size) = intact.map_or((0, 0), |(it, size)| (it.term, size));
+        }
+        report.preferred = is_wanted && !self.is_drained && !self.is_full;
+        report.has_backlog = !self.is_streaming && !self.is_leading;
+        (report.is_full, report.is_leading) = (self.is_full, self.is_leading);
+        (report.leaving, report.busy) = (self.leaving, self.busy);
+        (report.waiting, report.sees_writer) = (self.waiting, self.sees_writer);
+        report
+    }
+}

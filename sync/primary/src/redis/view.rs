@@ -1,0 +1,400 @@
+//! What this node knows about every node's server, and what follows from it. No IO.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use basic_sql::{Error, Member};
+use basic_writer::{Election, Phase, Quorum, Record, Reports, Version};
+
+use super::position::{Extent, Mark, Position};
+use super::status::Status;
+use crate::view::Shutdown;
+
+/// An older observation supports no claim.
+const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
+/// How long a handover lets the replies to earlier commands pass.
+const DRAIN_TIME: Duration = Duration::from_millis(200);
+/// How long a takeover waits to see which node becomes the cluster's writer. That saves a handover.
+const DEFERENCE_MAX: Duration = Duration::from_secs(2);
+/// How long an override of the cluster's writer also applies to Redis.
+const OVERRIDE_TIME: Duration = Duration::from_secs(5);
+/// Beyond this, held replies share the newest entry.
+const HELD_MAX: usize = 256;
+
+/// The state that the reconciler works towards.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Goal {
+    Wait,
+    Follow(String),
+    /// Let the successor fetch the data. A replica without a source refuses that.
+    Offer,
+    Promote(Version),
+    Lead,
+}
+
+/// One `INFO` of a server that has loaded its data.
+#[derive(Clone, Debug)]
+pub(super) struct Observation {
+    /// When it began.
+    pub(super) at: Instant,
+    pub(super) mark: Mark,
+    pub(super) is_master: bool,
+    pub(super) is_linked: bool,
+}
+
+/// The state of this node's server, as set by the reconciler. A restart resets it.
+#[derive(Default)]
+pub(super) struct Local {
+    pub(super) observation: Option<Observation>,
+    pub(super) position: Position,
+    /// The term in which `position` was last set from a source or by a promotion.
+    pub(super) synced: Option<Version>,
+    /// The last term in which it was promoted, and its offset then.
+    pub(super) promoted: Option<Version>,
+    pub(super) promoted_at: u64,
+    /// The source that may replace its data, in that term.
+    pub(super) upstream: Option<(Version, String)>,
+    pub(super) is_full: bool,
+    pub(super) users: String,
+    pub(super) warnings: Vec<Error>,
+}
+
+/// The state that each relayed connection watches. It changes rarely.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Access {
+    /// Connections of other terms must end.
+    pub(super) term: Option<Version>,
+    /// The node whose server may reply to clients.
+    pub(super) writer: Option<String>,
+    /// It also accepts commands.
+    pub(super) is_open: bool,
+    pub(super) is_cut_off: bool,
+    pub(super) is_stopping: bool,
+    pub(super) upstream: Option<(Version, String)>,
+    /// The peers whose status arrives.
+    pub(super) peers: BTreeSet<String>,
+}
+
+pub(super) struct View {
+    pub(super) quorum: Quorum,
+    pub(super) election: Election<Position>,
+    pub(super) proposal: Option<Record>,
+    /// The first version of the record's term that this node has seen.
+    pub(super) term: Option<Version>,
+    pub(super) others: BTreeMap<String, Member>,
+    pub(super) knows_members: bool,
+    pub(super) is_drained: bool,
+    pub(super) is_leaving: bool,
+    pub(super) shutdown: Option<Shutdown>,
+    pub(super) local: Local,
+    pub(super) failure: Option<Error>,
+    /// `None` until the relay has tried to listen.
+    pub(super) listening: Option<Result<(), Error>>,
+    pub(super) own: Status,
+    pub(super) peers: BTreeMap<String, Status>,
+    /// Replies that were read before this observation began may be sent.
+    pub(super) released: u64,
+    /// The later observations, with the positions that a standby must reach.
+    held: VecDeque<(u64, Position)>,
+    /// The cluster's writer record.
+    cluster: Option<Record>,
+    overrides_until: Instant,
+    defers_until: Instant,
+    drains_until: Instant,
+}
+
+impl View {
+    pub(super) fn new(quorum: Quorum, now: Instant) -> Self {
+        Self {
+            quorum,
+            election: Election::default(),
+            proposal: None,
+            term: None,
+            others: BTreeMap::new(),
+            knows_members: false,
+            is_drained: false,
+            is_leaving: false,
+            shutdown: None,
+            local: Local::default(),
+            failure: None,
+            listening: None,
+            own: Status::default(),
+            peers: BTreeMap::new(),
+            released: 0,
+            held: VecDeque::new(),
+            cluster: None,
+            overrides_until: now,
+            defers_until: now,
+            drains_until: now,
+        }
+    }
+
+    pub(super) fn record(&self) -> Option<&Record> {
+        self.quorum.record_in_use()
+    }
+
+    pub(super) fn status(&self, node: &str) -> Option<&Status> {
+        match node == self.quorum.node.name {
+            true => Some(&self.own),
+            false => self.peers.get(node),
+        }
+    }
+
+    pub(super) fn follow_cluster(&mut self, record: Option<Record>, now: Instant) {
+        if let Some((old, new)) = self.cluster.as_ref().zip(record.as_ref())
+            && !old.version.same_group(&new.version)
+            && new.writer.name == self.quorum.node.name
+        {
+            self.overrides_until = now + OVERRIDE_TIME;
+        }
+        self.cluster = record;
+    }
+
+    /// Takes the numbered observation, and holds the replies that were read before it.
+    pub(super) fn observe(&mut self, number: u64, observation: Observation) {
+        if let Some(term) = self.local.promoted.filter(|_| self.is_leading()) {
+            self.local.position = Position::at(term, observation.mark.offset);
+            let is_full = self.held.len() >= HELD_MAX;
+            (self.held).pop_back_if(|(_, last)| is_full || *last == self.local.position);
+            self.held.push_back((number, self.local.position.clone()));
+        }
+        self.local.observation = Some(observation);
+    }
+
+    /// Notes that the server has become a master for `term`, at that offset.
+    pub(super) fn promote(&mut self, term: Version, offset: u64) {
+        if self.election.preparing() == Some(term) {
+            self.election.prepared(term);
+            let local = &mut self.local;
+            (local.position, local.synced) = (Position::at(term, offset), self.term);
+            (local.promoted, local.promoted_at) = (Some(term), offset);
+        }
+    }
+
+    /// Runs the election, and derives this node's status.
+    pub(super) fn settle(&mut self, now: Instant) {
+        let version = self.record().map(|record| record.version);
+        if !is_same_term(version, self.term) {
+            self.term = version;
+            self.held.clear();
+        }
+        let is_stale = |seen: &mut Observation| now >= seen.at + OBSERVATION_AGE_MAX;
+        self.local.observation.take_if(is_stale);
+        if self.record().is_none_or(|it| it.successor().is_none()) {
+            self.drains_until = now + DRAIN_TIME;
+        }
+        self.advance_position();
+        self.own = self.describe(now);
+        let reports = self.reports();
+        self.election.step(now, &self.quorum, &reports);
+        self.appoint(now, &reports);
+        let is_deferring = self.defers(now);
+        self.proposal = self.election.proposal().filter(|_| !is_deferring).cloned();
+        while let Some((record, (number, position))) = self.record().zip(self.held.front())
+            && self.election.is_durable(record, &reports, Some(position))
+        {
+            self.released = *number;
+            self.held.pop_front();
+        }
+        self.own = self.describe(now);
+    }
+
+    pub(super) fn goal(&self) -> Goal {
+        let successor = self.record().and_then(|it| self.peer(&it.writer.name));
+        let is_source = |it: &Status| it.source.as_ref() == Some(&self.quorum.node.name);
+        match self.election.goal() {
+            basic_writer::Goal::Lead => self.election.preparing().map_or(Goal::Lead, Goal::Promote),
+            basic_writer::Goal::Follow(source) => Goal::Follow(source),
+            _ if successor.is_some_and(is_source) => Goal::Offer,
+            _ => Goal::Wait,
+        }
+    }
+
+    pub(super) fn access(&self) -> Access {
+        let is_cut_off = self.record().is_some()
+            && (self.quorum).is_cut_off(|node| self.peers.contains_key(node));
+        let serving = self.record().filter(|record| {
+            let writer = self.status(&record.writer.name);
+            writer.is_some_and(|it| it.is_leading && is_same_term(it.version, self.term))
+                && !is_cut_off
+        });
+        let is_wanted = |(term, source): &(Version, String)| {
+            self.term == Some(*term) && self.own.source.as_ref() == Some(source)
+        };
+        Access {
+            term: self.term,
+            writer: serving.map(|record| record.writer.name.clone()),
+            is_open: serving.is_some_and(|record| record.phase == Phase::Open),
+            is_cut_off,
+            is_stopping: self.shutdown.is_some(),
+            upstream: self.local.upstream.clone().filter(is_wanted),
+            peers: self.peers.keys().cloned().collect(),
+        }
+    }
+
+    /// Whether the app can use Redis. A server that runs must also have taken its place, for a rolling restart.
+    pub(super) fn has_started(&self) -> bool {
+        let is_placed = (self.own.is_leading || self.own.is_streaming)
+            && (self.record()).is_some_and(|record| record.has_placed(&self.quorum.node));
+        self.listening == Some(Ok(()))
+            && self.access().is_open
+            && (is_placed || self.failure.is_some())
+    }
+
+    /// Whether its source has reported more than this node has.
+    pub(super) fn is_behind(&self) -> bool {
+        self.source()
+            .is_some_and(|source| source.position > self.own.position)
+    }
+
+    /// Whether a copy would replace data that the writer has not collected.
+    pub(super) fn has_own_data(&self) -> bool {
+        self.record().is_some_and(|record| {
+            let is_holder = record.holders().any(|node| *node == self.quorum.node);
+            let term = self.local.position.term;
+            term.is_none_or(|term| !term.same_group(&record.version) && !is_holder)
+        })
+    }
+
+    /// The nodes that may have better data than this one, if its own is not the cluster's.
+    pub(super) fn rivals(&self) -> impl Iterator<Item = &String> {
+        let is_founding = self.record().is_none_or(|record| {
+            record.version.term == 1 && matches!(record.phase, Phase::Fencing { .. })
+        });
+        let is_rival = move |(node, member): &(&String, &Member)| match self.peers.get(*node) {
+            Some(peer) => (peer.position.as_ref()).is_none_or(|it| *it > self.local.position),
+            None => !(self.quorum.witnesses.contains(*node) || member.left && is_founding),
+        };
+        self.others.iter().filter(is_rival).map(|(node, _)| node)
+    }
+
+    fn is_leading(&self) -> bool {
+        self.term.is_some_and(|term| self.election.leads(&term))
+    }
+
+    /// A peer's status, if that is of this node's term.
+    fn peer(&self, node: &str) -> Option<&Status> {
+        let peer = self.peers.get(node);
+        peer.filter(|peer| is_same_term(peer.version, self.term))
+    }
+
+    fn source(&self) -> Option<&Status> {
+        self.peer(self.own.source.as_ref()?)
+    }
+
+    /// Only a source of the current term advances the position, so entering a term fences this node.
+    fn advance_position(&mut self) {
+        let reached = self.source().zip(self.local.observation.as_ref());
+        let reached = reached.filter(|(source, seen)| seen.mark.includes(&source.offer));
+        let reached = reached.and_then(|(source, seen)| {
+            let mut position = source.position.clone()?;
+            if source.is_leading {
+                position.extent = Extent::Offset(seen.mark.offset);
+            }
+            Some(position)
+        });
+        let is_left_out = self.record().is_some_and(|record| {
+            matches!(record.phase, Phase::Fencing { .. })
+                && record.holders().all(|node| *node != self.quorum.node)
+        });
+        if let Some(position) = reached {
+            (self.local.position, self.local.synced) = (position, self.term);
+        } else if is_left_out && self.local.synced != self.term {
+            self.local.position.is_current = false;
+        }
+    }
+
+    /// Founds the record with the best data, or repeats an operator's override of the cluster's.
+    fn appoint(&mut self, now: Instant, reports: &Reports<Position>) {
+        let node = &self.quorum.node;
+        let is_due = match &self.quorum.record {
+            None => {
+                let precedes = |(name, peer): (&String, &Status)| {
+                    peer.version.is_some() || peer.is_ready && *name < node.name
+                };
+                self.knows_members
+                    && self.rivals().next().is_none()
+                    && !self.peers.iter().any(precedes)
+            }
+            Some(_) => {
+                let awaited = self.election.waiting_for();
+                now < self.overrides_until
+                    && !awaited.is_empty()
+                    && awaited.iter().all(|node| !self.peers.contains_key(node))
+            }
+        };
+        if is_due && self.own.is_ready && (self.quorum.record.is_some() || self.proposal.is_none())
+        {
+            tracing::info!(unreachable = ?self.election.waiting_for(), "this node's Redis becomes the cluster's");
+            (self.election).appoint(node.clone(), 0, now, &self.quorum, reports);
+            self.overrides_until = now;
+        }
+    }
+
+    fn defers(&mut self, now: Instant) -> bool {
+        let records = self.record().zip(self.cluster.as_ref());
+        let is_undecided = records.is_some_and(|(own, cluster)| {
+            own.writer.name == cluster.writer.name && self.status(&own.writer.name).is_none()
+        });
+        if !is_undecided {
+            self.defers_until = now + DEFERENCE_MAX;
+        }
+        is_undecided && now < self.defers_until
+    }
+
+    fn describe(&self, now: Instant) -> Status {
+        let (local, record) = (&self.local, self.record());
+        let (seen, is_leading) = (local.observation.as_ref(), self.is_leading());
+        let mut offer = seen.map(|seen| seen.mark.clone()).unwrap_or_default();
+        if is_leading {
+            offer.offset = local.promoted_at;
+        }
+        let source = match self.election.goal() {
+            basic_writer::Goal::Follow(source) => Some(source),
+            _ => None,
+        };
+        Status {
+            id: self.quorum.id(),
+            version: record.map(|record| record.version),
+            position: seen.map(|_| local.position.clone()),
+            offer,
+            is_ready: seen.is_some()
+                && (local.position.term.is_some() || self.rivals().next().is_none()),
+            is_leading,
+            is_streaming: source.is_some()
+                && seen.is_some_and(|seen| seen.is_linked)
+                && is_same_term(local.position.term, self.term),
+            source,
+            is_drained: self.is_drained,
+            is_full: local.is_full,
+            leaving: self.is_leaving,
+            busy: is_leading && now < self.drains_until,
+            waiting: !self.election.waiting_for().is_empty(),
+            sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
+            users: local.users.clone(),
+            problems: self.local_problems(),
+        }
+    }
+
+    fn reports(&self) -> Reports<Position> {
+        let wanted = self.cluster.as_ref().map(|record| &record.writer.name);
+        let report = |node: &String, status: &Status| {
+            let is_wanted = wanted.is_none_or(|wanted| wanted == node);
+            (node.clone(), status.report(is_wanted))
+        };
+        let (node, mut own) = report(&self.quorum.node.name, &self.own);
+        // Offsets are comparable only within one promotion. Data of a later term makes the election begin a new one.
+        if let Some(term) = self.term.filter(|_| !self.is_leading())
+            && is_same_term(self.local.promoted, self.term)
+        {
+            own.data_term = term.term + 1;
+        }
+        let peers = self.peers.iter().map(|(node, peer)| report(node, peer));
+        peers.chain([(node, own)]).collect()
+    }
+}
+
+pub(super) fn is_same_term(one: Option<Version>, other: Option<Version>) -> bool {
+    one.zip(other)
+        .is_some_and(|(one, other)| one.same_term(&other))
+}

@@ -1,0 +1,114 @@
+"""Redis without a database: the app's view, failover and bad input. soak_redis.py has the rest."""
+
+import shutil
+import signal
+from contextlib import closing
+
+import pytest
+
+import faults
+from caches import SERVER, Client, Refused, add_redis, roles
+from support import Process, free_ports, run, wait, wait_no_findings
+
+
+def seed(cache, *command):
+    """Leaves a snapshot in the directory, as a server without the agent does."""
+    cache.directory.mkdir()
+    server, socket = Process(cache.directory.parent / "plain.log"), str(cache.directory / "plain")
+    server.start(SERVER, "--port", 0, "--unixsocket", socket, "--dir", cache.directory)
+    try:
+        with closing(wait(Client, socket)) as client:
+            client(*command)
+            client("SAVE")
+    finally:
+        server.kill()
+
+
+def test_every_node_reaches_one_redis_that_survives_the_writer(agents, directory):
+    add_redis(agents, "--user", "reader", "on", ">word", "~*", "+@read", password="secret")
+    seed(agents[0].redis, "SET", "old", "first")
+    seed(agents[2].redis, "SET", "old", "third")
+    agents.start()
+    writer, second, third = roles(agents)
+    assert [node.redis("GET", "old") for node in agents] == ["first"] * 3
+    agents[0].redis.wait_finding("is saved in", "basic-agent-saved-")
+    (saved,) = agents[2].redis.directory.glob("basic-agent-saved-*")
+    assert b"third" in saved.read_bytes()
+    saved.unlink()
+
+    with closing(second.redis.connect()) as worker, closing(third.redis.connect()) as listener:
+        worker.send("BLPOP", "queue", 0)
+        assert listener("SUBSCRIBE", "news") == ["subscribe", "news", 1]
+        script = "redis.call('RPUSH', KEYS[1], 'job') return redis.call('PUBLISH', 'news', 'hello')"
+        assert writer.redis("EVAL", script, 1, "queue") == 1
+        assert (worker.read(), listener.read()) == (["queue", "job"], ["message", "news", "hello"])
+    with closing(second.redis.connect(("reader", "word"))) as reader:
+        assert reader("GET", "old") == "first"
+        pytest.raises(Refused, reader, "DEL", "old").match("NOPERM")
+    pytest.raises(Refused, third.redis.connect, ("wrong",)).match("WRONGPASS")
+    second.redis("SET", "brief", 1, "PX", 50)
+    second.redis("SET", "lasting", 1, "EX", 3600)
+    wait(lambda: third.redis("GET", "brief") is None)
+
+    wait_no_findings(second.api)
+    assert f"redis: writer {writer.name}; in-sync standbys: n" in second.cli("status")
+    assert "secret" not in second.cli("config show").split("[redis]")[1].split("\n[")[0]
+    assert "the data in Redis" in second.cli("backup", directory / "backup", code=None)
+    snapshot = directory / "snapshot.rdb"
+    run("redis-cli", "-p", third.redis.port, "--rdb", snapshot, env={"REDISCLI_AUTH": "secret"})
+    assert b"lasting" in snapshot.read_bytes()
+
+    # No reply leaves the writer while no standby can store the write.
+    with closing(writer.redis.connect(timeout=0.5)) as client:
+        standbys = faults.freeze([node.redis.pid() for node in (second, third)])
+        try:
+            pytest.raises(TimeoutError, client, "SET", "unconfirmed", 1)
+        finally:
+            faults.send(standbys, signal.SIGCONT)
+
+    writer, second, third = roles(agents)
+    third.redis("DEL", "old")
+    with faults.kill_agent(agents, writer, None):
+        wait(second.redis, "SET", "after", 1)
+        shutil.rmtree(writer.redis.directory)
+    roles(agents)
+    second.cli("database writer", writer.name)
+    assert roles(agents)[0] is writer
+    assert third.redis("MGET", "old", "after") == [None, "1"]
+    assert 0 < third.redis("TTL", "lasting") <= 3600
+
+
+def test_an_emptied_writer_does_not_become_the_source(agents):
+    add_redis(agents)
+    agents.start(nodes=2)
+    writer, standby = roles(agents[:2])
+    writer.redis("SET", "kept", 1)
+    standby.agent.kill(signal.SIGTERM)
+    writer.agent.kill(signal.SIGTERM)
+    shutil.rmtree(writer.redis.directory)
+    writer.start()
+    wait(writer.get, "/healthz")
+    writer.redis.wait_finding("does not have the cluster's data", standby.name)
+    standby.start()
+    roles(agents[:2])
+    assert writer.redis("GET", "kept") == "1"
+
+
+def test_bad_input_is_reported_with_its_cause(agents):
+    first, second, third = agents
+    add_redis([first], "--maxmemory", "2mb", password="right")
+    add_redis([second], "--requirepass", "right", password="wrong")
+    add_redis([third], "--sentinel")
+    third.write_config()
+    assert "Sentinel" in third.cli("run", code=None)
+    add_redis([third], "--cluster-enabled", "yes", "--cluster-port", free_ports())
+    agents.start()
+    first.redis.wait_finding("WRONGPASS", "[redis] url")
+    first.redis.wait_finding("cluster mode", "cluster-enabled")
+    assert first.get("/v1/safety").json()["hosts_may_fail"] == 0
+    with closing(second.redis.connect(("right",))) as client:
+        with pytest.raises(Refused, match="OOM"):
+            for number in range(1000):
+                client("SET", number, "x" * 10_000)
+        first.redis.wait_finding("maxmemory")
+        assert len(client("GET", 0)) == 10_000
