@@ -82,8 +82,14 @@ class Cache:
 
     def direct(self, *words):
         """Runs a command on this node's own server."""
-        with closing(Client(str(self.directory / "basic-agent.sock"), self.login)) as client:
-            return client(*words)
+        # The path of a socket must be short.
+        directory = os.open(self.directory, os.O_RDONLY)
+        try:
+            path = f"/proc/self/fd/{directory}/basic-agent.sock"
+            with closing(Client(path, self.login)) as client:
+                return client(*words)
+        finally:
+            os.close(directory)
 
     def pid(self):
         return int(self.direct("INFO", "server").split("process_id:")[1].split()[0])

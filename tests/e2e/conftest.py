@@ -11,6 +11,7 @@ import pytest
 
 pytest.register_assert_rewrite(
     "applications",
+    "caches",
     "dashboard",
     "differential",
     "django_app",

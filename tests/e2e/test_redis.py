@@ -14,10 +14,10 @@ from support import Process, free_ports, run, wait, wait_no_findings
 def seed(cache, *command):
     """Leaves a snapshot in the directory, as a server without the agent does."""
     cache.directory.mkdir()
-    server, socket = Process(cache.directory.parent / "plain.log"), str(cache.directory / "plain")
-    server.start(SERVER, "--port", 0, "--unixsocket", socket, "--dir", cache.directory)
+    server = Process(cache.directory.parent / "plain.log")
+    server.start(SERVER, "--bind", "127.0.0.1", "--port", cache.port, "--dir", cache.directory)
     try:
-        with closing(wait(Client, socket)) as client:
+        with closing(wait(Client, ("127.0.0.1", cache.port))) as client:
             client(*command)
             client("SAVE")
     finally:
@@ -53,7 +53,7 @@ def test_every_node_reaches_one_redis_that_survives_the_writer(agents, directory
     wait_no_findings(second.api)
     assert f"redis: writer {writer.name}; in-sync standbys: n" in second.cli("status")
     assert "secret" not in second.cli("config show").split("[redis]")[1].split("\n[")[0]
-    assert "the data in Redis" in second.cli("backup", directory / "backup", code=None)
+    assert "the data in Redis" in second.cli("backup --output", directory / "backup", code=None)
     snapshot = directory / "snapshot.rdb"
     run("redis-cli", "-p", third.redis.port, "--rdb", snapshot, env={"REDISCLI_AUTH": "secret"})
     assert b"lasting" in snapshot.read_bytes()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use basic_sql::Stream;
 use basic_writer::Version;
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpListener, UnixStream};
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -149,7 +149,7 @@ impl Redis {
             let is_client = matches!(request, Request::Client(_));
             let place = is_client.then(|| self.0.remote_clients.try_acquire());
             let _place = place.transpose().map_err(io::Error::other)?;
-            let server = UnixStream::connect(server::socket(&self.0.config)).await?;
+            let server = server::open(&self.0.config).await?;
             write(&mut stream, &true).await?;
             match is_client {
                 true => self.join_client(access.term, stream, server).await,

@@ -92,6 +92,11 @@ impl Redis {
     }
 
     async fn run_server(&self, process: &mut Option<Process>, port: u16) -> Result<Infallible> {
+        if server::open(&self.0.config).await.is_ok() {
+            let message = format!("another server uses {}", self.0.config.data_dir.display());
+            let next = "give each agent its own [redis] data_dir; the server of a crashed agent exits by itself";
+            return Err(Error::new(Code::Server, message).next(next));
+        }
         let (config, node) = (self.0.config.clone(), self.view().quorum.node.id);
         let Plan {
             directory,

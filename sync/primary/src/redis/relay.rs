@@ -133,7 +133,7 @@ impl Redis {
                 _ if access.is_cut_off => return None,
                 None => continue,
                 Some(writer) if writer == self.0.config.node => {
-                    (UnixStream::connect(server::socket(&self.0.config)).await).map(Server::Local)
+                    (server::open(&self.0.config).await).map(Server::Local)
                 }
                 Some(writer) => {
                     (self.open(&writer, &Request::Client(access.term)).await).map(Server::Remote)

@@ -1,11 +1,13 @@
 //! The server's directory, its command line, and the checks before it is used.
 
-use std::fs;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use basic_sql::{Code, Error};
+use tokio::net::UnixStream;
 use tokio::time::sleep;
 
 use super::Config;
@@ -35,24 +37,26 @@ pub(super) struct Plan {
     pub(super) password: Option<String>,
 }
 
-pub(super) fn socket(config: &Config) -> PathBuf {
-    Directory::unchecked(&config.data_dir).join(SOCKET_FILE)
+/// Connects to this node's server.
+pub(super) async fn open(config: &Config) -> io::Result<UnixStream> {
+    let path = config.data_dir.join(SOCKET_FILE);
+    if SocketAddr::from_pathname(&path).is_ok() {
+        return UnixStream::connect(path).await;
+    }
+    // A socket's path has at most 107 bytes.
+    let directory = tokio::fs::File::open(&config.data_dir).await?;
+    UnixStream::connect(format!(
+        "/proc/self/fd/{}/{SOCKET_FILE}",
+        directory.as_raw_fd()
+    ))
+    .await
 }
 
 /// `node` is the id of this node's voter.
 pub(super) fn plan(config: &Config, node: u64) -> Result<Plan> {
-    let (directory, socket) = (Directory::open(&config.data_dir)?, socket(config));
-    if SocketAddr::from_pathname(&socket).is_err() {
-        let message = format!("{} is too long for a Unix socket", socket.display());
-        return Err(Error::new(Code::Invalid, message).next("choose a shorter [redis] data_dir"));
-    }
+    let directory = Directory::open(&config.data_dir)?;
     if !directory.path.exists() {
         directory.create()?;
-    }
-    if std::os::unix::net::UnixStream::connect(&socket).is_ok() {
-        let message = format!("another server uses {}", directory.path.display());
-        return Err(Error::new(Code::Server, message)
-            .next("give each agent its own [redis] data_dir; the server of a crashed agent exits by itself"));
     }
     let (program, arguments) = command(config)?;
     let (found, has_log) = (read_stored(&directory)?, has_log(&directory)?);
@@ -81,7 +85,7 @@ pub(super) fn plan(config: &Config, node: u64) -> Result<Plan> {
         .args(OPTIONS.split_whitespace().chain(log_option.iter().copied()))
         .args(["--pidfile", "", "--logfile", "", "--dir"])
         .args([directory.path.display().to_string()])
-        .args(["--unixsocket".to_owned(), socket.display().to_string()]);
+        .args(["--unixsocket", SOCKET_FILE]);
     Ok(Plan {
         directory,
         launch: Launch::new(tool, false),
@@ -93,8 +97,8 @@ pub(super) fn plan(config: &Config, node: u64) -> Result<Plan> {
 /// Waits until the server has loaded its data and logs it, and refuses one that cannot be used.
 pub(super) async fn connect(config: &Config, password: Option<&str>) -> Result<(Session, Info)> {
     let mut session = loop {
-        match Session::connect(&socket(config)).await {
-            Ok(session) => break session,
+        match open(config).await {
+            Ok(stream) => break Session::new(stream),
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     };

@@ -1,7 +1,6 @@
 //! The agent's own connection to its server: as much of RESP2 as its few commands need.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use basic_sql::{Code, Error};
@@ -21,8 +20,8 @@ pub(super) struct Session(BufReader<UnixStream>);
 pub(super) struct Info(String);
 
 impl Session {
-    pub(super) async fn connect(socket: &Path) -> io::Result<Self> {
-        Ok(Self(BufReader::new(UnixStream::connect(socket).await?)))
+    pub(super) fn new(stream: UnixStream) -> Self {
+        Self(BufReader::new(stream))
     }
 
     /// The elements of an array are returned as lines.
