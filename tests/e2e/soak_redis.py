@@ -1,4 +1,4 @@
-"""Redis under faults, beside each topology, and with Django and RQ. `scripts/soak redis` runs this."""
+"""Redis under faults, beside each topology, and with Django and RQ, for `scripts/soak redis`."""
 
 import itertools
 import os
@@ -170,7 +170,9 @@ def inflict(hosts, ledger, rng, plan):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_acknowledged_writes_survive_faults(bare, seed):
     rng = random.Random(seed)
-    plan = [(fault, 0) for fault in FAULTS] + [(it, rng.choice([1, 2])) for it in rng.sample(FAULTS, 4)]
+    plan = [(fault, 0) for fault in FAULTS] + [
+        (it, rng.choice([1, 2])) for it in rng.sample(FAULTS, 4)
+    ]
     bare.start()
     inflict(bare, Ledger(), rng, rng.sample(plan, len(plan)))
     for host in bare:
@@ -255,12 +257,10 @@ def test_an_override_and_a_removal_apply_to_redis(bare):
     second.start()
     roles([third, second])
     ledger.check([third, second])
-    second.stop()
+    third.cli("remove", writer.name)
     lose_power([third])
-    second.start()
     second.redis.wait_finding("waiting for", third.name)
-    for gone in (writer, third):
-        second.cli("remove", gone.name)
+    wait(second.cli, "remove", third.name)
     wait(ledger.write, second)
     ledger.check([second])
 
@@ -369,5 +369,7 @@ def test_django_sessions_and_rq_jobs_survive_the_writers_host(bare, directory):
     shutil.rmtree(writer.redis.directory)
     gate.touch()
     for (index, name), host in zip(enumerate(names), itertools.cycle(others)):
-        assert wait(visit, host, "/", cookies[name], "GET").text == (name if index % 2 else "nobody")
+        assert wait(visit, host, "/", cookies[name], "GET").text == (
+            name if index % 2 else "nobody"
+        )
     wait(lambda: sorted(path.name for path in done.iterdir()) == sorted(names))

@@ -8,7 +8,14 @@ import pytest
 
 import faults
 from caches import SERVER, Client, Refused, add_redis, roles
-from support import Process, free_ports, run, wait, wait_no_findings
+from support import Process, free_ports, parallel, run, wait, wait_no_findings
+
+
+@pytest.fixture
+def agents(agents):
+    yield agents
+    # The server of a killed agent would write to its directory while that is deleted.
+    parallel(lambda node: node.agent.kill(signal.SIGTERM), agents)
 
 
 def seed(cache, *command):

@@ -178,7 +178,10 @@ impl Agent {
             if let Some(database) = &database {
                 database.started().await;
             }
-            roles.writer.started().await;
+            // Redis alone does not need this writer, which is chosen only once all nodes have the settings.
+            if roles.placement.is_some() {
+                roles.writer.started().await;
+            }
             roles.writer.redis().started().await;
             supervisor.start().await;
             if supervisor.is_running() {

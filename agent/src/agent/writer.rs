@@ -99,7 +99,7 @@ impl Roles {
         }
         let (redis, running) = RedisNode::open(
             (config, application),
-            (cluster, rpc, &core.records),
+            (cluster, core.advertised, rpc, &core.records),
             voter.cloned(),
             database_server::redis_launcher(),
         )

@@ -1,5 +1,6 @@
 //! Connects Redis and its writer record to membership and the peer port.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
@@ -15,10 +16,11 @@ use basic_primary::redis::{self, Redis};
 use basic_sql::Stream;
 use basic_writer::Voter;
 use futures_util::future::{BoxFuture, FutureExt as _};
+use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::voting::Ballot;
-use crate::{database, pause, stores};
+use crate::{database, isolation, pause, stores};
 
 const FILE_NAME: &str = "redis-writer.json";
 const VOTES_METHOD: &str = "redis.votes.1";
@@ -30,6 +32,7 @@ pub struct RedisNode {
     redis: Option<Redis>,
     /// A node without `[redis]` votes as a witness, once another has asked for its votes.
     voter: Arc<OnceLock<Voter>>,
+    is_starting: Arc<Notify>,
 }
 
 impl RedisNode {
@@ -39,7 +42,7 @@ impl RedisNode {
     /// If the stored record cannot be read.
     pub fn open(
         (config, application): (&Config, &ApplicationConfig),
-        (cluster, rpc, records): (&Cluster, &Rpc, &Records),
+        (cluster, address, rpc, records): (&Cluster, SocketAddr, &Rpc, &Records),
         cluster_voter: Option<Voter>,
         launcher: Launcher,
     ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
@@ -68,6 +71,8 @@ impl RedisNode {
             };
             return Ok((node, task.boxed()));
         };
+        let seed = isolation::unmet_seed(config, &cluster);
+        let is_starting = node.is_starting.clone();
         ballot.disks.push(own.data_dir.clone());
         let (voter, voting) = ballot.open(&cluster, &rpc)?;
         let incoming = rpc.accept(METHOD);
@@ -93,8 +98,18 @@ impl RedisNode {
                 stream.allow_unread_data().ok()?;
                 Some(redis.clone().serve(peer, stream))
             });
+            let discovering = async {
+                is_starting.notified().await;
+                if let Some(seed) = seed {
+                    isolation::await_seed(&seed, &cluster, address).await;
+                }
+                set_members();
+                redis.allow_founding();
+                std::future::pending::<()>().await;
+            };
             tokio::select! {
                 biased;
+                () = discovering => {}
                 () = stores::follow_members(&cluster, set_members) => {}
                 () = pause::follow(records.clone(), voter) => {}
                 () = voting => {}
@@ -118,6 +133,7 @@ impl RedisNode {
 
     /// Waits until the app can use Redis.
     pub async fn started(&self) {
+        self.is_starting.notify_one();
         if let Some(redis) = &self.redis {
             redis.started().await;
         }

@@ -123,9 +123,13 @@ impl Redis {
         self.update(|view| (view.others, view.is_drained) = (others, is_drained));
     }
 
-    /// Waits until the app can use Redis. Call it once this node knows the other members, because it may then found the record.
-    pub async fn started(&self) {
+    /// Call it once the other members have been discovered.
+    pub fn allow_founding(&self) {
         self.update(|view| view.knows_members = true);
+    }
+
+    /// Waits until the app can use Redis.
+    pub async fn started(&self) {
         self.until(View::has_started).await;
     }
 
