@@ -209,9 +209,10 @@ def test_the_successor_fetches_what_only_the_other_standby_has(bare):
     with bare.dropping((writer, successor)):
         for _ in range(5):
             assert ledger.write(other) is None
+        assert successor.redis.direct("GET", "count") is None
         writer.kill()
     wait(ledger.write, successor)
-    roles(standbys)
+    assert roles(standbys)[0] is successor
     ledger.check(standbys)
 
 
@@ -263,6 +264,19 @@ def test_an_override_and_a_removal_apply_to_redis(bare):
     wait(second.cli, "remove", third.name)
     wait(ledger.write, second)
     ledger.check([second])
+
+
+def test_after_an_outage_redis_waits_for_the_writer_until_it_is_removed(bare):
+    bare.start()
+    ledger, (writer, *standbys) = Ledger(), roles(bare)
+    assert ledger.write(writer) is None
+    wait(lambda: all(host.redis.direct("SCARD", "members") == 1 for host in standbys))
+    lose_power(bare)
+    parallel(lambda host: host.start(), standbys)
+    standbys[0].redis.wait_finding("only on unavailable nodes", writer.name, "remove NODE")
+    standbys[0].cli("remove", writer.name)
+    wait(ledger.write, standbys[1])
+    ledger.check(standbys)
 
 
 def test_redis_is_added_node_by_node_and_restored_from_a_snapshot(bare, directory):

@@ -54,6 +54,7 @@ impl RedisNode {
             incoming: rpc.accept(VOTES_METHOD),
             is_witness: application.redis.is_none(),
             disks: vec![config.node.data_dir.clone()],
+            records: Some(records.clone()),
         };
         let Some(own) = &application.redis else {
             let slot = node.voter.clone();

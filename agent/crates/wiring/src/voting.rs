@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_config::{ApplicationConfig, Config, Topology};
+use basic_agent_control::operations::apply::ever_removed;
+use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
 use basic_membership::replace::replace;
@@ -45,6 +47,7 @@ pub fn open(
         incoming: rpc.accept(METHOD),
         is_witness,
         disks: disks(config),
+        records: None,
     };
     ballot.open(cluster, rpc).map(Some)
 }
@@ -57,6 +60,8 @@ pub(crate) struct Ballot {
     pub(crate) incoming: mpsc::Receiver<Incoming>,
     pub(crate) is_witness: bool,
     pub(crate) disks: Vec<PathBuf>,
+    /// With them, a removal also counts if gossip has not seen the node since this agent started.
+    pub(crate) records: Option<Records>,
 }
 
 impl Ballot {
@@ -71,6 +76,7 @@ impl Ballot {
             incoming,
             is_witness,
             disks,
+            records,
         } = self;
         let unreadable = |error: io::Error| {
             let advice = "if it is corrupt, move it away. The node then votes as a new one, and `basic-agent database status` shows whether the cluster waits for its data";
@@ -104,7 +110,7 @@ impl Ballot {
             tokio::select! {
                 // A leader that knew no members would take the absent voters for gone.
                 biased;
-                () = stores::follow_members(&cluster, || voter.set_members(members(&cluster))) => {}
+                () = stores::follow_members(&cluster, || voter.set_members(members(&cluster, records.as_ref()))) => {}
                 () = stores::serve(incoming, |peer, stream| Some(voter.clone().serve(peer, stream))) => {}
                 () = voter.watch_disks(disks) => {}
                 () = running => {}
@@ -126,7 +132,7 @@ fn disks(config: &Config) -> Vec<PathBuf> {
     directories
 }
 
-fn members(cluster: &Cluster) -> Members {
+fn members(cluster: &Cluster, records: Option<&Records>) -> Members {
     let (mut members, gossiped) = (Members::default(), cluster.members());
     // A removed node that still runs is about to hand over its roles.
     let is_running = |node: &str| {
@@ -134,7 +140,13 @@ fn members(cluster: &Cluster) -> Members {
             .iter()
             .any(|member| member.id.as_str() == node && member.live)
     };
-    for (node, member) in known_members(cluster) {
+    let known = known_members(cluster);
+    let removed = records.and_then(|records| ever_removed(records).ok());
+    let removed = removed.into_iter().flatten().map(|id| id.to_string());
+    let is_gone =
+        |node: &String| !known.contains_key(node) && node != cluster.identity().id.as_str();
+    members.removed.extend(removed.filter(is_gone));
+    for (node, member) in known {
         match member.state {
             MemberState::Left => {}
             MemberState::Removed if !is_running(&node) => drop(members.removed.insert(node)),

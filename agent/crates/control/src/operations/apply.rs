@@ -87,6 +87,18 @@ pub async fn keep_giving_up(cluster: Cluster, records: Records, replica: Handle)
     }
 }
 
+/// The nodes that an operator has ever removed. They may have joined again since.
+///
+/// # Errors
+/// If the decisions cannot be read.
+pub fn ever_removed(records: &Records) -> Result<Vec<NodeId>, RecordError> {
+    let (directives, _) = decision::directives(&subject::documents(records)?);
+    let removed = directives
+        .into_iter()
+        .filter(|(_, it)| it.removed.is_some());
+    Ok(removed.map(|(id, _)| id).collect())
+}
+
 /// The other nodes that are removed and have not joined again since.
 pub(super) fn removed_nodes(
     cluster: &Cluster,
