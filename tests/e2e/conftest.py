@@ -12,6 +12,7 @@ import pytest
 pytest.register_assert_rewrite(
     "applications",
     "authority",
+    "caches",
     "dashboard",
     "differential",
     "django_app",

@@ -63,6 +63,10 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     features.monitored.push(safety.clone());
     if let Some(backups) = &backups {
         backups.include_settings(loaded.clone());
+        let has_redis = loaded.borrow().application().redis.is_some();
+        if has_redis {
+            backups.omit_redis();
+        }
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
         }
@@ -71,6 +75,9 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
             Continuous::new((config, &offsite), node, stores, core.records.clone())
         });
         if let Some(continuous) = continuous {
+            if has_redis {
+                continuous.omit_redis();
+            }
             backups.report_on(continuous.clone());
             tasks.spawn("continuous backup", continuous.run());
         }

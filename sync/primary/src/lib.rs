@@ -15,6 +15,8 @@
 //! - `admin`, `dump`: operators' commands.
 //! - `continuous`: the base copies and the log of a continuous backup.
 //! - `drill`: the trial restore of a backup.
+//! - `rebuild`: a lost server's directory from that backup.
+//! - [`redis`]: Redis and Valkey, beside any topology.
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
@@ -34,6 +36,7 @@ mod peers;
 mod probe;
 mod rebuild;
 mod reconciler;
+pub mod redis;
 mod relay;
 mod replication;
 mod report;

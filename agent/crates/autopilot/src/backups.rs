@@ -26,6 +26,7 @@ use tokio::time::sleep;
 use tracing::error;
 
 pub use contents::Contents;
+pub(crate) use contents::REDIS;
 use local::Local;
 pub(crate) use local::MARKER_FILE;
 use remote::Remote;
@@ -51,6 +52,7 @@ pub struct Backups {
     settings: OnceLock<watch::Receiver<Loaded>>,
     continuous: OnceLock<Arc<Continuous>>,
     is_witness: bool,
+    has_redis: OnceLock<()>,
     history: watch::Sender<History>,
 }
 
@@ -123,6 +125,7 @@ impl Backups {
             settings: OnceLock::new(),
             continuous: OnceLock::new(),
             is_witness: config.node.is_witness(),
+            has_redis: OnceLock::new(),
             history: watch::Sender::default(),
         })
     }
@@ -137,6 +140,11 @@ impl Backups {
         if self.config.key_file.is_some() && !self.is_witness {
             self.settings.get_or_init(|| settings);
         }
+    }
+
+    /// Makes the backups say that they lack Redis.
+    pub fn omit_redis(&self) {
+        self.has_redis.get_or_init(|| ());
     }
 
     /// Adds the continuous backup to the reports and the findings.
@@ -265,7 +273,8 @@ impl Backups {
     fn contents(&self, rows: Option<basic_sql::Backup>) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.get().map(Directories::archive);
-        let mut contents = Contents::new(documents, rows, files.transpose()?, self.is_witness);
+        let mut contents = Contents::new(documents, rows, files.transpose()?, self.is_witness)
+            .without_redis(self.has_redis.get().is_some());
         if let Some(loaded) = self.settings.get().map(|it| it.borrow().clone()) {
             contents.add_settings(&loaded);
         }

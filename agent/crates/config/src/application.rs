@@ -40,6 +40,8 @@ pub struct ApplicationConfig {
     pub pauses_on_migrations: bool,
     /// The keys of `[proxy]` for ACME.
     pub https: crate::HttpsConfig,
+    /// `[redis]`.
+    pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
     /// The keys of `[backup]` for off-site storage.

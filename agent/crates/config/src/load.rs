@@ -5,6 +5,7 @@ mod backup;
 mod database;
 mod https;
 mod observe;
+mod redis;
 mod sink;
 
 use std::collections::BTreeMap;

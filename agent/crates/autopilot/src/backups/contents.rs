@@ -15,6 +15,7 @@ use tokio_util::bytes::Bytes;
 const OMITTED_MAX: usize = 200;
 /// The notes are one frame.
 const SETTINGS_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REDIS: &str = "the data in Redis";
 
 /// An unencrypted backup in progress: the database, the files, the notes, and then the documents.
 pub struct Contents {
@@ -58,6 +59,13 @@ impl Contents {
         };
         (self.notes.omitted).extend(omission.map(|cause| format!("the settings: {cause}")));
         self.needs_notes = true;
+    }
+
+    /// Says that the backup lacks the cluster's Redis, if there is one.
+    pub fn without_redis(mut self, has_redis: bool) -> Self {
+        (self.notes.omitted).extend(has_redis.then(|| REDIS.to_owned()));
+        self.needs_notes |= has_redis;
+        self
     }
 
     /// The next bytes, or `None` after the end. Blocks.

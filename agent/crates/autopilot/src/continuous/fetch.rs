@@ -93,7 +93,9 @@ impl Storage {
             database,
             end: mark.database,
             files: Some(files).filter(|_| mark.files.is_some()),
-            omitted: mark.files.map(|files| files.omitted).unwrap_or_default(),
+            omitted: (mark.files.into_iter().flat_map(|files| files.omitted))
+                .chain(mark.omits_redis.then(|| crate::backups::REDIS.to_owned()))
+                .collect(),
         })
     }
 }

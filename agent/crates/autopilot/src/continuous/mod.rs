@@ -22,7 +22,7 @@ mod shipper;
 mod storage;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
@@ -58,6 +58,7 @@ pub struct Continuous {
     primary: Primary,
     directories: Option<Directories>,
     records: Records,
+    has_redis: OnceLock<()>,
     started: Instant,
     /// What can be restored, oldest first. Current only on the writer.
     spans: watch::Sender<Vec<Span>>,
@@ -68,6 +69,11 @@ pub struct Continuous {
 }
 
 impl Continuous {
+    /// Makes a restore say that it lacks Redis.
+    pub fn omit_redis(&self) {
+        self.has_redis.get_or_init(|| ());
+    }
+
     /// `None` without `[backup] continuous`.
     pub fn new(
         (config, offsite): (&Config, &OffsiteConfig),
@@ -83,6 +89,7 @@ impl Continuous {
             primary,
             directories,
             records,
+            has_redis: OnceLock::new(),
             started: Instant::now(),
             spans: watch::Sender::default(),
             failure: watch::Sender::default(),
