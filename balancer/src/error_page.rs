@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use arc_swap::ArcSwapOption;
 
+use crate::http1::Request;
+
 const BUILT_IN: &str = include_str!("error_page.html");
 
 /// A proxy's error page and maintenance mode. Clones share them, and a change applies to the next request.
@@ -44,8 +46,19 @@ impl ErrorPage {
     }
 }
 
-/// Whether an `Accept` header is that of a browser that loads a page: HTML comes first.
-pub(crate) fn prefers_html(accept: &[u8]) -> bool {
+/// Whether a browser loads a page. A script's `fetch` or XHR call may ask for HTML too, but it reads errors itself.
+pub(crate) fn is_page_load(request: &Request<'_, '_>) -> bool {
+    let has = |name: &str, test: fn(&[u8]) -> bool| {
+        let mut lines = request.fields.iter();
+        lines.any(|(_, line)| line.name.eq_ignore_ascii_case(name) && test(line.value))
+    };
+    has("accept", prefers_html)
+        && !has("sec-fetch-mode", |mode| mode == b"cors")
+        && !has("x-requested-with", |client| client == b"XMLHttpRequest")
+}
+
+/// Whether HTML comes first in an `Accept` header.
+fn prefers_html(accept: &[u8]) -> bool {
     // Java's HttpURLConnection sends this by default, also to an API.
     const JAVA: &[u8] = b"text/html, image/gif, image/jpeg, *";
     let first = accept.split(|byte| *byte == b',').next().unwrap_or(accept);

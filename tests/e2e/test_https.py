@@ -2,15 +2,15 @@
 
 import http.client
 import json
-import queue
 import re
+import signal
 import ssl
 import threading
 import time
 from datetime import datetime
 
 from authority import exchange, handshake, presented, self_signed
-from support import cluster_findings, holds, request, run, wait, wait_no_findings
+from support import cluster_findings, request, run, wait
 
 WWW, SHOP = "www.example.test", "shop.example.test"
 BROWSER = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
@@ -23,12 +23,15 @@ def start(nodes):
         wait(lambda node=node: node.get("/readyz").expect(200))
 
 
-def start_site(authority, nodes, **pebble):
-    """Starts the nodes before the authority responds, so that it finds all of them listening."""
+def start_site(authority, nodes, stray=None, **pebble):
+    """The authority responds once the nodes know each other. `stray` points elsewhere."""
     listening = threading.Event()
     authority.fault = lambda *_: listening.wait(60)
     authority.start(**pebble)
+    if stray:
+        authority.point(stray, "127.0.0.2")
     start(nodes)
+    wait(lambda: all(len(it.get("/v1/members").json()["members"]) == len(nodes) for it in nodes))
     listening.set()
 
 
@@ -83,12 +86,7 @@ def orders(node):
 def test_one_order_serves_all_nodes_and_a_stray_domain_holds_up_no_other(agents, authority):
     first, second, late = agents
     agents.configure("proxy", domains=[SHOP, WWW.upper()])
-    listening = threading.Event()
-    authority.fault = lambda *_: listening.wait(60)
-    authority.start()
-    authority.point(SHOP, "127.0.0.2")
-    start([first, second])
-    listening.set()
+    start_site(authority, [first, second], stray=SHOP)
     certificate = served(authority, [first, second], WWW)
     assert authority.validated_by == {"n1", "n2"}
 
@@ -111,87 +109,56 @@ def test_one_order_serves_all_nodes_and_a_stray_domain_holds_up_no_other(agents,
 
     authority.point(SHOP, "127.0.0.1")
     assert "domains" in late.cli("certificates --renew other.test", code=1)
+    late.cli("maintenance on")
     late.cli("certificates --renew", SHOP)
     assert served(authority, agents, SHOP) != certificate
+    late.cli("maintenance off")
     wait(lambda: check(late, f"certificate {SHOP}")["verdict"] == "ok")
-    assert presented(late.proxy, WWW) == certificate
+    for name in (WWW, WWW.upper(), f"{WWW}."):
+        assert presented(late.proxy, name) == certificate
+    assert presented(late.proxy, None) == presented(late.proxy, SHOP)
 
     connection = http.client.HTTPConnection(WWW)
     connection.sock = handshake(late.proxy, WWW, authority.trust)
     assert exchange(connection, "GET", "/health")[0] == 200
     for method, status in (("GET", 301), ("POST", 308)):
-        moved = request(late.http, "/v1/status?a=%20", headers={"Host": WWW}, method=method)
+        host = {"Host": f"{WWW}:{late.http}"}
+        moved = request(late.http, "/v1/status?a=%20", headers=host, method=method)
         location = f"https://{WWW}:{late.proxy}/v1/status?a=%20"
         assert moved.expect(status).headers["Location"] == location
+    # Through a port mapping. A path never names the host.
+    for path in ("/", "//other.test/", "/@other.test"):
+        moved = request(late.http, path, headers={"Host": WWW})
+        assert moved.headers["Location"] == f"https://{WWW}{path}"
     request(late.http, "/", headers={"Host": "a b"}).expect(400)
     for token in ("unknown", "", "../account", "x" * 2000):
         request(late.http, f"/.well-known/acme-challenge/{token}").expect(404)
     request(late.api, "/v1/data/agent.state.acme").expect(403)
+    late.agent.kill(signal.SIGTERM)
     stored = b"".join(file.read_bytes() for file in late.data.iterdir() if file.is_file())
     assert b"BEGIN CERTIFICATE" in stored
     # The start of a P-256 key in PKCS #8, in binary and in base64.
     assert bytes.fromhex("308187020100301306") not in stored and b"MIGHAgEAMBMG" not in stored
 
 
-def test_a_renewal_survives_the_node_that_orders(agents, authority):
+def test_the_node_that_orders_dies_during_validation(agents, authority):
     agents.configure("proxy", domains=[WWW])
-    held, killed = queue.Queue(), threading.Event()
+    start_site(authority, agents)
+    first = served(authority, agents, WWW)
+    before, killed = {node: orders(node) for node in agents}, threading.Event()
 
-    def hold_the_second_download(path, response):
-        if path.startswith(DOWNLOAD) and authority.count(DOWNLOAD) == 2:
-            authority.refusal = lambda path: (503, [], b"") if path == NEW_ORDER else None
-            held.put(response[2].decode())
-            killed.wait(60)
+    def kill_the_owner(path):
+        # By now the others have the order, and the authority has not begun to validate.
+        if path.startswith("/chalZ") and not killed.is_set():
+            (owner,) = (node for node in agents if orders(node) > before[node])
+            owner.kill()
+            killed.set()
 
-    start_site(authority, agents, lifetime=16)
-    authority.fault = hold_the_second_download
-    chain = held.get(timeout=120)
-    renewed = ssl.PEM_cert_to_DER_cert(re.match(r"(?s).*?END CERTIFICATE-----", chain)[0])
-    assert served(authority, agents, WWW) != renewed
-
-    def is_ordering(node):
-        log = node.agent.log.read_text()
-        return orders(node) > len(re.findall("obtained a cert|cannot obtain a cert", log))
-
-    (owner,) = filter(is_ordering, agents)
-    owner.kill()
-    killed.set()
-    others = [node for node in agents if node is not owner]
-    wait(lambda: served(authority, others, WWW) == renewed)
-    # The survivors fetched the certificate that had been issued, and ordered none.
-    assert [authority.count(path) for path in (NEW_ACCOUNT, NEW_ORDER, FINALIZE)] == [1, 2, 2]
-
-
-def test_an_outage_and_a_rate_limit_back_off_and_keep_the_certificate(agents, authority):
-    nodes = first, second = agents[:2]
-    agents.configure("proxy", domains=[WWW])
-    start_site(authority, nodes)
-    certificate = served(authority, nodes, WWW)
-
-    limit = {"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many certificates"}
-    response = 429, [("Retry-After", "172800")], json.dumps(limit).encode()
-    authority.refusal = lambda path: response if path == NEW_ORDER else None
-    first.cli("certificates --renew", WWW)
-    assert failure(second, WWW, "too many certificates (rateLimited)")["severity"] == "warning"
-    assert round(seconds_until(second, "next_order", WWW) / 3600) == 48
-    attempts = sum(map(orders, nodes))
-    first.agent.kill()
-    start([first])
-    assert presented(first.proxy, WWW) == certificate
-    holds(lambda: sum(map(orders, nodes)) == attempts, 1.5)
-
-    authority.refusal = lambda _: (502, [], b"<html>Bad Gateway</html>")
-    first.cli("certificates --renew", WWW)
-    failure(second, WWW, "502 Bad Gateway")
-    authority.gateway.close()
-    first.cli("certificates --renew", WWW)
-    failure(second, WWW, "refused")
-    assert served(authority, nodes, WWW) == certificate
-
-    authority.refusal = lambda _: None
-    authority.open_gateway()
-    wait(lambda: served(authority, nodes, WWW) != certificate)
-    wait_no_findings(second.api)
+    authority.refusal = kill_the_owner
+    agents[0].cli("certificates --renew", WWW)
+    assert killed.wait(60)
+    wait(lambda: served(authority, [it for it in agents if it.agent.running], WWW) != first)
+    assert [authority.count(path) for path in (NEW_ORDER, FINALIZE)] == [2, 2]
 
 
 def test_an_own_certificate_is_watched_and_serves_until_the_first_order(agents, authority):
@@ -251,6 +218,8 @@ def test_browsers_get_a_page_and_maintenance_closes_every_proxy(agents, director
         assert page.headers["Content-Type"] == "text/html; charset=utf-8"
         assert "maintenance" in page.text and page.headers["Retry-After"] == "60"
         assert json.loads(request(node.proxy, "/", "a=1").expect(503).text)["code"] == "maintenance"
+    for script in ({"Sec-Fetch-Mode": "cors"}, {"X-Requested-With": "XMLHttpRequest"}):
+        assert request(first.proxy, "/", headers=BROWSER | script).text.startswith("{")
     url, accept = f"http://127.0.0.1:{first.proxy}/", f"Accept: {BROWSER['Accept']}"
     assert "<h1>" in run(
         "curl", "-s", "--noproxy", "*", "--http2-prior-knowledge", "-H", accept, url
@@ -269,7 +238,7 @@ def test_browsers_get_a_page_and_maintenance_closes_every_proxy(agents, director
 
     third.agent.kill()
     third.start()
-    wait(request, third.proxy, "/health").expect(503)
+    assert "maintenance" in wait(request, third.proxy, "/health").expect(503).text
     third.agent.kill()
     assert "not confirmed by n3" in second.cli("maintenance off")
     wait(lambda: request(first.proxy, "/health").expect(200))

@@ -507,7 +507,7 @@ export const terms: Record<string, string> = {
   switching: "切换中",
   "tenant-quota": "租户配额",
   "timed-out": "超时",
-  "token-expiring": "令牌即将过期",
+  "token-expiring": "令牌或证书即将过期",
   "too-few-nodes": "节点不足",
   "traces-lost": "链路数据丢失",
   unavailable: "不可用",

@@ -14,7 +14,7 @@ use super::buffer::Buffer;
 use super::headers::{Client, Hop};
 use super::request_options::{RequestOptions, RequestPolicy};
 use super::trace::{Randoms, RequestId};
-use crate::error_page::prefers_html;
+use crate::error_page::is_page_load;
 use crate::http1::{
     Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, HeaderSlots, Keep, Request,
     encode_target,
@@ -99,9 +99,7 @@ impl ClientRequest {
             is_head: request.method == "HEAD",
             is_idempotent: guide.is_idempotent(&request, &options),
             is_loop: fields.has(Field::Via) && hop.has_seen(fields),
-            prefers_html: fields.iter().any(|(_, line)| {
-                line.name.eq_ignore_ascii_case("accept") && prefers_html(line.value)
-            }),
+            prefers_html: is_page_load(&request),
             options,
             asks_upgrade: upgrade.is_some(),
             closes: if request.is_http10 {

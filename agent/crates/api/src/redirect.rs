@@ -20,16 +20,25 @@ use crate::server::{self, Server};
 
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
-/// Serves until `closed` becomes true. Redirects lead to `https_port` of the host that the client named.
+/// The ports that this node listens on.
+#[derive(Clone, Copy)]
+struct Ports {
+    http: u16,
+    https: u16,
+}
+
+/// Serves until `closed` becomes true. `https_port` is the port that the proxy listens on.
 pub async fn serve(
     listener: TcpListener,
     acme: Option<Arc<Acme>>,
     https_port: u16,
     closed: watch::Receiver<bool>,
 ) {
-    let routes = Router::new()
-        .fallback(respond)
-        .with_state((acme, https_port));
+    let ports = Ports {
+        http: listener.local_addr().map_or(80, |address| address.port()),
+        https: https_port,
+    };
+    let routes = Router::new().fallback(respond).with_state((acme, ports));
     let server = Server {
         routes: TowerToHyperService::new(routes),
         checks: None,
@@ -40,7 +49,7 @@ pub async fn serve(
 }
 
 async fn respond(
-    State((acme, port)): State<(Option<Arc<Acme>>, u16)>,
+    State((acme, ports)): State<(Option<Arc<Acme>>, Ports)>,
     request: Request,
 ) -> Response {
     if let Some((acme, token)) = acme.zip(request.uri().path().strip_prefix(CHALLENGES)) {
@@ -51,7 +60,7 @@ async fn respond(
             None => (StatusCode::NOT_FOUND, "no such challenge\n").into_response(),
         };
     }
-    let Some(location) = location(&request, port) else {
+    let Some(location) = location(&request, ports) else {
         return (
             StatusCode::BAD_REQUEST,
             "the request needs a valid host and path\n",
@@ -66,16 +75,18 @@ async fn respond(
     (status, [(LOCATION, location)]).into_response()
 }
 
-fn location(request: &Request, port: u16) -> Option<String> {
+fn location(request: &Request, ports: Ports) -> Option<String> {
     let authority = match request.uri().authority() {
         Some(authority) => authority.clone(),
         None => Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?,
     };
     let (host, path) = (authority.host(), request.uri().path_and_query()?.as_str());
-    let port = if port == 443 {
+    // A client that named another port has come through a port mapping, and cannot reach the proxy's own port.
+    let is_mapped = authority.port_u16().unwrap_or(80) != ports.http;
+    let port = if is_mapped || ports.https == 443 {
         String::new()
     } else {
-        format!(":{port}")
+        format!(":{}", ports.https)
     };
     (!host.is_empty() && path.starts_with('/')).then(|| format!("https://{host}{port}{path}"))
 }

@@ -32,24 +32,34 @@ pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Re
     if is_strict {
         check_paths(loaded, output)?;
     }
-    check_config(loaded.config.clone(), is_strict, output)
+    check_config(loaded, is_strict, output)
 }
 
 /// Leaves out the database, whose server may be about to be taken over.
 pub(super) fn check_ports(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
     let mut config = loaded.config.clone();
     config.database.url = None;
-    check_config(config, true, output)
+    examine(config, loaded, true, output)
 }
 
 /// Checks the ports, the database and the app.
 pub(super) fn check_config(
+    loaded: &Loaded,
+    is_strict: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    examine(loaded.config.clone(), loaded, is_strict, output)
+}
+
+fn examine(
     config: Config,
+    loaded: &Loaded,
     is_strict: bool,
     output: &mut Output,
 ) -> Result<(), CliError> {
     block_on(async {
-        let mut report = doctor::examine_setup(config).await;
+        let http_listen = loaded.application().https.http_listen;
+        let mut report = doctor::examine_setup(config, http_listen).await;
         report.checks.retain(|check| check.verdict != Verdict::Ok);
         for line in diagnose::describe(&report.checks, output).lines() {
             output.remark(line);

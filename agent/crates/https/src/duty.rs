@@ -150,12 +150,11 @@ impl Acme {
         self.config.domains.iter().any(|own| own == domain)
     }
 
-    /// Makes `domain` due now, whatever its expiry and backoff.
+    /// Makes `domain` due now, whatever its expiry and backoff, with a new order and a new key.
     pub async fn renew(&self, domain: &str) -> Result<(), StoreError> {
         let last = self.store.progress(domain)?.into_attempt();
         let mut attempt = Attempt {
             replaces: last.replaces,
-            order: last.order,
             ..Attempt::default()
         };
         self.store.put_attempt(domain, &mut attempt).await

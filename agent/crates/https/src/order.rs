@@ -3,9 +3,9 @@
 //! The order and its key are stored before the authority is asked to issue. After an outage or the loss of the node,
 //! the next attempt resumes that order instead of using up one of the few certificates that a name may get in a week.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::rfc3339;
+use basic_agent_api_types::{millis, rfc3339};
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
     NewOrder, Order, OrderStatus, Problem, RetryPolicy,
@@ -22,6 +22,8 @@ const POLLING: RetryPolicy = RetryPolicy::new()
     .initial_delay(Duration::from_millis(500))
     .backoff(1.5)
     .timeout(Duration::from_secs(90));
+/// An order that has not finished by then is given up, in case the authority can never finish it.
+const RESUME_MAX_MS: u64 = 6 * 3_600_000;
 const ERROR_PREFIX: &str = "urn:ietf:params:acme:error:";
 
 impl Acme {
@@ -89,7 +91,9 @@ impl Acme {
         domain: &str,
         attempt: &mut Attempt,
     ) -> Result<(Order, OpenOrder), Failure> {
-        if let Some(open) = attempt.order.clone() {
+        let now = millis(SystemTime::now());
+        let is_recent = |open: &OpenOrder| now.abs_diff(open.created) < RESUME_MAX_MS;
+        if let Some(open) = attempt.order.clone().filter(is_recent) {
             match account.order(open.url.clone()).await {
                 Ok(mut order) => {
                     if order.state().status != OrderStatus::Invalid {
@@ -111,6 +115,7 @@ impl Acme {
         };
         let open = OpenOrder {
             url: order.url().to_owned(),
+            created: now,
             key: self
                 .store
                 .encrypt(&KeyPair::generate()?.serialize_der())
@@ -189,7 +194,10 @@ impl From<Error> for Failure {
         match error {
             Error::Api(problem) if is(&problem, "badNonce") => Self::outage(explain(&problem)),
             Error::Api(problem) => Self::refusal(explain(&problem)),
-            Error::Timeout(_) => Self::outage("the authority has not finished the order in time"),
+            Error::Timeout(retry) => Self {
+                retry_after: retry.map_or(Duration::ZERO, |at| at - Instant::now()),
+                ..Self::outage("the authority has not finished the order in time")
+            },
             Error::Other(other) => match other.downcast() {
                 Ok(failure) => *failure,
                 Err(other) => Self::refusal(other.to_string()),

@@ -85,7 +85,9 @@ impl Resolver {
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let served = self.served.load();
-        let named = hello.server_name().and_then(|name| served.get(name));
+        let named = hello
+            .server_name()
+            .and_then(|name| served.get(name.trim_end_matches('.')));
         let valid = named.filter(|it| !it.validity.has_expired(SystemTime::now()));
         if let (None, Some(own)) = (valid, &self.own) {
             return own.current().cert_resolver.resolve(hello);

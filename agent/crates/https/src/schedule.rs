@@ -17,7 +17,7 @@ const AFTER_OUTAGE: RetryPolicy = RetryPolicy::unlimited(Duration::from_secs(5),
 /// At most 5 attempts in the first hour, which is Let's Encrypt's limit of failed validations.
 const AFTER_REFUSAL: RetryPolicy = RetryPolicy::unlimited(Duration::from_secs(120), DAY);
 /// The longest window of Let's Encrypt's limits.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 const MESSAGE_CHARS_MAX: usize = 500;
 
 /// Why an attempt to get a certificate failed.

@@ -5,7 +5,9 @@
 //! | `account/ID` | The credentials for one directory and contact address |
 //! | `certificate/DOMAIN/AUTHORITY` | [`Issued`] |
 //! | `attempt/DOMAIN/AUTHORITY` | [`Attempt`] |
-//! | `challenge/TOKEN` | The key authorization; it expires |
+//! | `challenge/TOKEN` | The key authorization |
+//!
+//! All but the account expire, so a domain that is removed leaves no key behind.
 //!
 //! Private keys are encrypted like secret shared files. Keys name the authority, so that nodes with different
 //! settings do not replace each other's certificates in an endless series of orders. A failure is a record apart
@@ -23,6 +25,8 @@ use serde::{Deserialize, Serialize};
 /// A restore leaves it alone, and so never brings back an older certificate.
 const TABLE: Table = Table::new("agent.state.acme");
 const CHALLENGE_TTL: Duration = Duration::from_secs(3600);
+/// How long an attempt or an expired certificate is kept. It exceeds every backoff.
+const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// A record cannot be read, written or decrypted.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +73,7 @@ pub(crate) struct Attempt {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct OpenOrder {
     pub(crate) url: String,
+    pub(crate) created: u64,
     pub(crate) key: Encrypted,
 }
 
@@ -135,7 +140,7 @@ impl Store {
         Ok(Progress { issued, attempt })
     }
 
-    /// The certificate to serve: that of this node's authority, or until there is one, the newest of another.
+    /// The certificate to serve: that of this node's authority, or while none is valid, the newest of another.
     pub(crate) fn best(&self, domain: &str) -> Result<Option<Issued>, StoreError> {
         let (prefix, own) = (
             format!("certificate/{domain}/"),
@@ -144,7 +149,9 @@ impl Store {
         let all = self
             .records
             .with_prefix(TABLE, &prefix, |_: &Issued| true)?;
-        let best = (all.into_iter()).max_by_key(|(key, issued)| (*key == own, issued.received));
+        let now = millis(SystemTime::now());
+        let best = (all.into_iter())
+            .max_by_key(|(key, issued)| (issued.expires > now, *key == own, issued.received));
         Ok(best.map(|(_, issued)| issued))
     }
 
@@ -154,8 +161,8 @@ impl Store {
         attempt: &mut Attempt,
     ) -> Result<(), StoreError> {
         attempt.updated = self.next_version(domain)?;
-        let key = self.key("attempt", domain);
-        Ok(self.records.put(TABLE, &key, attempt).await?)
+        self.put(&self.key("attempt", domain), attempt, RETENTION)
+            .await
     }
 
     pub(crate) async fn put_certificate(
@@ -171,8 +178,10 @@ impl Store {
             received: self.next_version(domain)?,
             expires: millis(expires),
         };
-        let key = self.key("certificate", domain);
-        Ok(self.records.put(TABLE, &key, &issued).await?)
+        let left = expires.duration_since(SystemTime::now());
+        let ttl = left.unwrap_or_default() + RETENTION;
+        self.put(&self.key("certificate", domain), &issued, ttl)
+            .await
     }
 
     pub(crate) fn account(&self) -> Result<Option<Vec<u8>>, StoreError> {
@@ -199,9 +208,8 @@ impl Store {
         token: &str,
         response: &str,
     ) -> Result<(), StoreError> {
-        let key = format!("challenge/{token}");
-        let batch = Batch::default().put_for(TABLE, &key, &response, CHALLENGE_TTL)?;
-        Ok(self.records.write(batch).await?)
+        self.put(&format!("challenge/{token}"), &response, CHALLENGE_TTL)
+            .await
     }
 
     pub(crate) async fn encrypt(&self, secret: &[u8]) -> Result<Encrypted, StoreError> {
@@ -210,6 +218,16 @@ impl Store {
 
     pub(crate) fn decrypt(&self, secret: &Encrypted) -> Result<Vec<u8>, StoreError> {
         Ok(secret.decrypt(TABLE.name(), &self.keys.ring(), &self.records)?)
+    }
+
+    async fn put<T: Serialize + Sync>(
+        &self,
+        key: &str,
+        value: &T,
+        ttl: Duration,
+    ) -> Result<(), StoreError> {
+        let batch = Batch::default().put_for(TABLE, key, value, ttl)?;
+        Ok(self.records.write(batch).await?)
     }
 
     /// The time, or just after the last change if that came from a clock that is ahead.

@@ -19,7 +19,7 @@ use instant_acme::{
 use rustls::RootCertStore;
 
 use crate::describe;
-use crate::schedule::Failure;
+use crate::schedule::{Failure, RETRY_AFTER_MAX};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -100,13 +100,18 @@ impl Authority {
                 )));
             }
         }
-        let (status, headers) = (response.status(), response.headers());
+        let (status, mut headers) = (response.status(), response.headers().clone());
+        let delay = retry_after(&headers, SystemTime::now());
         if let Some(mut failure) = failure(target, status, &body) {
-            failure.retry_after = retry_after(headers, SystemTime::now()).unwrap_or_default();
+            failure.retry_after = delay.unwrap_or_default();
             return Err(failure);
         }
+        if let Some(delay) = delay {
+            // The library panics if adding it to the time overflows.
+            headers.insert(RETRY_AFTER, delay.min(RETRY_AFTER_MAX).as_secs().into());
+        }
         let mut whole = Response::new(Full::new(Bytes::from(body)));
-        (*whole.status_mut(), *whole.headers_mut()) = (status, headers.clone());
+        (*whole.status_mut(), *whole.headers_mut()) = (status, headers);
         Ok(whole.into())
     }
 }

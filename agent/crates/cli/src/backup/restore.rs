@@ -38,11 +38,15 @@ use basic_agent_config::{Environment, Printable};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reserved collections that no restore brings back.
-const NEVER_RESTORED: [(&str, &str); 5] = [
+const NEVER_RESTORED: [(&str, &str); 6] = [
     ("agent.state.tokens", "access tokens; create new ones"),
     ("agent.state.links", "links to other clusters"),
     ("agent.state.splits", "traffic splits"),
     ("agent.state.silences", "alert silences"),
+    (
+        "agent.state.acme",
+        "certificates; a new cluster orders its own",
+    ),
     (
         "agent.members",
         "registered servers and operator actions on nodes",

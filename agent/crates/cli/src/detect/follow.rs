@@ -92,6 +92,10 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
         if plan.get("peer", "tls_cert").is_some() {
             plan.note("the lost node had a certificate of its own for other nodes; give a new one with --set peer.tls_cert, tls_key and tls_ca");
         }
+        let proxy = plan.settings.get("proxy");
+        if proxy.is_some_and(|it| it.get("domains").is_some()) {
+            plan.note("certificates are not recovered, and HTTPS fails until new ones are issued. Point [proxy] domains to this host, then run `basic-agent certificates --renew DOMAIN`");
+        }
         plan.settings.remove("peer");
         plan.table("node").retain(|key, _| key == "cluster");
     }

@@ -28,7 +28,7 @@ pub(super) fn database(
         .primary()
         .and(primary::settings(&loaded.config, ""));
     let Some(settings) = settings else {
-        return preflight::check_config(loaded.config.clone(), true, output);
+        return preflight::check_config(loaded, true, output);
     };
     block_on(async {
         let failed = |error: &basic_sql::Error| {

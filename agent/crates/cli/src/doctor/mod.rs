@@ -158,7 +158,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
 }
 
 /// The checks of a node that is about to be set up: its ports, its database and its app.
-pub(crate) async fn examine_setup(config: Config) -> Report {
+pub(crate) async fn examine_setup(config: Config, http_listen: Option<SocketAddr>) -> Report {
     let subject = Subject {
         at_api: running::probe(config.api.listen, &HeaderMap::new()).await,
         id: data_dir::id(&config, &data_dir::identity(&config.node.data_dir)),
@@ -166,7 +166,7 @@ pub(crate) async fn examine_setup(config: Config) -> Report {
         connector: None,
         config,
     };
-    let mut checks = limited("ports", ports::examine(&subject, None)).await;
+    let mut checks = limited("ports", ports::examine(&subject, http_listen)).await;
     checks.extend(limited("database", database::examine(&subject)).await);
     if subject.config.launch.command.words().is_empty() {
         // The app may be started later.
