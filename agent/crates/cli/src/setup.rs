@@ -91,7 +91,7 @@ pub enum SetupError {
     Token(#[from] TokenError),
     /// There is no secret that a token could hold.
     #[error(
-        "this node has no secret yet; start it once with `basic-agent run`, or set it up with `basic-agent init`"
+        "no secret was found; give the --config or --data-dir of the node. A new one gets its secret from `basic-agent init`, or from its first `basic-agent run`"
     )]
     NoSecret,
     /// The node's identity cannot be loaded or saved.
