@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+import signal
 import sqlite3
 import time
 from contextlib import closing, suppress
@@ -11,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
+import faults
 from history import SCHEMA, History
 from managed import freeze_agent, kill_agent, kill_host
 from nodes import ITEMS
-from support import BINARIES, Process, request, run, wait
+from support import BINARIES, Process, holds, request, run, wait
 from writer_app import (
     BALLAST,
     Journal,
@@ -317,3 +319,38 @@ def test_sqlite_files_return_from_a_standbys_backup(hosts):
     hosts.wait_items(pair, apple=1, pear=2)
     wait(lambda: (standby.files / "words.db").exists())
     assert words(standby, "SELECT * FROM words") == [("tea",)]
+
+
+def test_a_removal_ends_the_wait_for_a_node_that_gossip_has_not_seen(agents):
+    first, second, third = agents
+    agents.configure("jobs.idle", command=["sleep", "3600"])
+
+    def failover(node=first):
+        return node.get("/v1/writer").json()["failover"]
+
+    def wait_voters(count, nodes):
+        wait(lambda: all(len(failover(node)["voters"]) == count for node in nodes))
+
+    agents.start()
+    wait_voters(3, agents)
+    third.agent.kill(signal.SIGTERM)
+    first.cli("remove", third.name, "--yes")
+    shutil.rmtree(third.data)
+    third.start()
+    agents.wait_ready()
+    wait_voters(3, agents)
+
+    faults.send(faults.freeze([node.agent.child.pid for node in agents]), signal.SIGKILL)
+    for node in agents:
+        node.agent.child.wait()
+    first.start()
+    wait(first.cli, "remove", second.name)
+    # Without its roster, this node knows only from the replicas that the third has rejoined.
+    first.agent.kill()
+    (roster,) = first.data.rglob("roster*")
+    roster.unlink()
+    first.start()
+    wait(lambda: third.name in failover()["waiting_for"])
+    holds(lambda: third.name in failover()["waiting_for"], 2)
+    first.cli("remove", third.name, "--force")
+    wait(lambda: failover()["voters"] == [first.name] and not failover()["waiting_for"])

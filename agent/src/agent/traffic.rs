@@ -99,8 +99,14 @@ impl Traffic {
             ..
         } = &core;
         let isolation = Isolation::at_start(config, cluster, records);
-        let voting = voting::open(config, application, cluster, &core.rpc)
-            .map_err(RunError::feature("voting"))?;
+        let voting = voting::open_with(
+            config,
+            application,
+            cluster,
+            &core.rpc,
+            Some(records.clone()),
+        )
+        .map_err(RunError::feature("voting"))?;
         let (voter, voting) = voting.unzip();
         if let Some(voting) = voting {
             tasks.spawn("voting", voting);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_config::{ApplicationConfig, Config, Topology};
-use basic_agent_control::operations::apply::ever_removed;
+use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
@@ -24,7 +24,7 @@ const METHOD: &str = "writer.messages";
 /// The low bits of a node's id are random, and the others are the time of its first start.
 const ID_RANDOM_BITS: u32 = 20;
 
-/// Returns this node's voter and the task that runs it, if it is a witness or its cluster has a writer.
+/// Like [`open_with`], without records.
 ///
 /// # Errors
 /// If the stored record cannot be read.
@@ -33,6 +33,21 @@ pub fn open(
     application: &ApplicationConfig,
     cluster: &Cluster,
     rpc: &Rpc,
+) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
+    open_with(config, application, cluster, rpc, None)
+}
+
+/// Returns this node's voter and the task that runs it, if it is a witness or its cluster has a writer.
+/// Without `records`, a removal counts only if gossip has seen the node since this agent started.
+///
+/// # Errors
+/// If the stored record cannot be read.
+pub fn open_with(
+    config: &Config,
+    application: &ApplicationConfig,
+    cluster: &Cluster,
+    rpc: &Rpc,
+    records: Option<Records>,
 ) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
     let is_witness = config.node.is_witness();
     let database = &config.database;
@@ -47,7 +62,7 @@ pub fn open(
         incoming: rpc.accept(METHOD),
         is_witness,
         disks: disks(config),
-        records: None,
+        records,
     };
     ballot.open(cluster, rpc).map(Some)
 }
@@ -141,11 +156,9 @@ fn members(cluster: &Cluster, records: Option<&Records>) -> Members {
             .any(|member| member.id.as_str() == node && member.live)
     };
     let known = known_members(cluster);
-    let removed = records.and_then(|records| ever_removed(records).ok());
-    let removed = removed.into_iter().flatten().map(|id| id.to_string());
-    let is_gone =
-        |node: &String| !known.contains_key(node) && node != cluster.identity().id.as_str();
-    members.removed.extend(removed.filter(is_gone));
+    let mut removed = (records.and_then(|it| removed_names(cluster, it).ok())).unwrap_or_default();
+    removed.retain(|node| !known.contains_key(node));
+    members.removed.extend(removed);
     for (node, member) in known {
         match member.state {
             MemberState::Left => {}

@@ -87,16 +87,13 @@ pub async fn keep_giving_up(cluster: Cluster, records: Records, replica: Handle)
     }
 }
 
-/// The nodes that an operator has ever removed. They may have joined again since.
+/// The names of the other nodes that are removed and have not joined again since, even if gossip does not know them.
 ///
 /// # Errors
 /// If the decisions cannot be read.
-pub fn ever_removed(records: &Records) -> Result<Vec<NodeId>, RecordError> {
-    let (directives, _) = decision::directives(&subject::documents(records)?);
-    let removed = directives
-        .into_iter()
-        .filter(|(_, it)| it.removed.is_some());
-    Ok(removed.map(|(id, _)| id).collect())
+pub fn removed_names(cluster: &Cluster, records: &Records) -> Result<Vec<String>, RecordError> {
+    let removed = removed_nodes(cluster, records, records.replica())?;
+    Ok(removed.iter().map(|it| it.as_str().to_owned()).collect())
 }
 
 /// The other nodes that are removed and have not joined again since.

@@ -214,6 +214,10 @@ impl Records {
         (records, signalling)
     }
 
+    pub(crate) fn replica(&self) -> &Handle {
+        &self.replica
+    }
+
     /// Reads a record from the local replica.
     ///
     /// # Errors
