@@ -5,8 +5,11 @@ REDIS_SERVER names another server than the installed one, such as Valkey.
 
 import os
 import socket
+import sys
 from contextlib import closing, nullcontext
 
+from hosts import Hosts
+from managed import ManagedHost
 from support import TIMEOUT, free_ports, wait
 
 SERVER = os.environ.get("REDIS_SERVER", "redis-server")
@@ -104,6 +107,22 @@ class Cache:
             assert any(all(word in text for word in words) for text in texts), texts
 
         wait(reported)
+
+
+class BareHosts(Hosts):
+    """Without a database. Each app is a file server."""
+
+    class host_type(Hosts.host_type):
+        kill, signal_all = ManagedHost.kill, ManagedHost.signal_all
+
+        def prepare(self):
+            self.db = None
+            del self.settings["database"]
+            self.settings["app"]["health"] = "/"
+            options = ["--bind", "127.0.0.1", "--directory", str(self.config.parent / "site")]
+            command = [sys.executable, "-m", "http.server", *options, str(self.app_port)]
+            self.settings["app"]["command"] = command
+            (self.config.parent / "site").mkdir()
 
 
 def add_redis(nodes, *options, **keywords):
