@@ -14,30 +14,13 @@ from functools import partial
 import pytest
 
 import faults
-from caches import Refused, add_redis, roles
+from caches import BareHosts, Refused, add_redis, roles
 from history import SCHEMA
-from hosts import Hosts
-from managed import ManagedHost, kill_host, lose_power
+from managed import kill_host, lose_power
 from stores import TOPOLOGIES, stack_of
 from support import parallel, repeating, request, wait, wait_no_findings
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
-
-
-class BareHosts(Hosts):
-    """Without a database. Each app is a file server."""
-
-    class host_type(Hosts.host_type):
-        kill, signal_all = ManagedHost.kill, ManagedHost.signal_all
-
-        def prepare(self):
-            self.db = None
-            del self.settings["database"]
-            self.settings["app"]["health"] = "/"
-            options = ["--bind", "127.0.0.1", "--directory", str(self.config.parent / "site")]
-            command = [sys.executable, "-m", "http.server", *options, str(self.app_port)]
-            self.settings["app"]["command"] = command
-            (self.config.parent / "site").mkdir()
 
 
 @pytest.fixture
@@ -316,6 +299,85 @@ def test_what_redis_does_not_replicate_or_a_client_changes_is_reported(bare):
     wait(ledger.write, standby)
     roles(bare)
     ledger.check(bare)
+
+
+def test_a_writer_that_restarts_empty_waits_while_failover_is_paused(bare):
+    bare.start()
+    ledger, (writer, standby, _) = Ledger(), roles(bare)
+    assert ledger.write(writer) is None
+    writer.cli("database pause")
+    for host in bare:
+        wait(lambda host=host: "paused" in host.cli("status", code=None))
+    with empty_redis(bare, writer, None):
+        standby.redis.wait_finding("no node's Redis is ready")
+        writer.cli("database resume")
+        wait(ledger.write, standby)
+    ledger.check(bare)
+
+
+def test_a_stale_server_does_not_replace_the_last_writer(bare):
+    bare.start()
+    ledger, (first, *others) = Ledger(), roles(bare)
+    first.kill()
+    wait(ledger.write, others[0])
+    last, standby = roles(others)
+    standby.stop()
+    assert ledger.write(last) is None
+    last.kill()
+    first.start()
+    standby.start()
+    wait(first.get, "/healthz")
+    first.redis.wait_finding("waiting for", last.name)
+    last.start()
+    roles(bare)
+    ledger.check(bare)
+
+
+def test_a_corrupt_log_and_a_renamed_command_are_reported(bare):
+    bare.start()
+    ledger, (writer, second, third) = Ledger(), roles(bare)
+    assert ledger.write(writer) is None
+    second.stop()
+    for log in second.redis.directory.glob("appendonlydir/*.incr.aof"):
+        log.write_text("corrupt\n")
+    second.start()
+    writer.redis.wait_finding("append only file", "data_dir")
+    shutil.rmtree(second.redis.directory / "appendonlydir")
+    roles(bare)
+    third.stop()
+    third.settings["redis"]["command"] += ["--rename-command", "CONFIG", "HIDDEN"]
+    third.start()
+    writer.redis.wait_finding("CONFIG", "rename-command")
+    assert ledger.write(writer) is None
+    ledger.check([writer, second])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("CLIENT", "KILL", "TYPE", "normal"),
+        ("CLIENT", "KILL", "TYPE", "replica"),
+        ("CLIENT", "PAUSE", 5000),
+        ("SHUTDOWN", "NOSAVE"),
+        ("EVAL", "redis.call('SET', 'partial', 1) while true do end", 0),
+    ],
+    ids=lambda command: "-".join(map(str, command[:4]))[:24],
+)
+def test_a_disruptive_command_loses_nothing(bare, command):
+    bare.start()
+    ledger, writer = Ledger(), roles(bare)[0]
+    pid = writer.redis.pid()
+    with ledger.clients(bare):
+        ledger.wait_acknowledged(bare)
+        with suppress(OSError):
+            writer.redis(*command)
+        ledger.wait_acknowledged(bare)
+    if command[0] == "EVAL":
+        # The agent would restart it after a minute.
+        faults.send([pid], signal.SIGKILL)
+    roles(bare)
+    ledger.check(bare)
+    assert writer.redis("GET", "partial") is None
 
 
 SITE = """

@@ -58,18 +58,30 @@ def test_every_node_reaches_one_redis_that_survives_the_writer(agents, directory
     wait(lambda: third.redis("GET", "brief") is None)
 
     wait_no_findings(second.api)
-    assert f"redis: writer {writer.name}; in-sync standbys: n" in second.cli("status")
+    wait(lambda: f"redis: writer {writer.name}; in-sync standbys: n" in second.cli("status"))
     assert "secret" not in second.cli("config show").split("[redis]")[1].split("\n[")[0]
     assert "the data in Redis" in second.cli("backup --output", directory / "backup", code=None)
     snapshot = directory / "snapshot.rdb"
     run("redis-cli", "-p", third.redis.port, "--rdb", snapshot, env={"REDISCLI_AUTH": "secret"})
     assert b"lasting" in snapshot.read_bytes()
 
-    # No reply leaves the writer while no standby can store the write.
-    with closing(writer.redis.connect(timeout=0.5)) as client:
+    with closing(third.redis.connect()) as client:
+        commands = ["CLIENT REPLY SKIP", "SET quiet 1", "MULTI", "INCR quiet", "EXEC", "WAIT 1 0"]
+        for command in commands:
+            client.send(*command.split())
+        assert [client.read() for _ in range(3)] == ["OK", "QUEUED", [2]] and client.read() >= 1
+        client.send("HELLO", 3)
+        assert client.replies.readline().startswith(b"%")
+
+    # No reply reveals a write while no standby can store it.
+    with closing(writer.redis.connect()) as client, closing(writer.redis.connect()) as reader:
+        client.socket.settimeout(0.3)
+        reader.socket.settimeout(0.3)
         standbys = faults.freeze([node.redis.pid() for node in (second, third)])
         try:
             pytest.raises(TimeoutError, client, "SET", "unconfirmed", 1)
+            wait(lambda: writer.redis.direct("GET", "unconfirmed") == "1")
+            pytest.raises(TimeoutError, reader, "GET", "unconfirmed")
         finally:
             faults.send(standbys, signal.SIGCONT)
 
@@ -103,7 +115,7 @@ def test_an_emptied_writer_does_not_become_the_source(agents):
 
 def test_bad_input_is_reported_with_its_cause(agents):
     first, second, third = agents
-    add_redis([first], "--maxmemory", "2mb", password="right")
+    add_redis([first], "--maxmemory", "4mb", password="right")
     add_redis([second], "--requirepass", "right", password="wrong")
     add_redis([third], "--sentinel")
     third.write_config()

@@ -38,7 +38,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::status::Status;
-use self::view::{Access, View};
+use self::view::{Access, Observation, View};
 use crate::relay::REMOTE_CLIENTS_MAX;
 use crate::view::Shutdown;
 use crate::{Launcher, TICK, publish};
@@ -181,6 +181,18 @@ impl Redis {
             }
         });
         result.expect("send_modify calls its argument")
+    }
+
+    fn observe(&self, number: u64, seen: &Observation) {
+        let mut is_confirmed = false;
+        self.0.view.send_if_modified(|view| {
+            is_confirmed = view.confirm_again(number, seen);
+            publish(&self.0.released, view.released);
+            false
+        });
+        if !is_confirmed {
+            self.update(|view| view.observe(number, seen.clone()));
+        }
     }
 
     fn view(&self) -> watch::Ref<'_, View> {

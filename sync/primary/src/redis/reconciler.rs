@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use basic_sql::{Code, Error};
 use basic_writer::{Phase, Version};
 use tokio::net::TcpListener;
-use tokio::task::spawn_blocking;
+use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -27,6 +27,8 @@ use crate::{Result, TICK};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A server whose script runs for this long is restarted.
 const BUSY_MAX: Duration = Duration::from_secs(60);
+/// How long a server whose session has failed gets to exit by itself.
+const EXIT_TIME: Duration = Duration::from_millis(500);
 
 /// One run of the server.
 struct Reconciler<'a> {
@@ -122,11 +124,15 @@ impl Redis {
             };
             reconciler.run().await
         };
-        tokio::select! {
+        let failure = tokio::select! {
             biased;
-            error = process.exit() => Err(error),
-            Err(error) = running => Err(error),
-        }
+            error = process.exit() => return Err(server::advise(error)),
+            Err(error) = running => error,
+        };
+        // A server that exits closes the session first, but only its output has the cause.
+        self.update(|view| view.local = Local::default());
+        let exit = timeout(EXIT_TIME, process.exit()).await;
+        Err(exit.map_or(failure, server::advise))
     }
 }
 
@@ -148,6 +154,8 @@ impl Reconciler<'_> {
                 _ => Duration::from_millis(misses / 2).min(TICK / 5),
             };
             let _ = timeout(delay, self.redis.0.observation_wanted.notified()).await;
+            // Other connections read their replies first, so that one observation covers them all.
+            yield_now().await;
         }
     }
 
@@ -155,7 +163,9 @@ impl Reconciler<'_> {
         if Instant::now() >= self.next_check {
             self.check().await?;
         }
-        let seen = self.observe().await?;
+        let Some(seen) = self.observe().await? else {
+            return Ok(());
+        };
         let (goal, term) = {
             let view = self.redis.view();
             (view.goal(), view.term)
@@ -172,12 +182,16 @@ impl Reconciler<'_> {
         self.record_term().await
     }
 
-    async fn observe(&mut self) -> Result<Observation> {
+    /// `None` while the server replaces its data with a copy.
+    async fn observe(&mut self) -> Result<Option<Observation>> {
         let (number, at) = (
             self.redis.0.observations.fetch_add(1, SeqCst) + 1,
             Instant::now(),
         );
         let info = self.session.info("replication").await?;
+        if info.text("master_link_status") == "down" && self.is_loading_copy().await? {
+            return Ok(None);
+        }
         let seen = Observation {
             at,
             mark: mark(&info)?,
@@ -190,8 +204,21 @@ impl Reconciler<'_> {
             return Err(Error::new(Code::Server, message)
                 .next("stop Sentinel, or whatever sent REPLICAOF; the agent restarts the server"));
         }
-        self.redis.update(|view| view.observe(number, seen.clone()));
-        Ok(seen)
+        self.redis.observe(number, &seen);
+        Ok(Some(seen))
+    }
+
+    /// A server that has failed to load a copy is empty, but reports its old offset. Only its log, which
+    /// stays suspended, shows that. A restart loads its own files again.
+    async fn is_loading_copy(&mut self) -> Result<bool> {
+        let info = self.session.info("persistence").await?;
+        let is_loading = info.number("loading") == 1;
+        if is_loading || info.number("aof_enabled") == 1 {
+            return Ok(is_loading);
+        }
+        let message = "the Redis server has failed to load a copy of the writer's data";
+        Err(Error::new(Code::Server, message)
+            .next("install the writer's version of the server, and read the agent's output"))
     }
 
     async fn check(&mut self) -> Result<()> {

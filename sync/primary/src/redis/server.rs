@@ -136,6 +136,15 @@ pub(super) async fn connect(config: &Config, password: Option<&str>) -> Result<(
     }
 }
 
+/// Adds the next step to the exit of a server that cannot read its files.
+pub(super) fn advise(exit: Error) -> Error {
+    let causes = ["redis-check-aof", "valkey-check-aof", "loading the DB"];
+    match causes.iter().any(|cause| exit.message.contains(cause)) {
+        true => exit.next("if another node is the writer, move the files out of [redis] data_dir, and this node copies the data; otherwise repair them as the message says"),
+        false => exit,
+    }
+}
+
 /// Writes a snapshot that no copy replaces.
 pub(super) async fn save(session: &mut Session, directory: &Directory) -> Result<()> {
     let setting = session.call(&["CONFIG", "GET", "dbfilename"]).await?;

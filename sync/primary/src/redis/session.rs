@@ -45,8 +45,10 @@ impl Session {
             Some("NOAUTH" | "WRONGPASS" | "NOPERM") => failed(Code::Authentication, &refusal).next(
                 "correct the user and password in [redis] url or password_file; the user must be allowed every command",
             ),
-            // The server quotes the arguments of an unknown command.
-            _ => failed(Code::Server, refusal.split(", with args").next().unwrap_or_default()),
+            // The server quotes the arguments, which may be a password.
+            _ if refusal.starts_with("ERR unknown command") => failed(Code::Server, "it has no such command")
+                .next("remove rename-command for it from the server's configuration; restrict the app with an ACL user instead"),
+            _ => failed(Code::Server, &refusal),
         })
     }
 

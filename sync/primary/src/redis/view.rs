@@ -96,6 +96,8 @@ pub(super) struct View {
     pub(super) released: u64,
     /// The later observations, with the positions that a standby must reach.
     held: VecDeque<(u64, Position)>,
+    /// The position of the last released observation.
+    confirmed: Option<Position>,
     /// The cluster's writer record.
     cluster: Option<Record>,
     overrides_until: Instant,
@@ -122,6 +124,7 @@ impl View {
             peers: BTreeMap::new(),
             released: 0,
             held: VecDeque::new(),
+            confirmed: None,
             cluster: None,
             overrides_until: now,
             defers_until: now,
@@ -161,6 +164,19 @@ impl View {
         self.local.observation = Some(observation);
     }
 
+    /// Releases the replies at once if the writer is still at the confirmed offset. Nothing else changes then.
+    pub(super) fn confirm_again(&mut self, number: u64, observation: &Observation) -> bool {
+        let is_unmoved = |last: &Observation| last.mark == observation.mark;
+        let is_confirmed = self.is_leading()
+            && self.held.is_empty()
+            && self.confirmed.as_ref() == Some(&self.local.position)
+            && self.local.observation.as_ref().is_some_and(is_unmoved);
+        if is_confirmed {
+            (self.released, self.local.observation) = (number, Some(observation.clone()));
+        }
+        is_confirmed
+    }
+
     /// Notes that the server has become a master for `term`, at that offset.
     pub(super) fn promote(&mut self, term: Version, offset: u64) {
         if self.election.preparing() == Some(term) {
@@ -194,7 +210,7 @@ impl View {
             && self.election.is_durable(record, &reports, Some(position))
         {
             self.released = *number;
-            self.held.pop_front();
+            self.confirmed = self.held.pop_front().map(|(_, position)| position);
         }
         self.own = self.describe(now);
     }
