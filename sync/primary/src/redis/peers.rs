@@ -6,7 +6,8 @@ use std::time::Duration;
 use basic_sql::Stream;
 use basic_writer::Version;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -16,9 +17,11 @@ use super::view::is_same_term;
 use super::{Redis, server};
 use crate::TICK;
 use crate::peers::{HEARTBEAT_INTERVAL, SILENCE_MAX, read, write};
-use crate::relay::join;
+use crate::relay::{BUFFER_BYTES, forward, join};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Between the writer's statuses. Standbys notice its writes sooner, in the replication stream.
+const WRITER_STATUS_DELAY: Duration = Duration::from_millis(5);
 
 /// The response is whether it is accepted.
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,7 +89,7 @@ impl Redis {
                 let remote = self.open(source, &request).await?;
                 let (local, _) = listener.accept().await?;
                 local.set_nodelay(true)?;
-                join(Box::new(local), remote).await
+                self.replicate(local, remote).await
             };
             tokio::select! {
                 biased;
@@ -96,6 +99,26 @@ impl Redis {
                     sleep(RETRY_DELAY).await;
                 }
             }
+        }
+    }
+
+    /// Observes the server after each part of the stream, because the writer waits for the result.
+    async fn replicate(&self, mut local: TcpStream, remote: Box<dyn Stream>) -> io::Result<()> {
+        let (acknowledgements, mut to_server) = local.split();
+        let (mut stream, to_source) = tokio::io::split(remote);
+        let receiving = async {
+            let mut buffer = vec![0; BUFFER_BYTES];
+            while let length @ 1.. = stream.read(&mut buffer).await? {
+                to_server.write_all(&buffer[..length]).await?;
+                if self.view().own.is_streaming {
+                    self.0.observation_wanted.notify_one();
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            outcome = receiving => outcome,
+            outcome = forward(acknowledgements, to_source) => outcome,
         }
     }
 
@@ -117,9 +140,11 @@ impl Redis {
         loop {
             let status: Status = statuses.borrow_and_update().clone();
             timeout(SILENCE_MAX, write(&mut stream, &status)).await??;
-            // Replies wait only for what the writer and a standby tell each other.
+            // Replies wait only for what a standby reports to the writer.
             if status.is_streaming && status.source.as_deref() != Some(peer) {
                 sleep(TICK / 2).await;
+            } else if status.is_leading {
+                sleep(WRITER_STATUS_DELAY).await;
             }
             let _ = timeout(HEARTBEAT_INTERVAL, statuses.changed()).await;
         }

@@ -73,7 +73,9 @@ impl Redis {
             let mut buffer = vec![0; BUFFER_BYTES];
             while let Ok(length @ 1..) = commands.read(&mut buffer).await {
                 // A command that a handover interrupts has then not run.
-                self.until_access(|access| access.is_open).await;
+                if !self.0.access.borrow().is_open {
+                    self.until_access(|access| access.is_open).await;
+                }
                 if to_server.write_all(&buffer[..length]).await.is_err() {
                     break;
                 }
