@@ -24,7 +24,7 @@ from caches import SERVER, BareHosts, Client, Refused, add_redis, roles
 from managed import kill_host
 from support import TIMEOUT, Process, run, wait
 
-SECONDS = float(os.environ.get("BENCH_SECONDS", 2))
+SECONDS = int(os.environ.get("BENCH_SECONDS", 2))
 CLIENTS = int(os.environ.get("BENCH_CLIENTS", 50))
 ROUNDS = int(os.environ.get("BENCH_ROUNDS", 3))
 PLAIN, BALANCED, SENTINEL = 6379, 6380, 26379

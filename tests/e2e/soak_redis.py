@@ -312,6 +312,7 @@ def test_a_writer_that_restarts_empty_waits_while_failover_is_paused(bare):
         standby.redis.wait_finding("no node's Redis is ready")
         writer.cli("database resume")
         wait(ledger.write, standby)
+    roles(bare)
     ledger.check(bare)
 
 
@@ -331,6 +332,27 @@ def test_a_stale_server_does_not_replace_the_last_writer(bare):
     last.start()
     roles(bare)
     ledger.check(bare)
+
+
+def test_a_standby_that_failed_to_load_a_copy_does_not_become_the_source(bare):
+    """Debian's Redis follows Valkey's stream, but drops its data for a snapshot it cannot read."""
+    *older, newer = bare
+    servers = ["redis-server", "redis-server", os.environ["VALKEY_SERVER"]]
+    for host, server in zip(bare, servers, strict=True):
+        host.settings["redis"]["command"] = [server, "--repl-backlog-size", "16384"]
+    bare.start()
+    roles(bare)[0].redis("SET", "kept", 1)
+    newer.cli("database writer", newer.name)
+    assert roles(bare)[0] is newer
+    with closing(newer.redis.connect()) as client:
+        ballast = [("SET", "ballast", "x" * 50_000)] * 8
+        for command in [("MULTI",), ("CLIENT", "KILL", "TYPE", "replica"), *ballast, ("EXEC",)]:
+            client.send(*command)
+        wait(lambda: all("failed to load a copy" in host.agent.tail(200) for host in older))
+    newer.kill()
+    older[0].redis.wait_finding("only on unavailable nodes", newer.name)
+    newer.start()
+    assert wait(older[0].redis, "GET", "kept") == "1"
 
 
 def test_a_corrupt_log_and_a_renamed_command_are_reported(bare):
