@@ -1,5 +1,6 @@
 """Redis without a database: the app's view, failover and bad input. soak_redis.py has the rest."""
 
+import json
 import shutil
 import signal
 from contextlib import closing
@@ -8,7 +9,7 @@ import pytest
 
 import faults
 from caches import SERVER, Client, Refused, add_redis, roles
-from support import Process, free_ports, parallel, run, wait, wait_no_findings
+from support import Process, free_ports, parallel, request, run, wait, wait_no_findings
 
 
 @pytest.fixture
@@ -60,7 +61,6 @@ def test_every_node_reaches_one_redis_that_survives_the_writer(agents, directory
     wait_no_findings(second.api)
     assert f"redis: writer {writer.name}; in-sync standbys: n" in second.cli("status")
     assert "secret" not in second.cli("config show").split("[redis]")[1].split("\n[")[0]
-    assert "the data in Redis" in second.cli("backup --output", directory / "backup", code=None)
     snapshot = directory / "snapshot.rdb"
     run("redis-cli", "-p", third.redis.port, "--rdb", snapshot, env={"REDISCLI_AUTH": "secret"})
     assert b"lasting" in snapshot.read_bytes()
@@ -83,6 +83,51 @@ def test_every_node_reaches_one_redis_that_survives_the_writer(agents, directory
     assert roles(agents)[0] is writer
     assert third.redis("MGET", "old", "after") == [None, "1"]
     assert 0 < third.redis("TTL", "lasting") <= 3600
+
+
+def test_a_backup_brings_redis_back(agents, directory):
+    add_redis(agents, password="secret")
+    agents.start(nodes=2)
+    writer, standby = roles(agents[:2])
+    backup = directory / "backup"
+    library = "#!lua name=shop\nredis.register_function('f', function() return 7 end)"
+    writer.redis("EVAL", "for n = 1, 1000 do redis.call('SET', n, '\\255\\r\\n' .. n) end", 0)
+    writer.redis("SET", "session", "alice", "EX", 3600)
+    writer.redis("RPUSH", "queue", "a", "b")
+    writer.redis("COPY", "queue", "other", "DB", 3)
+    writer.redis("FUNCTION", "LOAD", library)
+    standby.cli("backup --output", backup)
+    said = standby.cli("backup verify", backup)
+    assert ", Redis of" in said and "not in the backup" not in said
+    assert "is installed, and" in standby.cli("doctor", code=None)
+
+    writer.redis("FLUSHALL")
+    writer.redis("FUNCTION", "FLUSH")
+    writer.redis("MSET", "session", "mallory", "newer", 1)
+    assert "Redis already has data" in standby.cli("restore --all", backup, code=1)
+    assert "not restored: the data in Redis" in restore(standby, backup)
+    assert request(standby.api, "/v1/redis/restore?delete_newer=true", "REDIS0010").status == 400
+    assert writer.redis("GET", "session") == "mallory"
+    assert "Redis: 1003 keys restored" in restore(standby, "--as-new", backup)
+    (saved,) = standby.redis.directory.glob("*.rdb")
+    assert saved.name.startswith("basic-agent-saved-") and b"mallory" in saved.read_bytes()
+    assert writer.redis("MGET", "session", "newer") == ["alice", "1"]
+
+    restore(writer, "--as-new", "--delete-newer", backup)
+    standby.cli("database writer", standby.name)
+    assert roles(agents[:2])[0] is standby
+    with closing(writer.redis.connect()) as client:
+        assert (client("DBSIZE"), client("FCALL", "f", 0), client("TTL", "queue")) == (1002, 7, -1)
+        assert 0 < client("TTL", "session") <= 3600
+        assert client("EVAL", "return redis.call('GET', 9) == '\\255\\r\\n9'", 0) == 1
+        client("SELECT", 3)
+        assert client("LRANGE", "other", 0, -1) == ["a", "b"]
+
+
+def restore(node, *arguments):
+    """Returns the command's remarks."""
+    words = (node.binary, "restore", *arguments, "--config", node.config)
+    return run("sh", "-c", '"$@" 2>&1', "sh", *words)
 
 
 def test_an_emptied_writer_does_not_become_the_source(agents):
@@ -112,6 +157,9 @@ def test_bad_input_is_reported_with_its_cause(agents):
     agents.start()
     first.redis.wait_finding("WRONGPASS", "[redis] url")
     first.redis.wait_finding("cluster mode", "cluster-enabled")
+    second.cli("backup --output", backup := second.config.parent / "backup")
+    (omitted,) = json.loads(second.cli("backup verify --json", backup))["omitted"]
+    assert omitted.startswith("the data in Redis: ") and "WRONGPASS" in omitted
     assert first.get("/v1/safety").json()["hosts_may_fail"] == 0
     with closing(second.redis.connect(("right",))) as client:
         with pytest.raises(Refused, match="OOM"):

@@ -105,9 +105,7 @@ impl Agent {
         if let Some(directories) = &traffic.directories {
             state.include(directories.clone());
         }
-        if traffic.roles.writer.redis().is_configured() {
-            state.omit_redis();
-        }
+        state.include_redis(traffic.roles.writer.redis().clone());
         let requests_cut = Arc::clone(state.requests_cut());
         let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);

@@ -64,9 +64,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     if let Some(backups) = &backups {
         backups.include_settings(loaded.clone());
         let has_redis = loaded.borrow().application().redis.is_some();
-        if has_redis {
-            backups.omit_redis();
-        }
+        backups.include_redis(context.roles.writer.redis().clone());
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
         }

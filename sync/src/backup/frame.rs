@@ -31,6 +31,8 @@ pub(super) const ATTACHMENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 pub(super) const FILES: [u8; 4] = 0x184D_2A51_u32.to_le_bytes();
 /// Like [`ATTACHMENT`], for the notes.
 pub(super) const NOTES: [u8; 4] = 0x184D_2A52_u32.to_le_bytes();
+/// Like [`ATTACHMENT`], for a chunk of the snapshot of Redis.
+pub(super) const REDIS: [u8; 4] = 0x184D_2A53_u32.to_le_bytes();
 pub(super) type Checksum = [u8; CHECKSUM_BYTES];
 
 /// What a frame holds.
@@ -194,6 +196,20 @@ impl Frame {
     /// Whether this frame carries a chunk of the files.
     pub fn has_files(&self) -> bool {
         self.packed.starts_with(&FILES)
+    }
+
+    /// The chunk of the snapshot of Redis that this frame carries, if any.
+    ///
+    /// # Errors
+    /// [`BackupError::Content`].
+    pub fn redis(&self) -> Result<Option<Vec<u8>>, BackupError> {
+        let chunk = self.packed.get(8..).filter(|_| self.has_redis());
+        chunk.map(|chunk| self.unpack(chunk)).transpose()
+    }
+
+    /// Whether this frame carries a chunk of the snapshot of Redis.
+    pub fn has_redis(&self) -> bool {
+        self.packed.starts_with(&REDIS)
     }
 
     /// Whether a frame whose packed content begins so carries a chunk of the attachment or of the files.

@@ -60,7 +60,8 @@
 //! 2 that follow the manifest. The body of each is a zstd skippable frame (RFC 8878, 3.1.2) around
 //! one compressed chunk, so a reader that does not know attachments sees a frame without writes.
 //! The **files** of the replicated directories follow in the same way, with the next magic number,
-//! and then one frame of **notes** in JSON, which say what the backup omits.
+//! and then one frame of **notes** in JSON, which say what the backup omits. An RDB snapshot of
+//! **Redis** precedes the notes, with the fourth magic number.
 //!
 //! **Encryption** is STREAM (Hoang, Reyhanitabar, Rogaway, Vizár: "Online Authenticated-Encryption
 //! and its Nonce-Reuse Misuse-Resistance", 2015): the nonce of a frame is the prefix (19), its

@@ -165,6 +165,14 @@ impl Backup {
         self.attach_as(super::frame::FILES, files)
     }
 
+    /// Like [`Backup::attach`], for the snapshot of Redis.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be read.
+    pub fn attach_redis(&mut self, snapshot: &mut impl Read) -> io::Result<Option<Bytes>> {
+        self.attach_as(super::frame::REDIS, snapshot)
+    }
+
     /// Adds notes about the attachments as one frame, before the first [`Backup::next_bytes`].
     ///
     /// # Errors

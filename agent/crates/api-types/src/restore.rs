@@ -57,6 +57,17 @@ pub enum RollbackStage {
     },
 }
 
+/// The result of restoring a snapshot of Redis.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RedisRestored {
+    /// The keys that were written. Those that have expired since are not.
+    pub keys: u64,
+    /// The snapshot of the previous data on the node that received the restore, unless Redis was empty.
+    #[schema(value_type = Option<String>)]
+    pub saved: Option<std::path::PathBuf>,
+}
+
 /// What a backup with a database or files says about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -17,6 +17,7 @@ use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{System, Table};
 use basic_agent_rollout::files;
+use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 use basic_membership::Cluster;
 use basic_sync::backup::{About, BackupFailed};
@@ -80,6 +81,11 @@ async fn backup(
             |error: io::Error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
         files = Some(directories.archive().map_err(unavailable)?);
     }
+    let (redis, mut snapshot) = (api.0.redis.get().and_then(RedisNode::store), None);
+    if let Some(redis) = redis.filter(|_| query.collections.is_none()) {
+        caller.require_verified_admin("backing up Redis")?;
+        snapshot = Some(redis.snapshot().await);
+    }
     let about = About {
         cluster: store.cluster.clone(),
         node: cluster.identity().id.to_string(),
@@ -96,8 +102,7 @@ async fn backup(
         other => Problem::internal(&other),
     })?;
     let is_witness = cluster.metadata().labels.contains_key(WITNESS_LABEL);
-    let has_redis = api.0.has_redis.get().is_some() && query.collections.is_none();
-    let contents = Contents::new(backup, rows, files, is_witness).without_redis(has_redis);
+    let contents = Contents::new(backup, rows, files, is_witness).with_redis(snapshot);
     info!("backup started");
     let headers = [
         (header::CONTENT_TYPE, BACKUP_TYPE),

@@ -38,6 +38,7 @@ pub mod pause;
 mod problem;
 mod proxy;
 pub mod redirect;
+mod redis;
 pub mod series;
 mod server;
 mod servers;
@@ -145,7 +146,7 @@ struct Shared {
     documents: Arc<state::Documents>,
     features: Features,
     directories: std::sync::OnceLock<basic_directories::Directories>,
-    has_redis: std::sync::OnceLock<()>,
+    redis: std::sync::OnceLock<basic_agent_wiring::redis::RedisNode>,
 }
 
 /// What features add to the API.
@@ -197,7 +198,7 @@ impl Api {
             documents,
             features,
             directories: std::sync::OnceLock::new(),
-            has_redis: std::sync::OnceLock::new(),
+            redis: std::sync::OnceLock::new(),
         }))
     }
 
@@ -206,9 +207,9 @@ impl Api {
         self.0.directories.get_or_init(|| directories);
     }
 
-    /// Makes the backups say that they lack Redis.
-    pub fn omit_redis(&self) {
-        self.0.has_redis.get_or_init(|| ());
+    /// Adds Redis to the backups, if the node has it.
+    pub fn include_redis(&self, redis: basic_agent_wiring::redis::RedisNode) {
+        self.0.redis.get_or_init(|| redis);
     }
 
     /// Set when the shutdown timeout has cut off requests.
@@ -303,6 +304,7 @@ fn routes(api: Api) -> Router {
         .merge(sync_tasks::routes())
         .merge(verify::routes())
         .merge(database::routes())
+        .merge(redis::routes())
         .with_state(api);
     let all = features
         .into_iter()

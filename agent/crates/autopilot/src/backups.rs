@@ -14,6 +14,7 @@ use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_http::retry::RetryPolicy;
+use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
 use basic_sql::{Database, Position};
@@ -27,6 +28,7 @@ use tracing::error;
 
 pub use contents::Contents;
 pub(crate) use contents::REDIS;
+use contents::Snapshot;
 use local::Local;
 pub(crate) use local::MARKER_FILE;
 use remote::Remote;
@@ -52,7 +54,7 @@ pub struct Backups {
     settings: OnceLock<watch::Receiver<Loaded>>,
     continuous: OnceLock<Arc<Continuous>>,
     is_witness: bool,
-    has_redis: OnceLock<()>,
+    redis: OnceLock<RedisNode>,
     history: watch::Sender<History>,
 }
 
@@ -125,7 +127,7 @@ impl Backups {
             settings: OnceLock::new(),
             continuous: OnceLock::new(),
             is_witness: config.node.is_witness(),
-            has_redis: OnceLock::new(),
+            redis: OnceLock::new(),
             history: watch::Sender::default(),
         })
     }
@@ -142,9 +144,9 @@ impl Backups {
         }
     }
 
-    /// Makes the backups say that they lack Redis.
-    pub fn omit_redis(&self) {
-        self.has_redis.get_or_init(|| ());
+    /// Adds Redis to the backups, if the node has it.
+    pub fn include_redis(&self, redis: RedisNode) {
+        self.redis.get_or_init(|| redis);
     }
 
     /// Adds the continuous backup to the reports and the findings.
@@ -257,7 +259,12 @@ impl Backups {
     async fn take(self: &Arc<Self>, local: &Arc<Local>) -> io::Result<()> {
         let ((rows, position), this, local) =
             (self.rows().await?, Arc::clone(self), Arc::clone(local));
-        spawn_blocking(move || local.store(this.contents(rows)?, position)).await?
+        let redis = self.snapshot().await;
+        spawn_blocking(move || local.store(this.contents(rows, redis)?, position)).await?
+    }
+
+    async fn snapshot(&self) -> Snapshot {
+        Some(self.redis.get()?.store()?.snapshot().await)
     }
 
     /// The database's backup, and the history to which it belongs.
@@ -270,11 +277,11 @@ impl Backups {
     }
 
     /// Blocks.
-    fn contents(&self, rows: Option<basic_sql::Backup>) -> io::Result<Contents> {
+    fn contents(&self, rows: Option<basic_sql::Backup>, redis: Snapshot) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.get().map(Directories::archive);
-        let mut contents = Contents::new(documents, rows, files.transpose()?, self.is_witness)
-            .without_redis(self.has_redis.get().is_some());
+        let mut contents =
+            Contents::new(documents, rows, files.transpose()?, self.is_witness).with_redis(redis);
         if let Some(loaded) = self.settings.get().map(|it| it.borrow().clone()) {
             contents.add_settings(&loaded);
         }

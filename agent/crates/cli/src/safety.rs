@@ -45,7 +45,7 @@ fn redis(status: &DatabaseStatus) -> String {
         names => names,
     };
     let (writer, standbys) = (shown(writer), shown(&standbys));
-    format!("redis: writer {writer}; in-sync standbys: {standbys}; not in backups\n")
+    format!("redis: writer {writer}; in-sync standbys: {standbys}\n")
 }
 
 fn redundancy(safety: &Safety) -> (Option<Colour>, String) {

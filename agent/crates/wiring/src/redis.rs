@@ -127,9 +127,9 @@ impl RedisNode {
         Some(DatabaseStatus::new(report, failover))
     }
 
-    /// Whether this node has `[redis]`.
-    pub fn is_configured(&self) -> bool {
-        self.redis.is_some()
+    /// `None` on a node without `[redis]`.
+    pub fn store(&self) -> Option<&Redis> {
+        self.redis.as_ref()
     }
 
     /// Waits until the app can use Redis.
@@ -197,7 +197,8 @@ impl Monitored for RedisNode {
     }
 }
 
-fn settings(own: &RedisConfig, node: &str) -> redis::Config {
+/// The store's settings for the named node.
+pub fn settings(own: &RedisConfig, node: &str) -> redis::Config {
     let (mut settings, own) = (redis::Config::default(), own.clone());
     (settings.node, settings.command) = (node.to_owned(), own.command.words().to_vec());
     (settings.host, settings.port) = (own.url.host, own.url.port);

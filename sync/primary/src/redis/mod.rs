@@ -11,7 +11,10 @@
 //! - `position`, `status`, `view`, `report`: what the nodes have, and what follows from it. No IO.
 //! - `session`, `server`, `reconciler`: run the server, observe it, and bring it to the view's goal.
 //! - `peers`, `relay`: the connections to other agents, and those of clients.
+//! - `client`, `snapshot`, `checks`: backups, restores, and what commands do without an agent.
 
+mod checks;
+mod client;
 mod peers;
 mod position;
 mod reconciler;
@@ -19,6 +22,7 @@ mod relay;
 mod report;
 mod server;
 mod session;
+mod snapshot;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -37,6 +41,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub use self::checks::check_snapshot;
 use self::status::Status;
 use self::view::{Access, View};
 use crate::relay::REMOTE_CLIENTS_MAX;

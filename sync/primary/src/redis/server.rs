@@ -20,7 +20,7 @@ use crate::tool::{self, Tool};
 
 const STORED_FILE: &str = "basic-agent.json";
 const SOCKET_FILE: &str = "basic-agent.sock";
-const SAVED_PREFIX: &str = "basic-agent-saved-";
+pub(super) const SAVED_PREFIX: &str = "basic-agent-saved-";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Clients and standbys reach the server only through the agents. A copy replaces its data only once it
@@ -232,7 +232,7 @@ fn has_log(directory: &Directory) -> Result<bool> {
 }
 
 /// The package's server keeps the package's configuration, with its password and limits.
-fn command(config: &Config) -> Result<(PathBuf, Vec<String>)> {
+pub(super) fn command(config: &Config) -> Result<(PathBuf, Vec<String>)> {
     let find = |names: &[&str]| {
         let next = "install Redis or Valkey, version 7 or later, or correct [redis] command";
         tool::find(names, None).map_err(|error| error.next(next))
@@ -249,7 +249,7 @@ fn command(config: &Config) -> Result<(PathBuf, Vec<String>)> {
     Ok((find(&["redis-server", "valkey-server"])?, Vec::new()))
 }
 
-fn password(config: &Config) -> Result<Option<String>> {
+pub(super) fn password(config: &Config) -> Result<Option<String>> {
     let Some(path) = &config.password_file else {
         return Ok(config.password.clone());
     };

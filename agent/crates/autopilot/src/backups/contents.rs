@@ -1,5 +1,6 @@
 //! Joins the parts of a backup into one stream.
 
+use std::fs::File;
 use std::io;
 use std::time::SystemTime;
 
@@ -17,11 +18,15 @@ const OMITTED_MAX: usize = 200;
 const SETTINGS_BYTES_MAX: usize = 1 << 20;
 pub(crate) const REDIS: &str = "the data in Redis";
 
-/// An unencrypted backup in progress: the database, the files, the notes, and then the documents.
+/// The snapshot of Redis, or why there is none. `None` on a node without `[redis]`.
+pub(super) type Snapshot = Option<Result<File, basic_sql::Error>>;
+
+/// An unencrypted backup in progress: the database, the files, Redis, the notes, and then the documents.
 pub struct Contents {
     documents: Backup,
     database: Option<basic_sql::Backup>,
     files: Option<Archive>,
+    redis: Option<File>,
     notes: BackupNotes,
     needs_notes: bool,
 }
@@ -42,6 +47,7 @@ impl Contents {
             documents,
             database,
             files,
+            redis: None,
             notes,
         }
     }
@@ -61,10 +67,13 @@ impl Contents {
         self.needs_notes = true;
     }
 
-    /// Says that the backup lacks the cluster's Redis, if there is one.
-    pub fn without_redis(mut self, has_redis: bool) -> Self {
-        (self.notes.omitted).extend(has_redis.then(|| REDIS.to_owned()));
-        self.needs_notes |= has_redis;
+    /// Adds the snapshot of Redis, or names the omission.
+    pub fn with_redis(mut self, snapshot: Snapshot) -> Self {
+        self.needs_notes |= snapshot.is_some();
+        match snapshot.transpose() {
+            Ok(file) => self.redis = file,
+            Err(error) => self.notes.omitted.push(format!("{REDIS}: {error}")),
+        }
         self
     }
 
@@ -89,6 +98,12 @@ impl Contents {
             omitted.extend(files.omitted);
             self.notes.directories = files.directories;
         }
+        if let Some(snapshot) = &mut self.redis
+            && let Some(bytes) = self.documents.attach_redis(snapshot)?
+        {
+            return Ok(Some(bytes));
+        }
+        self.redis = None;
         if std::mem::take(&mut self.needs_notes) {
             let more = omitted.split_off(omitted.len().min(OMITTED_MAX)).len();
             omitted.extend((more > 0).then(|| format!("{more} more items")));

@@ -125,9 +125,10 @@ impl Backups {
         let (this, taken) = (Arc::clone(self), Timestamp::now());
         let name = format!("{}-{}", self.about.node, taken.strftime(TIME_FORMAT));
         let (rows, position) = self.rows().await?;
+        let redis = self.snapshot().await;
         let summary = Summary::new(id, position, taken);
         repository
-            .upload(&name, summary, move || this.contents(rows))
+            .upload(&name, summary, move || this.contents(rows, redis))
             .await?;
         info!(name, "scheduled backup completed");
         let pruned = repository

@@ -146,6 +146,8 @@ impl Splitter {
     fn add(&mut self, frame: &Frame) -> io::Result<()> {
         let content = if frame.is_attachment() {
             frame.attachment()
+        } else if frame.has_redis() {
+            frame.redis()
         } else {
             frame.files()
         };

@@ -1,9 +1,10 @@
-//! Sends the database and the files of a backup to the agent.
+//! Sends the database, the files and Redis of a backup to the agent.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _};
 use std::path::Path;
 
+use basic_agent_api_types::restore::RedisRestored;
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
 use basic_agent_config::Printable;
 use basic_directories::FilesRestored;
@@ -41,6 +42,7 @@ pub(super) struct Uploads<'a> {
 pub(super) struct Report {
     pub(super) database: Option<basic_sql::Restored>,
     pub(super) files: Option<FilesRestored>,
+    pub(super) redis: Option<RedisRestored>,
     /// What was not restored, in words.
     pub(super) omitted: Vec<String>,
 }
@@ -68,6 +70,17 @@ impl Attachments<'_> {
         let target = Target::new("/v1/directories/restore");
         let target = target.parameter("overwrite", &overwrite.to_string());
         self.upload(target, Frame::files).await
+    }
+
+    pub(super) async fn redis(
+        &self,
+        all: bool,
+        delete_newer: bool,
+    ) -> Result<RedisRestored, CliError> {
+        let target = Target::new("/v1/redis/restore")
+            .parameter("delete_newer", &delete_newer.to_string())
+            .parameter("all", &all.to_string());
+        self.upload(target, Frame::redis).await
     }
 
     async fn upload<T: DeserializeOwned>(
@@ -99,6 +112,12 @@ impl Uploads<'_> {
     pub(super) async fn files(&self, archive: File) -> Result<FilesRestored, CliError> {
         let target = Target::new("/v1/directories/restore").parameter("overwrite", "true");
         self.send_file(target, archive).await
+    }
+
+    /// Saves and replaces the data in Redis.
+    pub(super) async fn redis(&self, snapshot: File) -> Result<RedisRestored, CliError> {
+        let target = Target::new("/v1/redis/restore").parameter("delete_newer", "true");
+        self.send_file(target, snapshot).await
     }
 
     async fn send_file<T: DeserializeOwned>(
@@ -170,6 +189,17 @@ impl Report {
         self.files = Some(files);
     }
 
+    pub(super) fn note_redis(&mut self, redis: RedisRestored, output: &mut Output) {
+        output.remark(format_args!("Redis: {} keys restored", redis.keys));
+        if let Some(path) = &redis.saved {
+            output.remark(format_args!(
+                "the previous data in Redis was saved to {}",
+                Printable::plain(&path.to_string_lossy())
+            ));
+        }
+        self.redis = Some(redis);
+    }
+
     /// Prints it together with the result for the documents.
     pub(super) fn print(&self, documents: Summary, output: &mut Output) -> Result<(), CliError> {
         match documents {
@@ -180,6 +210,9 @@ impl Report {
                 }
                 if let Some(files) = &self.files {
                     body["directories"] = json!(files);
+                }
+                if let Some(redis) = &self.redis {
+                    body["redis"] = json!(redis);
                 }
                 if !self.omitted.is_empty() {
                     body["omitted"] = json!(self.omitted);

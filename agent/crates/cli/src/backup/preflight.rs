@@ -1,6 +1,7 @@
 //! Checks that a cluster can take a backup, before a restore changes anything.
 
 use basic_agent_api_types::data::Collections;
+use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
 use basic_directories::{DirectoryReport, DirectoryStatus};
 
@@ -46,6 +47,14 @@ impl Receiver {
             status,
             directories,
         })
+    }
+
+    pub(super) async fn has_redis(client: &Client) -> Result<bool, CliError> {
+        match client.get(Target::new("/v1/safety")).await {
+            // It is older than that route.
+            Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Ok(false),
+            response => Ok(response?.json::<Safety>()?.redis.is_some()),
+        }
     }
 
     /// Fails if the backup has a directory that this node lacks.

@@ -74,14 +74,9 @@ impl Rebuilt {
         let Some(archive) = self.files else {
             return Ok(());
         };
-        let agent = ClientArgs {
-            api: Some(api.to_string()),
-            config: None,
-            credentials: Default::default(),
-        };
         let uploads = Uploads {
             words: &Attribution::default(),
-            client: &Client::new(agent.api(&Environment::default())?),
+            client: &client_at(api)?,
         };
         let files = uploads.files(archive).await?;
         let has_failed = files.failed > 0;
@@ -91,4 +86,14 @@ impl Rebuilt {
             false => Ok(()),
         }
     }
+}
+
+/// A client of the temporary agent.
+pub(super) fn client_at(api: SocketAddr) -> Result<Client, CliError> {
+    let agent = ClientArgs {
+        api: Some(api.to_string()),
+        config: None,
+        credentials: Default::default(),
+    };
+    Ok(Client::new(agent.api(&Environment::default())?))
 }

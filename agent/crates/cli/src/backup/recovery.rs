@@ -3,9 +3,11 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
 use basic_agent_autopilot::continuous::{Location, Storage};
 use basic_agent_autopilot::offsite::Repository;
 use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
@@ -19,6 +21,8 @@ use jiff::{SignedDuration, Timestamp};
 use tempfile::TempDir;
 use toml_edit::{DocumentMut, value};
 
+use super::attachments::{Report, Uploads};
+use super::rebuild::client_at;
 use super::recovery_key::RecoveryKey;
 use super::source::Source;
 use super::storage::{newest, split_name, unusable, url};
@@ -58,7 +62,7 @@ pub(crate) struct Recovery {
     /// The time to restore from the continuous backup, instead of the backup's database and files.
     pub(crate) moment: Option<Timestamp>,
     pub(super) offsite: OffsiteConfig,
-    /// Private. It has the key, the credentials, and the backup's documents.
+    /// Private. It has the key, the credentials, and the backup's documents and Redis.
     pub(super) scratch: TempDir,
 }
 
@@ -126,6 +130,32 @@ impl Recovery {
         }
     }
 
+    /// Restores the backup's snapshot of Redis, unless one of [`Recovery::restores`] has.
+    pub(crate) async fn restore_redis(
+        &self,
+        api: SocketAddr,
+        is_shared: bool,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let snapshot = File::open(self.snapshot()).map_err(unusable)?;
+        if self.moment.is_none() && !is_shared || snapshot.metadata().map_err(unusable)?.len() == 0
+        {
+            return Ok(());
+        }
+        let uploads = Uploads {
+            words: &Attribution::default(),
+            client: &client_at(api)?,
+        };
+        Report::default().note_redis(uploads.redis(snapshot).await?, output);
+        if self.moment.is_some() {
+            output.remark(format_args!(
+                "Redis is as of the scheduled backup {}, because the continuous backup does not have it",
+                self.backup.display()
+            ));
+        }
+        Ok(())
+    }
+
     /// Fails if a cluster still stores its log there.
     pub(crate) async fn require_silence(&self) -> Result<(), CliError> {
         let before = self.newest_moment().await?;
@@ -158,7 +188,12 @@ impl Recovery {
         self.scratch.path().join("documents.backup")
     }
 
-    /// Chooses the backup, and copies it without its database and files.
+    /// Empty if the backup has no Redis.
+    fn snapshot(&self) -> PathBuf {
+        self.scratch.path().join("redis.rdb")
+    }
+
+    /// Chooses the backup, and copies its documents and its snapshot of Redis.
     async fn read_documents(&mut self, named: Option<String>) -> Result<Survey, CliError> {
         let mut file = self.scratch.path().join("download");
         match &self.location {
@@ -185,10 +220,13 @@ impl Recovery {
         };
         let mut copy = File::create(&path).map_err(unwritable)?;
         copy.write_all(&sealer.header()).map_err(unwritable)?;
+        let mut snapshot = File::create(self.snapshot()).map_err(unwritable)?;
         let source = Source::open(&file, Some(&key::read(&self.key_file())?))?;
         Ok(source.survey(true, |piece, _| {
             if Frame::is_app_data(piece.frame.packed()) {
                 return Ok(());
+            } else if let Some(chunk) = piece.frame.redis().map_err(ArchiveError::Stream)? {
+                return snapshot.write_all(&chunk).map_err(unwritable);
             }
             let frame = sealer.frame(piece.frame.kind, piece.frame.packed());
             (copy.write_all(&frame.map_err(ArchiveError::Stream)?)).map_err(unwritable)

@@ -155,7 +155,7 @@ impl Restore {
             client,
         };
         let mut report = Report::default();
-        if self.all || survey.database || survey.directories {
+        if self.all || survey.database || survey.directories || survey.redis {
             report = self.restore_app(&survey, &attachments, output).await?;
         }
         let skipped = NEVER_RESTORED.iter().filter(|_| self.all || self.as_new);
@@ -192,7 +192,7 @@ impl Restore {
         }
     }
 
-    /// Checks the cluster, and restores the database and the files.
+    /// Checks the cluster, and restores the database, Redis and the files.
     async fn restore_app(
         &self,
         survey: &Survey,
@@ -211,8 +211,8 @@ impl Restore {
             report.omitted.push(what.to_owned());
         }
         let overwrites = self.all || self.as_new;
+        let deletes = self.delete_newer || (self.all && self.force);
         if survey.database && overwrites {
-            let deletes = self.delete_newer || (self.all && self.force);
             report.note_database(attachments.database(self.all, deletes).await?, output);
         } else if survey.database {
             // A merge fills an empty database, and does not fail for any other.
@@ -228,6 +228,14 @@ impl Restore {
                 Ok(restored) => report.note_database(restored, output),
                 Err(cause) => report.omitted.push(format!("the database: {cause}")),
             }
+        }
+        if survey.redis && !overwrites {
+            let what = "the data in Redis, which is not merged; --as-new restores it";
+            report.omitted.push(what.to_owned());
+        } else if survey.redis && !Receiver::has_redis(attachments.client).await? {
+            (report.omitted).push("the data in Redis: this node has no [redis]".to_owned());
+        } else if survey.redis {
+            report.note_redis(attachments.redis(self.all, deletes).await?, output);
         }
         if survey.directories && receiver.directories.is_empty() {
             (report.omitted).push("the files: this node has no directories".to_owned());
@@ -329,7 +337,12 @@ impl Restore {
                 Printable::plain(&survey.manifest.cluster)
             ));
         }
-        if taken_in == 0 && superseded == 0 && !survey.directories && report.database.is_none() {
+        if taken_in == 0
+            && superseded == 0
+            && !survey.directories
+            && report.database.is_none()
+            && report.redis.is_none()
+        {
             output.remark(
                 "nothing was changed; --as-new overwrites the current data with the backup",
             );

@@ -31,6 +31,8 @@ pub(super) struct Survey {
     pub(super) database: bool,
     /// It holds the files of replicated directories.
     pub(super) directories: bool,
+    /// It holds a snapshot of Redis.
+    pub(super) redis: bool,
     pub(super) notes: BackupNotes,
     /// The ids of the cluster keys that decrypt its secret files.
     pub(super) keys: BTreeSet<String>,
@@ -51,6 +53,7 @@ impl Survey {
         self.frames += 1;
         self.database |= piece.frame.is_attachment();
         self.directories |= piece.frame.has_files();
+        self.redis |= piece.frame.has_redis();
         if let Ok(Some(notes)) = piece.frame.notes() {
             self.notes = serde_json::from_slice(&notes).unwrap_or_default();
         }
@@ -83,6 +86,7 @@ impl Survey {
             writes, deletions, ..
         } = self.totals;
         let seal = if self.encrypted { ", encrypted" } else { "" };
+        let redis = if self.redis { ", Redis" } else { "" };
         let rows = match (self.database, self.directories) {
             (true, true) => ", the database and the directories",
             (true, false) => " and the database",
@@ -90,7 +94,7 @@ impl Survey {
             (false, false) => "",
         };
         format!(
-            "{}: {writes} writes ({deletions} deletions){rows} of cluster {} as of {}, read from {}; {}{seal}",
+            "{}: {writes} writes ({deletions} deletions){redis}{rows} of cluster {} as of {}, read from {}; {}{seal}",
             Printable::plain(file),
             Printable::plain(&self.manifest.cluster),
             moment(self.totals.ended_ms),
@@ -118,6 +122,7 @@ impl Survey {
             "encrypted": self.encrypted,
             "database": self.database,
             "directories": self.directories,
+            "redis": self.redis,
             "omitted": self.notes.omitted,
             "collections": self.collections,
         })

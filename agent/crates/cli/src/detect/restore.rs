@@ -25,7 +25,7 @@ use crate::output::Output;
 use crate::setup::{NewNode, quoted};
 use crate::{block_on, doctor};
 
-const KEPT_TABLES: [&str; 5] = ["node", "peer", "app", "database", "collections"];
+const KEPT_TABLES: [&str; 6] = ["node", "peer", "app", "database", "redis", "collections"];
 const KEPT_APP_KEYS: [&str; 3] = ["directories", "ignore", "run_on"];
 /// Without them in its directory, PostgreSQL takes the distribution's.
 const POSTGRES_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
@@ -53,6 +53,10 @@ pub(super) fn run(
     let server = config.database.primary().map(|it| &it.data_dir);
     let previous = server.map(|it| set_aside(it, &time, undo, output));
     let previous = previous.transpose()?.flatten();
+    let redis = &node.loaded.application().redis;
+    if let Some(redis) = redis {
+        set_aside(&redis.data_dir, &time, undo, output)?;
+    }
 
     let rebuilt = block_on(recovery.rebuild(config, output))?;
     let is_rebuilt = rebuilt.is_some();
@@ -60,8 +64,12 @@ pub(super) fn run(
     if let Some(rebuilt) = rebuilt {
         block_on(rebuilt.restore_files(loader.api, output))?;
     }
-    for arguments in recovery.restores(config.database.topology == Topology::Shared, is_rebuilt) {
+    let is_shared = config.database.topology == Topology::Shared;
+    for arguments in recovery.restores(is_shared, is_rebuilt) {
         loader.restore(node, &arguments)?;
+    }
+    if redis.is_some() {
+        block_on(recovery.restore_redis(loader.api, is_shared, output))?;
     }
     loader.stop()?;
     if let Some((server, previous)) = server.zip(previous)

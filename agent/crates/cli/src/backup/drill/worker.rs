@@ -99,7 +99,15 @@ impl Worker {
             self.private.join("database"),
             tempfile::tempfile_in(&self.private)?,
         );
-        let survey = self.unpack(source, &File::create_new(&database)?, &files)?;
+        let redis = self.private.join("redis.rdb");
+        let survey = self.unpack(
+            source,
+            [
+                &File::create_new(&database)?,
+                &files,
+                &File::create_new(&redis)?,
+            ],
+        )?;
         if path == download {
             fs::remove_file(download)?;
         }
@@ -110,6 +118,11 @@ impl Worker {
             self.files(&mut files)?;
         }
         drop(files);
+        if survey.redis {
+            let checked = basic_primary::redis::check_snapshot(&redis).await?;
+            self.checked.push(format!("Redis: {checked}"));
+            fs::remove_file(redis)?;
+        }
         self.database(survey.database.then_some(&database)).await?;
         self.omitted(&survey.notes.omitted);
         Ok(())
@@ -140,13 +153,18 @@ impl Worker {
         Ok(())
     }
 
-    /// Verifies every frame, loads the documents, and writes the two other parts.
-    fn unpack(&self, mut source: Source, mut database: &File, mut files: &File) -> Result<Survey> {
+    /// Verifies every frame, loads the documents, and writes the other parts.
+    fn unpack(
+        &self,
+        mut source: Source,
+        [mut database, mut files, mut redis]: [&File; 3],
+    ) -> Result<Survey> {
         let (mut survey, mut documents) = (Survey::default(), Scratch::new(&self.private)?);
         while let Some(piece) = source.next_piece()? {
             survey.note(&piece);
             database.write_all(&piece.frame.attachment()?.unwrap_or_default())?;
             files.write_all(&piece.frame.files()?.unwrap_or_default())?;
+            redis.write_all(&piece.frame.redis()?.unwrap_or_default())?;
             if let Item::Writes(writes) = &piece.item {
                 documents.take_in(writes)?;
             }
