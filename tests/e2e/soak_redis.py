@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 import signal
+import socket
 import sys
 import time
 from collections import Counter
@@ -20,6 +21,8 @@ from hosts import Hosts
 from managed import ManagedHost, kill_host, lose_power
 from stores import TOPOLOGIES, stack_of
 from support import parallel, repeating, request, wait, wait_no_findings
+from test_dashboard import browser, ui  # noqa: F401
+from test_redis import agents, restore  # noqa: F401
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
 
@@ -387,3 +390,60 @@ def test_django_sessions_and_rq_jobs_survive_the_writers_host(bare, directory):
             name if index % 2 else "nobody"
         )
     wait(lambda: sorted(path.name for path in done.iterdir()) == sorted(names))
+
+
+@pytest.mark.parametrize("diskless", ["yes", "no"])
+def test_a_lost_node_returns_with_its_redis(agents, directory, diskless):  # noqa: F811
+    node, store, key = agents[0], directory / "backups", directory / "backup.key"
+    key.touch(0o600)
+    key.write_text("k" * 32)
+    add_redis([node], "--repl-diskless-sync", diskless, password="secret")
+    node.settings["backup"] = {"dir": str(store), "key_file": str(key), "interval": "2s"}
+    agents.start(nodes=1)
+    node.redis("EVAL", "for n = 1, 50000 do redis.call('SET', n, redis.sha1hex(n)) end", 0)
+    known = set(store.glob("*.backup"))
+    wait(lambda: len(set(store.glob("*.backup")) - known) >= 2)
+    assert "Redis: " in wait(node.cli, "backup drill")
+    backup = shutil.copy(max(store.glob("*.backup")), directory / "copy")
+    node.redis("FLUSHALL")
+    began = time.monotonic()
+    assert "Redis: 50000 keys restored" in restore(node, "--all", "--key-file", key, backup)
+    print(f"restored in {time.monotonic() - began:.1f} s")
+
+    node.agent.kill(signal.SIGTERM)
+    node.config.unlink()
+    for lost in (node.data, node.redis.directory):
+        shutil.rmtree(lost)
+    own = f"--id n9 --peer-listen 127.0.0.1:{node.peer} --data-dir {node.data}"
+    node.cli(f"init {own} --yes --key-file {key} --recover", backup)
+    node.agent.start(node.binary, "run", "--config", node.config)
+    assert wait(node.redis, "DBSIZE") == 50000
+
+
+def test_doctor_names_what_keeps_redis_from_starting(agents, directory):  # noqa: F811
+    node = agents[0]
+    add_redis([node])
+    settings = dict(node.settings["redis"])
+    (directory / "file").touch()
+    for changed, cause in [
+        ({"command": ["/nowhere/redis-server"]}, "/nowhere/redis-server was not found"),
+        ({"data_dir": str(directory / "file")}, "cannot write in"),
+        ({}, f"127.0.0.1:{node.redis.port} is held by"),
+    ]:
+        node.settings["redis"] = settings | changed
+        node.write_config()
+        with socket.create_server(("127.0.0.1", node.redis.port)):
+            assert cause in node.cli("doctor", code=1)
+
+
+def test_the_dashboard_shows_the_writer_and_the_standbys(agents, ui):  # noqa: F811
+    add_redis(agents)
+    agents.start()
+    writer, *others = roles(agents)
+    names = ", ".join(writer.redis.status()["failover"]["standbys"])
+    ui.open(others[0])
+    ui.sees(f"Redis writer{writer.name}In-sync standbys: {names}")
+    ui.inspect("redis")
+    ui.button("中文").click()
+    ui.sees(f"Redis 写入节点{writer.name}同步备节点：{names}")
+    ui.inspect("redis-zh")

@@ -106,10 +106,12 @@ def test_a_backup_brings_redis_back(agents, directory):
     writer.redis("MSET", "session", "mallory", "newer", 1)
     assert "Redis already has data" in standby.cli("restore --all", backup, code=1)
     assert "not restored: the data in Redis" in restore(standby, backup)
-    assert request(standby.api, "/v1/redis/restore?delete_newer=true", "REDIS0010").status == 400
+    kind = {"Content-Type": "application/vnd.basic-agent.backup"}
+    truncated = request(standby.api, "/v1/redis/restore?delete_newer=true", "REDIS0010", kind)
+    assert "cannot load the snapshot" in truncated.text
     assert writer.redis("GET", "session") == "mallory"
     assert "Redis: 1003 keys restored" in restore(standby, "--as-new", backup)
-    (saved,) = standby.redis.directory.glob("*.rdb")
+    (saved,) = standby.redis.directory.glob("basic-agent-*.rdb")
     assert saved.name.startswith("basic-agent-saved-") and b"mallory" in saved.read_bytes()
     assert writer.redis("MGET", "session", "newer") == ["alice", "1"]
 

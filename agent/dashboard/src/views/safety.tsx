@@ -23,6 +23,12 @@ interface Report {
     error: string | null;
   } | null;
   drill_is_overdue: boolean;
+  redis?: RedisStatus | null;
+}
+
+interface RedisStatus {
+  writer: string | null;
+  failover: { standbys: string[] };
 }
 
 /** Beyond this age of the newest restorable moment, the agents warn too. */
@@ -93,8 +99,25 @@ export function Safety() {
             <dd>{report.writer_changed ? <Time at={report.writer_changed} /> : t("None recorded")}</dd>
           </div>
         )}
+        {report.redis && <Redis {...report.redis} />}
       </dl>
     </Card>
+  );
+}
+
+function Redis({ writer, failover: { standbys } }: RedisStatus) {
+  return (
+    <div>
+      <dt>{t("Redis writer")}</dt>
+      <dd>
+        <Figure bad={!writer} warn={!standbys.length}>
+          {writer ? visible(writer) : t("None")}
+        </Figure>
+        <small>
+          {standbys.length ? t("In-sync standbys: {0}", visible(standbys.join(", "))) : t("No in-sync standby")}
+        </small>
+      </dd>
+    </div>
   );
 }
 

@@ -2,7 +2,7 @@
 //!
 //! It takes the same input as `run` and produces a [`Report`] with a verdict, evidence and a next step for each
 //! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app and its
-//! unreplicated state, the seeds and advertised address (over TLS), peer clocks, the disk, process limits, the hook command, the access
+//! unreplicated state, Redis, the seeds and advertised address (over TLS), peer clocks, the disk, process limits, the hook command, the access
 //! log, the proxy's certificate, and conflicts with another agent.
 //!
 //! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
@@ -24,6 +24,7 @@ mod holder;
 mod hooks;
 mod limits;
 mod ports;
+mod redis;
 mod removal;
 mod report;
 mod running;
@@ -134,7 +135,11 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     // them again.
     let ports = limited(
         "ports",
-        ports::examine(&subject, application.https.http_listen),
+        ports::examine(
+            &subject,
+            application.https.http_listen,
+            application.redis.as_ref(),
+        ),
     )
     .await;
     let (data, disk, app, state, database, seeds, advertised) = tokio::join!(
@@ -148,6 +153,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     );
     let rest = [ports, data, disk, app, state, database, seeds, advertised];
     checks.extend(rest.into_iter().flatten());
+    checks.extend(limited("Redis", redis::examine(application.redis.as_ref())).await);
     checks.push(clocks::examine(&subject));
     checks.push(limits::examine(&subject));
     checks.extend(hooks::examine(&subject));
@@ -166,7 +172,7 @@ pub(crate) async fn examine_setup(config: Config, http_listen: Option<SocketAddr
         connector: None,
         config,
     };
-    let mut checks = limited("ports", ports::examine(&subject, http_listen)).await;
+    let mut checks = limited("ports", ports::examine(&subject, http_listen, None)).await;
     checks.extend(limited("database", database::examine(&subject)).await);
     if subject.config.launch.command.words().is_empty() {
         // The app may be started later.

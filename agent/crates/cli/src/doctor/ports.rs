@@ -3,6 +3,8 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
+use basic_agent_config::RedisConfig;
+
 use super::holder::{Half, Holder};
 use super::report::Check;
 use super::{Subject, blocking};
@@ -23,7 +25,11 @@ enum Found {
 }
 
 /// Tries each port for a moment.
-pub(super) async fn examine(subject: &Subject, http_listen: Option<SocketAddr>) -> Vec<Check> {
+pub(super) async fn examine(
+    subject: &Subject,
+    http_listen: Option<SocketAddr>,
+    redis: Option<&RedisConfig>,
+) -> Vec<Check> {
     let config = &subject.config;
     let port = |name, key, address, half| Port {
         name,
@@ -58,7 +64,16 @@ pub(super) async fn examine(subject: &Subject, http_listen: Option<SocketAddr>) 
         .map(|address| port("probe port", "[api] probe_listen", address, Half::Tcp));
     let http =
         http_listen.map(|address| port("HTTP port", "[proxy] http_listen", address, Half::Tcp));
-    let ports = ports.into_iter().chain(probes).chain(http);
+    let redis = redis.map(|RedisConfig { url, .. }| {
+        let host = url.host.parse().unwrap_or([127, 0, 0, 1].into());
+        port(
+            "Redis port",
+            "[redis] url",
+            SocketAddr::new(host, url.port),
+            Half::Tcp,
+        )
+    });
+    let ports = ports.into_iter().chain(probes).chain(http).chain(redis);
     let tried: Vec<_> = blocking(move || ports.map(|port| (try_port(&port), port)).collect()).await;
     let own = subject.own_agent().is_some() || matches!(subject.at_api, super::AtApi::Denied);
     let checks = tried
