@@ -99,10 +99,20 @@ impl Service {
         {
             writable.insert(nearest(path.parent().unwrap_or(path))?);
         }
+        let mut runtime = None;
         if let Some(redis) = &application.redis {
             writable.insert(nearest(&redis.data_dir)?);
             if let Some(directory) = redis.socket.as_deref().and_then(Path::parent) {
-                writable.insert(nearest(directory)?);
+                // The package's unit deletes its directory when it stops, and nothing creates it at boot.
+                let is_packaged = |name: &&str| {
+                    ["/run", "/var/run"]
+                        .iter()
+                        .any(|it| directory == Path::new(it).join(name))
+                };
+                runtime = ["redis", "valkey"].into_iter().find(is_packaged);
+                if runtime.is_none() {
+                    writable.insert(nearest(directory)?);
+                }
             }
         }
         for path in application
@@ -132,6 +142,9 @@ impl Service {
         );
         if user == "root" {
             drop_in += &format!("CapabilityBoundingSet={ROOT_CAPABILITIES}\nProtectProc=default\n");
+        }
+        if let Some(name) = runtime {
+            drop_in += &format!("RuntimeDirectory={name}\n");
         }
         // Each path becomes a mount point, and files cannot be renamed from one to another.
         let is_outermost = |path: &&PathBuf| {

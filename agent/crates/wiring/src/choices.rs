@@ -39,7 +39,7 @@ pub struct Choices {
     pub digests: BTreeMap<PathBuf, String>,
     /// The [`identity`] of each replicated directory and database.
     pub identities: Vec<String>,
-    /// The content of the [`named_files`], by their paths in the settings. A joining node gets only those of `[backup]`.
+    /// The content of the [`named_files`], by their paths in the settings. A joining node gets only those of `[backup]` and `[redis]`.
     pub files: BTreeMap<String, String>,
     /// The cluster's keys, as in the data directory. Only a backup has them.
     pub keys: Option<String>,
@@ -50,7 +50,9 @@ pub fn serve(rpc: &Rpc, settings: watch::Receiver<Loaded>) {
     rpc.handle(METHOD, move |()| {
         let loaded = settings.borrow().clone();
         async move {
-            let read = spawn_blocking(move || read(&loaded, |table| table == "backup")).await;
+            let read =
+                spawn_blocking(move || read(&loaded, |table| matches!(table, "backup" | "redis")))
+                    .await;
             let read = read.map_err(io::Error::from).and_then(|read| read);
             read.map_err(|error| error.to_string())
         }
@@ -107,7 +109,12 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     let installation = Installation::read(&config.node.data_dir)?;
     let files = installation.configuration.iter();
     let database = crate::primary::settings(config, "").map(|primary| primary.data_dir);
-    let data = application.directories.values().chain(&database);
+    let redis = application.redis.iter().map(|it| &it.data_dir);
+    let data = application
+        .directories
+        .values()
+        .chain(&database)
+        .chain(redis);
     let settings = loaded.to_file();
     // The parser's message would quote the text.
     let invalid = |_| io::Error::other("the settings cannot be written as a file");

@@ -168,6 +168,8 @@ impl Chores {
         if let Some(recovery) = request.recovery() {
             let server = node.loaded.config.database.primary().into_iter();
             steps.extend(server.map(|it| format!("set {} aside", it.data_dir.display())));
+            let redis = node.loaded.application().redis.iter();
+            steps.extend(redis.map(|it| format!("set {} aside", it.data_dir.display())));
             steps.push(format!("restore {}", recovery.backup.display()));
             let moment = recovery.moment.iter();
             steps.extend(moment.map(|it| format!("take the database and the files as of {it}")));
@@ -283,6 +285,9 @@ impl Chores {
                 stop(&process, &mut self.undo)?;
             }
         }
+        if let Some(redis) = &self.plan.redis {
+            redis.save(&mut self.undo)?;
+        }
         for (unit, is_required) in servers {
             units::mask(unit, is_required, &mut self.undo)?;
         }
@@ -336,6 +341,9 @@ impl Chores {
         }
         if !app.is_empty() {
             output.remark(format_args!("  systemctl disable --now {app}"));
+        }
+        if self.plan.redis.is_some() {
+            output.remark("  redis-cli SAVE    # with its port and password, if Redis does not save when it stops");
         }
         if !server.is_empty() {
             output.remark(format_args!(

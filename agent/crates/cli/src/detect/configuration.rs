@@ -143,6 +143,15 @@ impl Configuration {
         self.entries.iter().filter_map(url).collect()
     }
 
+    /// The URLs of Redis servers, without their options.
+    pub(super) fn redis_urls(&self) -> impl Iterator<Item = &str> {
+        let urls = self
+            .entries
+            .iter()
+            .filter_map(|(_, value)| value.split('?').next());
+        urls.filter(|url| url.starts_with("redis://") || url.starts_with("valkey://"))
+    }
+
     /// Whether a value is the name of this database.
     pub(super) fn names_database(&self, name: &str) -> bool {
         self.entries.iter().any(|(_, value)| value == name)

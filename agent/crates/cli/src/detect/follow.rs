@@ -21,9 +21,9 @@ use super::launch::{self, ENVIRONMENT_FILE};
 use super::observe::Observed;
 use super::plan::{Plan, as_text};
 use super::server::{LocalServer, PASSWORD_FILE};
-use super::{DetectError, Request, Result, not_inspected, refuse, units};
+use super::{DetectError, Request, Result, not_inspected, redis, refuse, units};
 
-const SHARED_TABLES: [&str; 5] = ["app", "database", "proxy", "routes", "jobs"];
+const SHARED_TABLES: [&str; 6] = ["app", "database", "redis", "proxy", "routes", "jobs"];
 const OWN_KEYS: [(&str, &str); 2] = [("app", "advertise"), ("app", "weight")];
 const LAUNCH_KEYS: [&str; 4] = ["unit", "command", "working_dir", "environment_file"];
 const AS_CLUSTER: &str = "as in the cluster";
@@ -41,17 +41,6 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     }
     copy_settings(&mut plan, choices, request.recovery().is_some())?;
     copy_files(&mut plan, choices)?;
-    let theirs = choices.settings.parse::<DocumentMut>().unwrap_or_default();
-    if theirs
-        .get("redis")
-        .is_some_and(|it| it.get("url").is_some())
-        && !request.has("redis.url")
-    {
-        return Err(refuse(
-            "the cluster replicates Redis, which --detect does not take over",
-            "stop and mask this host's Redis service, and add --set redis.url=URL --set redis.data_dir=DIR",
-        ));
-    }
     let client = request.client(plan.get("app", "url"))?;
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
     let observed = match Observed::of(&client, unit.as_deref()) {
@@ -75,6 +64,7 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     follow_launch(&mut plan, request, observed.as_ref(), unit)?;
     follow_directories(&mut plan, &paths)?;
     follow_database(&mut plan, request, observed.as_ref(), &paths)?;
+    redis::follow(&mut plan, request, AS_CLUSTER)?;
     check_data_is_own(&plan, request, choices)?;
     plan.found_placement(AS_CLUSTER);
     for (file, digest) in &choices.digests {
@@ -373,14 +363,20 @@ fn check_data_is_own(plan: &Plan, request: &Request, choices: &Choices) -> Resul
         Some(listed) => listed.map(PathBuf::from).collect(),
         None => Vec::from_iter(directories(plan).into_iter().map(|(_, path)| path)),
     };
-    for path in directories.into_iter().chain(database.map(PathBuf::from)) {
+    let redis = request
+        .value("redis.data_dir")
+        .or(plan.get("redis", "data_dir"));
+    for path in directories
+        .into_iter()
+        .chain(database.into_iter().chain(redis).map(PathBuf::from))
+    {
         if is_on_network(&path)
             || choices::identity(&path).is_some_and(|own| choices.identities.contains(&own))
         {
             let what = format!("{} is, or may be, another node's too", path.display());
             return Err(refuse(
                 what,
-                "give this node paths of its own with --directory NAME=PATH, --database and --database-dir",
+                "give this node paths of its own with --directory NAME=PATH, --database, --database-dir and --set redis.data_dir",
             ));
         }
     }

@@ -3,7 +3,7 @@
 //! Nothing changes until the [`Plan`] is confirmed, and what changes afterwards is undone unless the set-up succeeds.
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
-//! - `health`, `launch`, `database`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
+//! - `health`, `launch`, `database`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `plan`: what was decided, and why.
 //! - `chores`, `units`, `restore`, `verify`, `undo`: carry it out.
@@ -20,6 +20,7 @@ mod launch;
 mod observe;
 mod plan;
 mod recipe;
+mod redis;
 mod restore;
 mod server;
 mod undo;
@@ -31,7 +32,6 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
 use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::service::Service;
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 
@@ -105,6 +105,9 @@ pub(super) fn prepare(
     flags.retain(|it| {
         it.flag != "--database" || it.value != NO_DATABASE && !is_completed(&it.value)
     });
+    flags.retain(|it| {
+        it.flag != SET || it.value.strip_prefix("redis.url=") != Some(redis::NO_REDIS)
+    });
     let node = NewNode::plan_from(
         request.file.clone(),
         Some(&plan.settings.to_string()),
@@ -138,7 +141,11 @@ fn first_node(request: &Request) -> Result<Plan> {
         );
     }
     health::decide(&mut plan, request, &client, &recipe)?;
-    decide_placement(&mut plan, request, &recipe, observed.as_ref());
+    let has_redis = match &observed {
+        Some(observed) => redis::decide(&mut plan, request, observed)?,
+        None => false,
+    };
+    decide_placement(&mut plan, request, &recipe, observed.as_ref(), has_redis);
     database::decide(&mut plan, request, observed.as_ref())?;
     if let Some(observed) = &observed {
         directories::decide(&mut plan, request, observed, &recipe)?;
@@ -153,12 +160,8 @@ fn decide_placement(
     request: &Request,
     recipe: &Recipe,
     observed: Option<&Observed>,
+    has_redis: bool,
 ) {
-    let mut connections = observed.iter().flat_map(|it| &it.usage.connections);
-    let has_redis = connections.any(|it| it.is_local && it.service == Service::Redis);
-    if has_redis && !request.has("redis.url") {
-        plan.note("the app's Redis is not replicated, so a failover loses its data. To replicate it, stop its service afterwards, and set [redis] url and data_dir on every node");
-    }
     let has_sqlite = observed
         .is_some_and(|it| !it.files.databases.is_empty() || !it.files.idle_databases.is_empty());
     let (run_on, why) = match (request.value("app.run_on"), recipe.runs_on_all()) {

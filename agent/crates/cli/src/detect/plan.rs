@@ -10,6 +10,7 @@ use toml_edit::{DocumentMut, Table, Value, table, value};
 
 use super::account::NewAccount;
 use super::observe::Observed;
+use super::redis::LocalRedis;
 use super::{Request, Result, about, refuse};
 use crate::output::{Output, shown};
 use crate::setup::DATA_DIR_DEFAULT;
@@ -23,7 +24,8 @@ pub(super) struct Plan {
     pub(super) secrets: Vec<(PathBuf, String)>,
     pub(super) installation: Installation,
     pub(super) account: Option<NewAccount>,
-    /// The units of the database server that the agent runs from now on.
+    pub(super) redis: Option<LocalRedis>,
+    /// The units of the database server and of Redis, which the agent runs from now on.
     pub(super) server_units: Vec<String>,
     /// Processes without a unit that the agent launches from now on, in the order in which they stop.
     pub(super) processes: Vec<Process>,
@@ -60,6 +62,7 @@ impl Plan {
             secrets: Vec::new(),
             installation: Installation::default(),
             account: None,
+            redis: None,
             server_units: Vec::new(),
             processes: Vec::new(),
             in_unit: None,

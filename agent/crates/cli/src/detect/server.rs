@@ -200,7 +200,7 @@ impl LocalServer {
         let unit = launch::unit_of(process);
         plan.processes
             .extend(unit.is_none().then(|| process.clone()));
-        plan.server_units = units::of_server(&data_dir, unit);
+        plan.server_units.extend(units::of_server(&data_dir, unit));
         Ok(())
     }
 

@@ -121,6 +121,8 @@ pub(super) fn mask(unit: &str, is_required: bool, undo: &mut Undo) -> Result<()>
         for name in names
             .split_whitespace()
             .filter(|name| *name != unit)
+            // An alias that `enable` has made cannot be masked, and follows its unit.
+            .filter(|name| !Path::new("/etc/systemd/system").join(name).is_symlink())
             .chain([unit])
         {
             undo.push(line(&["systemctl", "unmask", "--quiet", "--", name]))?;

@@ -1,0 +1,320 @@
+//! A Redis or Valkey server on this host: its settings, its password, and its unit.
+//!
+//! The server overwrites its command line, so only one that a systemd unit starts can be taken over.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Config, RedisConfig, SET, Sources};
+use basic_agent_inspect::service::{Server, Service};
+use basic_agent_inspect::sockets::{self, Address};
+use basic_agent_wiring::redis::settings;
+use basic_primary::redis;
+use toml_edit::Array;
+
+use super::observe::Observed;
+use super::plan::Plan;
+use super::undo::Undo;
+use super::{DetectError, Request, Result, launch, refuse, units};
+use crate::block_on;
+use crate::setup::{flag, quoted};
+
+/// The value of `--set redis.url` that leaves the app's Redis alone.
+pub(super) const NO_REDIS: &str = "none";
+const PASSWORD_FILE: &str = "redis.password";
+const VERSION_MIN: u32 = 7;
+
+/// A running server that the agent can take over.
+pub(super) struct LocalRedis {
+    /// With the login that it accepts.
+    access: redis::Config,
+    unit: String,
+    command: Vec<String>,
+    data_dir: PathBuf,
+}
+
+/// `init`: takes the app's server over, or notes why not. Returns whether it keeps one that is this host's alone.
+pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<bool> {
+    let connections = observed.usage.connections.iter();
+    let connections = connections.filter(|it| it.is_local && it.service == Service::Redis);
+    let mut used = Vec::from_iter(connections.map(|it| it.address.clone()));
+    let given = request.value("redis.url");
+    let named = Vec::from_iter(observed.configuration.redis_urls().filter_map(parse));
+    let why = match used.is_empty() {
+        true => "the app's configuration names it",
+        false => "the app connects to it",
+    };
+    let is_served = |at: &Address| observed.servers.iter().any(|it| it.is_at(at));
+    used.extend(named.iter().map(address).filter(is_served));
+    let is_used = |it: &&Server| it.service == Service::Redis && used.iter().any(|at| it.is_at(at));
+    let servers = Vec::from_iter(observed.servers.iter().filter(is_used));
+    let server = match (given, &servers[..]) {
+        _ if used.is_empty() => return Ok(false),
+        (Some(NO_REDIS), _) => return Ok(true),
+        // The operator has set it up by hand.
+        (Some(_), []) => return Ok(true),
+        (_, [server]) => Ok(*server),
+        (_, []) => Err("its process is not visible".to_owned()),
+        _ => Err("the app uses several servers".to_owned()),
+    };
+    let found = server.and_then(|server| {
+        used.retain(|address| server.is_at(address));
+        let url = given.map_or_else(|| url_of(server, &used), |url| Ok(url.to_owned()))?;
+        let mut access = settings(&parse(&url).ok_or("[redis] url is invalid")?, "");
+        access.password_file = request.value("redis.password_file").map(PathBuf::from);
+        let is_given = access.password.is_some() || access.password_file.is_some();
+        let defaults = named.iter().filter(|it| it.url.user.is_none());
+        let passwords = defaults.filter_map(|it| it.url.password.clone()).collect();
+        Ok((url, is_given, LocalRedis::of(server, access, passwords)?))
+    });
+    let (url, has_given_password, local) = match found {
+        Ok(found) => found,
+        Err(cause) => {
+            plan.note(format!("the app's Redis is not taken over, because {cause}. Without [redis], a failover loses its data. To replicate it, stop its service afterwards, and set [redis] url and data_dir on every node"));
+            return Ok(true);
+        }
+    };
+    plan.set("redis", "url", url);
+    if let Some(password) = local
+        .access
+        .password
+        .clone()
+        .filter(|_| !has_given_password)
+    {
+        plan.keep_secret("redis", "password_file", PASSWORD_FILE, password)?;
+    }
+    for address in &used {
+        if let Address::Unix(path) = address {
+            plan.set_path("redis", "socket", path)?;
+        }
+    }
+    let is_open = |it: &Address| matches!(it, Address::Ip(at) if !at.ip().is_loopback());
+    if servers.iter().flat_map(|it| &it.addresses).any(is_open) {
+        plan.note("Redis will accept connections only from this host");
+    }
+    local.take_over(plan, why).map(|()| false)
+}
+
+/// `join` and `init --recover`: fits the cluster's `[redis]` to this host's server.
+pub(super) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()> {
+    let value = |key: &str| (request.value(&format!("redis.{key}"))).or(plan.get("redis", key));
+    if value("url") == Some(NO_REDIS) && plan.get("redis", "url").is_some() {
+        return Err(refuse(
+            "the cluster replicates Redis, so every node with the app needs it",
+            "leave out --set redis.url",
+        ));
+    }
+    let Some(wanted) = value("url").and_then(parse) else {
+        return Ok(());
+    };
+    let mut access = settings(&wanted, "");
+    if let Some(path) = value("password_file").map(PathBuf::from) {
+        match plan.secrets.iter().find(|(planned, _)| *planned == path) {
+            Some((_, text)) => access.password = text.lines().next().map(str::to_owned),
+            None => access.password_file = Some(path),
+        }
+    }
+    let (servers, at) = (Server::all(&sockets::streams()), address(&wanted));
+    let is_there = |it: &&Server| it.service == Service::Redis && it.is_at(&at);
+    if let Some(server) = servers.iter().find(is_there) {
+        let refused = |cause| {
+            refuse(
+                format!("this host's Redis cannot be taken over, because {cause}"),
+                "set it up as on the other hosts, with the same password; or stop it",
+            )
+        };
+        let has_password = access.password.is_some() || access.password_file.is_some();
+        let local = LocalRedis::of(server, access, Vec::new()).map_err(refused)?;
+        if local.access.password.is_some() && !has_password {
+            return Err(refused(
+                "it has a password, and the cluster's has none".to_owned(),
+            ));
+        }
+        return local.take_over(plan, why);
+    }
+    access.data_dir = value("data_dir").unwrap_or_default().into();
+    let command = plan
+        .settings
+        .get("redis")
+        .and_then(|it| it.get("command")?.as_array());
+    let words = command.into_iter().flatten().filter_map(|it| it.as_str());
+    access.command = words.map(str::to_owned).collect();
+    if request.checks && !request.has("redis.command") {
+        let refused = |error: basic_sql::Error| {
+            refuse(
+                format!("the cluster replicates Redis, but {error}"),
+                error.next,
+            )
+        };
+        access.examine().map_err(refused)?;
+    }
+    plan.found(
+        "redis",
+        format!("{at}, in {}", access.data_dir.display()),
+        why,
+    );
+    let name = access
+        .data_dir
+        .strip_prefix("/var/lib")
+        .unwrap_or(Path::new(""));
+    let unit = format!("{}-server.service", name.display());
+    if matches!(name.to_str(), Some("redis" | "valkey")) && units::exists(&unit) {
+        plan.server_units.push(unit);
+    }
+    Ok(())
+}
+
+impl LocalRedis {
+    /// Tries `passwords` and the server's own, unless `access` has one. The error is a cause, in words.
+    fn of(
+        server: &Server,
+        mut access: redis::Config,
+        mut passwords: Vec<String>,
+    ) -> Result<Self, String> {
+        let process = &server.process;
+        let is_main = |unit: &String| units::property(unit, "MainPID") == process.pid.to_string();
+        let unit = (launch::unit_of(process).filter(is_main))
+            .ok_or("it has no systemd unit of its own")?;
+        let command = command_of(&units::property(&unit, "ExecStart"))
+            .filter(|words| words[0].ends_with(&process.name))
+            .ok_or_else(|| {
+                format!("the command of {unit} has a wrapper, variables or empty arguments")
+            })?;
+        let data_dir = process
+            .directory()
+            .ok_or("its directory is hidden from this user")?;
+        let mut info = call(&access, &["INFO"]);
+        if access.password.is_none() && access.password_file.is_none() {
+            passwords.extend(own_password(&command));
+            while info.is_err() && !passwords.is_empty() {
+                access.password = passwords.pop();
+                info = call(&access, &["INFO"]);
+            }
+        }
+        let info =
+            info.map_err(|cause| format!("{cause} (--set redis.password_file gives a password)"))?;
+        let field = |name: &str| {
+            let value = info
+                .lines()
+                .find_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
+            value.unwrap_or_default()
+        };
+        let version = field("redis_version")
+            .split('.')
+            .next()
+            .and_then(|it| it.parse().ok());
+        if version < Some(VERSION_MIN) {
+            return Err(format!("it is older than version {VERSION_MIN}"));
+        } else if field("cluster_enabled") == "1"
+            || field("role") != "master"
+            || field("connected_slaves") != "0"
+        {
+            return Err("it is in cluster mode, or already replicates".to_owned());
+        }
+        call(&access, &["CONFIG", "GET", "dir"])?;
+        Ok(Self {
+            access,
+            unit,
+            command,
+            data_dir,
+        })
+    }
+
+    fn take_over(self, plan: &mut Plan, why: &str) -> Result<()> {
+        let (host, port) = (&self.access.host, self.access.port);
+        plan.found(
+            "redis",
+            format!("{host}:{port}, in {}", self.data_dir.display()),
+            why,
+        );
+        plan.set_path("redis", "data_dir", &self.data_dir)?;
+        plan.set("redis", "command", Array::from_iter(&self.command));
+        plan.server_units.extend(units::with_sockets(&self.unit));
+        plan.redis = Some(self);
+        Ok(())
+    }
+
+    /// Writes its data to disk, which a server without persistence does not do when it stops.
+    pub(super) fn save(&self, undo: &mut Undo) -> Result<()> {
+        // With this record, a later attempt would load the agent's outdated append-only file.
+        let record = self.data_dir.join("basic-agent.json");
+        undo.push(format!("rm -f {}", quoted(&record)))?;
+        let _ = fs::remove_file(record);
+        let failed = |cause| DetectError::Failed(format!("cannot save the data in Redis: {cause}"));
+        call(&self.access, &["SAVE"]).map(drop).map_err(failed)
+    }
+}
+
+fn call(access: &redis::Config, words: &[&str]) -> Result<String, String> {
+    let reply = block_on(async { Ok(access.call(words).await) });
+    (reply.map_err(|it| it.to_string())?).map_err(|it| it.message)
+}
+
+/// `None` unless `[redis] url` accepts it.
+fn parse(url: &str) -> Option<RedisConfig> {
+    let flags = [format!("redis.url={url}"), "redis.data_dir=/".to_owned()];
+    let sources = Sources {
+        flags: flags.map(|it| flag(SET, it)).into(),
+        ..Sources::default()
+    };
+    Config::load(&sources).ok()?.application().redis.clone()
+}
+
+fn address(redis: &RedisConfig) -> Address {
+    let host = redis.url.host.parse().unwrap_or([127, 0, 0, 1].into());
+    Address::Ip(SocketAddr::new(host, redis.url.port))
+}
+
+/// Where the relay must listen for an app that uses these addresses of the server.
+fn url_of(server: &Server, used: &[Address]) -> Result<String, String> {
+    let ip = |address: &Address| match address {
+        Address::Ip(address) => Some(*address),
+        _ => None,
+    };
+    if let Some(other) = used.iter().filter_map(ip).find(|it| !it.ip().is_loopback()) {
+        return Err(format!(
+            "the app reaches it at {other}, and the agent relays only on loopback"
+        ));
+    }
+    let address = used.iter().chain(&server.addresses).find_map(ip);
+    Ok(match address.ok_or("it has no TCP port")? {
+        SocketAddr::V4(address) if address.ip().is_loopback() => format!("redis://{address}"),
+        // The relay then listens on both loopback addresses.
+        address => format!("redis://localhost:{}", address.port()),
+    })
+}
+
+/// The words of a unit's `ExecStart`, without the options that the agent overrides.
+fn command_of(property: &str) -> Option<Vec<String>> {
+    let line = property
+        .split_once("argv[]=")?
+        .1
+        .split_once(" ; ignore_errors")?
+        .0;
+    // systemd shows neither quotes nor the values of variables.
+    if line.contains('$') || line.split(' ').any(str::is_empty) {
+        return None;
+    }
+    let (mut kept, mut words) = (Vec::new(), line.split(' '));
+    while let Some(word) = words.next() {
+        match word {
+            "--supervised" | "--daemonize" => drop(words.next()),
+            _ => kept.push(word.to_owned()),
+        }
+    }
+    (!kept.is_empty()).then_some(kept)
+}
+
+/// `requirepass` among the options, or else in the configuration file.
+fn own_password(command: &[String]) -> Option<String> {
+    if let Some(pair) = command.windows(2).rfind(|pair| pair[0] == "--requirepass") {
+        return Some(pair[1].clone());
+    }
+    let text = fs::read_to_string(command.get(1)?).ok()?;
+    let value = text
+        .lines()
+        .rev()
+        .find_map(|line| line.trim().strip_prefix("requirepass"))?;
+    Some(value.trim().trim_matches(['"', '\'']).to_owned())
+}
