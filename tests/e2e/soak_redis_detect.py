@@ -87,7 +87,7 @@ def test_the_packages_redis_is_taken_over_joined_and_recovered(boot):
     # The scratch server and the checker work in the service's sandbox.
     first.sh("basic-agent backup --output /run/backup")
     redis(second, "SET session bob")
-    first.sh("basic-agent restore --as-new /run/backup")
+    first.sh("basic-agent restore --as-new --delete-newer /run/backup")
     assert redis(first, "GET session") == "alice"
     redis(second, "SET order 7")
     taken = lambda: report(first, "backup list")["last_success"]  # noqa: E731
