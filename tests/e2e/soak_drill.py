@@ -17,6 +17,7 @@ from engines import SERVERS
 from managed import dump
 from nodes import ITEMS
 from soak_backup import MIB, site, storage, wait_status  # noqa: F401
+from soak_continuous import outside
 from support import SCRIPTS, run, wait
 from test_continuous import primary, restorable_moment  # noqa: F401
 from test_drill import check_standby, corrupt, drill, scratch, with_uploads
@@ -189,3 +190,32 @@ def test_the_dashboard_follows_the_drill(primary, directory):  # noqa: F811
         look("drill-outage", "Outage: ", "服务中断")
         ui.page.set_viewport_size({"width": 390, "height": 860})
         ui.inspect("drill-phone")
+
+
+@pytest.mark.engines("mariadb")
+def test_a_drill_leaves_a_table_in_another_directory_alone(managed, directory):
+    host = managed[0]
+    place = outside(host)
+    managed.start(*ITEMS, nodes=1)
+    host.db.sql(f"CREATE TABLE far (n INT PRIMARY KEY) DATA DIRECTORY '{place}'")
+    host.stop()
+    managed.configure("backup", dir=str(directory / "backups"))
+    managed.start(nodes=1)
+    wait(lambda: host.get("/v1/backups").json()["files"][0])
+    host.db.sql("INSERT INTO far VALUES (1)")
+    files = {path: path.stat().st_ino for path in place.rglob("*")}
+    drill(host)
+    assert {path: path.stat().st_ino for path in place.rglob("*")} == files
+    assert host.db.column("SELECT n FROM far") == [1]
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_drill_ignores_settings_that_name_the_live_data_directory(managed, engine, directory):
+    host = managed[0]
+    host.create(*ITEMS)
+    places = ["innodb-data-home-dir", "innodb-log-group-home-dir", "innodb-undo-directory"]
+    places += ["aria-log-dir-path"] if engine == "mariadb" else []
+    host.settings["database"]["command"] += [f"--{name}={host.data_dir}" for name in places]
+    managed.configure("backup", dir=str(directory / "backups"))
+    managed.start(nodes=1)
+    drill(host)

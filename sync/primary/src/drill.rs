@@ -41,7 +41,12 @@ pub async fn check_dump(
     scratch: &Path,
     launcher: &Launcher,
 ) -> Result<Checked> {
-    let installed = engine::open(&Arc::new(config.clone())).await?;
+    let mut config = config.clone();
+    let mut installed = engine::open(&Arc::new(config.clone())).await?;
+    if let Some(command) = installed.confined_command() {
+        config.command = command;
+        installed = engine::open(&Arc::new(config.clone())).await?;
+    }
     let mut directory = Directory::open(scratch)?.child("server");
     directory.owner = installed.directory().owner;
     directory.create()?;
@@ -55,7 +60,7 @@ pub async fn check_dump(
         data_dir: data.path,
         directory: directory.path.clone(),
         socket: None,
-        ..config.clone()
+        ..config
     });
     let engine = engine::open(&config).await?;
     drop(listener);

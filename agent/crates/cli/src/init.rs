@@ -204,7 +204,7 @@ impl Init {
         self.report(&node, &identity, secret, output)?;
         if let Some(service) = service {
             service.install(output)?;
-            Service::start(true, output)?;
+            Service::start(true, Some(config.api.listen), output)?;
         }
         Ok(())
     }

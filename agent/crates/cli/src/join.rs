@@ -133,7 +133,7 @@ impl Join {
             chores.finish(&node, service, output)?;
         } else if let Some(service) = service {
             service.install(output)?;
-            Service::start(attempts.iter().any(Attempt::has_reached), output)?;
+            Service::start(attempts.iter().any(Attempt::has_reached), None, output)?;
         }
         Ok(())
     }

@@ -6,16 +6,20 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
 
 use basic_agent_config::Loaded;
 use basic_agent_inspect::names;
+use basic_sql::Code;
 
-use crate::CliError;
 use crate::output::Output;
 use crate::settings::sqlite_file;
+use crate::{CliError, block_on, doctor};
 
 /// The unit's configuration file.
 pub(super) const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
@@ -30,12 +34,14 @@ pub(super) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-s
 /// What root needs to keep the owners of files, and to run, inspect and stop the app as another user.
 const ROOT_CAPABILITIES: &str =
     "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID CAP_SYS_PTRACE";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How the unit must run.
 pub(super) struct Service {
     user: String,
     group: String,
     drop_in: String,
+    backups: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +60,10 @@ pub(super) enum ServiceError {
     File(PathBuf, #[source] io::Error),
     #[error("`{0}` has failed: {1}")]
     Command(String, String),
+    #[error("the service has failed to start; `journalctl -u basic-agent` has its log")]
+    Start,
+    #[error("the service runs, but cannot become ready: {}\n  next: {}", .0.message, .0.next)]
+    Database(basic_sql::Error),
 }
 
 impl From<ServiceError> for CliError {
@@ -112,9 +122,9 @@ impl Service {
         {
             writable.insert(nearest(path)?);
         }
-        if let Some(directory) = &loaded.config.backup.dir {
-            writable.insert(nearest(directory)?);
-        }
+        let backups = loaded.config.backup.dir.as_deref();
+        let backups = backups.map(nearest).transpose()?;
+        writable.extend(backups.clone());
         let needs_root = server.is_some()
             || application.redis.is_some()
             || application.user.is_some()
@@ -157,6 +167,7 @@ impl Service {
             user,
             group,
             drop_in,
+            backups,
         })
     }
 
@@ -166,6 +177,7 @@ impl Service {
             user,
             group,
             drop_in,
+            backups,
         } = self;
         run(&["chown", "-R", &format!("{user}:{group}"), STATE_DIR])?;
         run(&["chown", &format!("root:{group}"), CONFIG_DIR, CONFIG])?;
@@ -180,19 +192,64 @@ impl Service {
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", UNIT])?;
         output.remark(format_args!("the service runs as {user}: {DROP_IN}"));
+        if let Some(path) = backups.as_deref().and_then(Path::to_str)
+            && run(&[
+                "setpriv",
+                "--reuid",
+                user,
+                "--regid",
+                group,
+                "--init-groups",
+                "test",
+                "-w",
+                path,
+            ])
+            .is_err()
+        {
+            output.remark(format_args!(
+                "warning: {user} cannot write to {path}, so backups fail; create [backup] dir, and `chown -R {user}` it"
+            ));
+        }
         Ok(())
     }
 
-    /// With `waits`, returns only once the node has caught up.
-    pub(super) fn start(waits: bool, output: &mut Output) -> Result<(), CliError> {
+    /// With `waits`, returns only once the node has caught up. With the `api` of a first node, whose account no
+    /// copy will bring, it fails if the database refuses the login.
+    pub(super) fn start(
+        waits: bool,
+        api: Option<SocketAddr>,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        run(&["systemctl", "restart", "--no-block", UNIT])?;
         if waits {
             output.remark("starting the service; `journalctl -u basic-agent` has its log");
-            run(&["systemctl", "restart", UNIT])?;
-        } else {
-            run(&["systemctl", "restart", "--no-block", UNIT])?;
+            wait_started(api)?;
         }
         output.remark("the service is started; check it with `basic-agent status`");
         Ok(())
+    }
+}
+
+fn wait_started(api: Option<SocketAddr>) -> Result<(), CliError> {
+    let property = |name| run(&["systemctl", "show", "--value", "--property", name, UNIT]);
+    while !property("Job")?.is_empty() {
+        // Before that, the previous agent may still respond.
+        if let Some(api) = api
+            && property("SubState")? == "start"
+            && let Some(status) = block_on(async { Ok(doctor::status_at(api).await) })?
+        {
+            let nodes = status.database.into_iter().flat_map(|it| it.nodes);
+            let own = nodes.filter(|it| it.node == status.own_id);
+            let mut problems = own.flat_map(|it| it.problems);
+            if let Some(problem) = problems.find(|it| it.code == Code::Authentication) {
+                return Err(ServiceError::Database(problem).into());
+            }
+        }
+        sleep(POLL_INTERVAL);
+    }
+    match &*property("ActiveState")? {
+        "active" => Ok(()),
+        _ => Err(ServiceError::Start.into()),
     }
 }
 

@@ -5,6 +5,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -19,9 +20,11 @@ use wildmatch::WildMatch;
 
 use crate::output::Output;
 use crate::settings::sqlite_file;
+use crate::setup::quoted;
 use crate::{CliError, preflight, service};
 
 const FILE_NAME: &str = "takeover.json";
+const SQLITE_SUFFIXES: [&str; 4] = ["-journal", "-wal", "-shm", ""];
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The work for the first start.
@@ -45,6 +48,47 @@ impl Takeover {
 
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
         replace(&data_dir.join(FILE_NAME), &serde_json::to_vec(self)?)
+    }
+
+    /// The shell commands that put this host's own files back, however far [`Self::finish`] has got. What has taken their
+    /// place moves to the data directory.
+    pub(super) fn reversal(loaded: &Loaded) -> String {
+        let data_dir = &loaded.config.node.data_dir;
+        let (saved, restored) = (Self::saved_in(data_dir), data_dir.join("restored"));
+        let (mut clearing, mut returning) = (String::from(":\n"), String::new());
+        let each = |from: &Path, tests: &str, tool: &str, to: &Path| {
+            let (from, to) = (quoted(from), quoted(to));
+            format!(
+                "[ ! -d {from} ] || find -H {from} -mindepth 1 -maxdepth 1 {tests}-exec {tool} -t {to} {{}} +\n"
+            )
+        };
+        for (name, directory) in &loaded.application().directories {
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+            let ignored = entries
+                .map(|it| it.path())
+                .filter(|path| is_ignored(loaded, path));
+            let tests = ignored.map(|path| format!("! -name {} ", name_pattern(&path)));
+            let (tests, place) = (
+                String::from_iter(tests),
+                Path::new("directories").join(name),
+            );
+            let failed = restored.join(&place);
+            clearing += &format!("mkdir -p {}\n", quoted(&failed));
+            clearing += &each(directory, &tests, "mv", &failed);
+            // An interrupted move between file systems leaves parts of a directory on both sides.
+            for tool in ["mv -n", "cp -an"] {
+                returning += &each(&saved.join(&place), "", tool, directory);
+            }
+        }
+        for file in sqlite_files(loaded) {
+            let own = quoted(&saved.join(file.file_name().unwrap_or_default()));
+            let (file, restored) = (quoted(&file), quoted(&restored));
+            clearing +=
+                &format!("[ ! -e {file} ] || {{ mkdir -p {restored}; mv {file} {restored}; }}\n");
+            returning += &format!("[ ! -e {own} ] || mv -n {own} {file}\n");
+        }
+        let (data_dir, pending) = (quoted(data_dir), quoted(&data_dir.join(FILE_NAME)));
+        format!("if [ -d {data_dir} ] && [ ! -e {pending} ]; then {clearing}fi\n{returning}")
     }
 
     /// Does the work, if there is any. An interrupted attempt can be repeated.
@@ -116,33 +160,52 @@ fn set_aside(loaded: &Loaded) -> io::Result<()> {
     if let Some(unit) = &application.unit {
         service::run(&["systemctl", "stop", "--", unit]).map_err(io::Error::other)?;
     }
-    let is_ignored = |name: &str| {
-        let mut patterns = application.ignore.iter();
-        name == "lost+found"
-            || patterns.any(|pattern| WildMatch::new(pattern.trim_matches('/')).matches(name))
-    };
     for (name, directory) in application
         .directories
         .iter()
         .filter(|(_, path)| path.exists())
     {
         for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
-            if !is_ignored(&entry.file_name().to_string_lossy()) {
+            if !is_ignored(loaded, &entry.path()) {
                 move_into(&entry.path(), &saved.join("directories").join(name))?;
             }
         }
     }
-    for suffix in ["-journal", "-wal", "-shm", ""] {
-        let mut file = sqlite_file(loaded).unwrap_or_default().into_os_string();
-        file.push(suffix);
-        if sqlite_file(loaded).is_some() && Path::new(&file).exists() {
-            move_into(file.as_ref(), &saved)?;
-        }
+    for file in sqlite_files(loaded).filter(|file| file.exists()) {
+        move_into(&file, &saved)?;
     }
     if saved.exists() {
         info!(saved = %saved.display(), "set this host's own files aside, to copy the cluster's");
     }
     Ok(())
+}
+
+fn is_ignored(loaded: &Loaded, entry: &Path) -> bool {
+    let name = entry.file_name().unwrap_or_default().to_string_lossy();
+    let mut patterns = loaded.application().ignore.iter();
+    name == "lost+found"
+        || patterns.any(|pattern| WildMatch::new(pattern.trim_matches('/')).matches(&name))
+}
+
+/// A file's name as a pattern of `find`, quoted for the shell.
+fn name_pattern(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let escaped = ["\\", "*", "?", "["]
+        .iter()
+        .fold(name.into_owned(), |name, it| {
+            name.replace(it, &format!("\\{it}"))
+        });
+    quoted(escaped.as_ref())
+}
+
+fn sqlite_files(loaded: &Loaded) -> impl Iterator<Item = PathBuf> {
+    sqlite_file(loaded).into_iter().flat_map(|file| {
+        SQLITE_SUFFIXES.map(|suffix| {
+            let mut name = file.clone().into_os_string();
+            name.push(suffix);
+            name.into()
+        })
+    })
 }
 
 /// `mv` copies between file systems, and overwrites nothing that an earlier attempt has saved.
@@ -152,8 +215,10 @@ fn move_into(path: &Path, directory: &Path) -> io::Result<()> {
         .mode(0o700)
         .create(directory)?;
     let mut command = std::process::Command::new("mv");
+    // In a recovery, nothing is undone while a process has this input open.
     let output = command
-        .args(["--backup=numbered", "--"])
+        .stdin(Stdio::inherit())
+        .args(["--force", "--backup=numbered", "--"])
         .args([path, directory])
         .output()?;
     match output.status.success() {

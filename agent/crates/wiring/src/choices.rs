@@ -12,6 +12,7 @@ use std::{fs, io};
 use basic_agent_config::{KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_inspect::installation::Installation;
+use basic_agent_inspect::roots::Account;
 use basic_agent_peer::Connector;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -43,6 +44,8 @@ pub struct Choices {
     pub files: BTreeMap<String, String>,
     /// The cluster's keys, as in the data directory. Only a backup has them.
     pub keys: Option<String>,
+    /// The name of the owner of each replicated directory, and of the SQLite file's. Only a backup has them.
+    pub owners: BTreeMap<PathBuf, String>,
 }
 
 /// Serves this node's choices.
@@ -71,8 +74,16 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Choic
 /// If a file of the data directory, the database's password or the app's variables cannot be read.
 pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
     let keys = fs::read_to_string(loaded.config.node.data_dir.join(KEYS_FILE_NAME))?;
+    let url = loaded.config.database.url.as_ref().map(|url| url.parsed());
+    let beside = url.and_then(|url| Some(Path::new(url.sqlite_path()?).parent()?.to_owned()));
+    let owned = |path: &PathBuf| {
+        let owner = Account::find(&path.metadata().ok()?.uid().to_string())?;
+        Some((path.clone(), owner.name))
+    };
+    let directories = loaded.application().directories.values().chain(&beside);
     Ok(Choices {
         keys: Some(keys),
+        owners: directories.filter_map(owned).collect(),
         // A restored disk may have the same.
         identities: Vec::new(),
         ..read(loaded, |table| table != "peer")?
@@ -122,6 +133,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         settings,
         files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
         keys: None,
+        owners: BTreeMap::new(),
         password: content(&config.database.password_file)?,
         environment: content(&application.environment_file)?,
         digests: files

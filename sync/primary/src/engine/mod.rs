@@ -188,6 +188,11 @@ pub(crate) trait Engine: Send + Sync {
     }
     /// A server for disposable data on the URL's port, which neither replicates nor archives. It writes [`PID_FILE`].
     fn scratch_server(&self, node: &Node) -> Tool;
+
+    /// A `[database] command` with which no setting and no table leads out of the data directory, if that takes one.
+    fn confined_command(&self) -> Option<Vec<String>> {
+        None
+    }
     /// The interactive client, connected to the relay.
     fn shell(&self) -> Result<Tool>;
     /// The packet that tells a new client why it is refused.

@@ -87,7 +87,7 @@ impl RecoveryArgs {
             offsite,
             scratch,
         };
-        let survey = recovery.read_documents(named.clone()).await?;
+        let mut survey = recovery.read_documents(named.clone()).await?;
         recovery.take_settings(&survey)?;
         match (self.at, named) {
             (Some(time), _) => recovery.require_restorable(time).await?,
@@ -97,9 +97,11 @@ impl RecoveryArgs {
                 recovery.moment = recovery.newest_moment().await?.filter(is_newer);
             }
         }
-        if recovery.moment.is_none() {
-            survey.print_omitted(output);
+        if recovery.moment.is_some() {
+            // The replay reports the other databases that it does not bring back.
+            (survey.notes.omitted).retain(|it| !it.ends_with(" on the same server"));
         }
+        survey.print_omitted(output);
         Ok(Some(recovery))
     }
 }
@@ -187,7 +189,9 @@ impl Recovery {
         copy.write_all(&sealer.header()).map_err(unwritable)?;
         let source = Source::open(&file, Some(&key::read(&self.key_file())?))?;
         Ok(source.survey(true, |piece, _| {
-            if Frame::is_app_data(piece.frame.packed()) {
+            // `open` prints the notes that apply.
+            let is_notes = matches!(piece.frame.notes(), Ok(Some(_)));
+            if is_notes || Frame::is_app_data(piece.frame.packed()) {
                 return Ok(());
             }
             let frame = sealer.frame(piece.frame.kind, piece.frame.packed());

@@ -73,6 +73,9 @@ impl RecoveryKey {
         let mut text = String::new();
         (File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)))
             .map_err(|error| unreadable(path, error))?;
+        if text.trim().is_empty() {
+            return Err(unusable(format!("{} is empty", path.display())));
+        }
         Self::decode(&text).ok_or_else(|| {
             unusable(format!(
                 "the recovery key in {} is incomplete or mistyped",

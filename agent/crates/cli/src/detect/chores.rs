@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use basic_agent_autopilot::continuous::Location;
-use basic_agent_config::Loaded;
+use basic_agent_config::{Loaded, Topology};
 use basic_agent_inspect::coverage::Inspector;
 use basic_agent_inspect::installation::Installation;
 use basic_agent_inspect::process::Process;
@@ -94,6 +94,7 @@ impl Chores {
                 let what = format!("{unit} must not run during the recovery");
                 return Err(refuse(what, "give --service"));
             }
+            restore::check_host(node, &plan)?;
             if keeps_place(recovery, node) {
                 block_on(recovery.require_silence())?;
             }
@@ -166,8 +167,14 @@ impl Chores {
             ));
         }
         if let Some(recovery) = request.recovery() {
-            let server = node.loaded.config.database.primary().into_iter();
-            steps.extend(server.map(|it| format!("set {} aside", it.data_dir.display())));
+            let database = &node.loaded.config.database;
+            if let Some(server) = database.primary() {
+                steps.push(format!("set {} aside", server.data_dir.display()));
+            } else if database.topology == Topology::Shared {
+                steps.push("leave the shared database as it is, unless it is empty".to_owned());
+            } else if database.url.is_some() && sqlite_file(&node.loaded).is_none() {
+                steps.push("save this host's own database, and replace it".to_owned());
+            }
             steps.push(format!("restore {}", recovery.backup.display()));
             let moment = recovery.moment.iter();
             steps.extend(moment.map(|it| format!("take the database and the files as of {it}")));
@@ -227,12 +234,6 @@ impl Chores {
 
     /// An app that has never run on this host has not created them.
     fn create_directories(&mut self, loaded: &Loaded) -> Result<()> {
-        let owner = self
-            .plan
-            .installation
-            .user
-            .as_deref()
-            .and_then(Account::find);
         let beside_database = sqlite_file(loaded).and_then(|file| Some(file.parent()?.to_owned()));
         let wanted = loaded
             .application()
@@ -240,6 +241,7 @@ impl Chores {
             .values()
             .chain(&beside_database);
         for directory in wanted.filter(|_| !self.is_first) {
+            let owner = self.plan.owner_of(directory).and_then(Account::find);
             let missing = Vec::from_iter(directory.ancestors().take_while(|path| !path.exists()));
             for path in missing.into_iter().rev() {
                 self.undo.push(format!("rmdir {}", quoted(path)))?;
@@ -289,6 +291,8 @@ impl Chores {
         self.takeover
             .write(&self.plan.data_dir)
             .map_err(about(&self.plan.data_dir))?;
+        // The app had to be stopped for the recovery.
+        let awaits_operator = self.recovery.is_some() && !restore::launches_app(node);
         self.recover(node, output)?;
         self.undo.push(uninstall(node)?)?;
         service.install(output)?;
@@ -296,13 +300,16 @@ impl Chores {
         let start = ["systemctl", "restart", "--no-block", service::UNIT];
         if self.is_first {
             self.undo.run(&start)?;
-            verify::service(&node.loaded, Some(self.plan.front_page_works))?;
+            verify::service(&node.loaded, Some(self.plan.front_page_works), true)?;
             self.undo.commit()?;
         } else {
             // Once it has started, the node is a member, and only the cluster can undo that.
             self.undo.commit()?;
             service::run(&start)?;
-            verify::service(&node.loaded, None)?;
+            verify::service(&node.loaded, None, !awaits_operator)?;
+        }
+        if awaits_operator {
+            output.remark("start the app now; the agent does not launch it");
         }
         output.remark("the node is ready; check the cluster with `basic-agent status`");
         Ok(())
@@ -359,7 +366,6 @@ fn stop(process: &Process, undo: &mut Undo) -> Result<()> {
 
 /// The command that removes the service, and what the agent has added to the database.
 fn uninstall(node: &NewNode) -> Result<String> {
-    let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
     let mut commands = vec![line(&[
         "systemctl",
         "disable",
@@ -368,10 +374,7 @@ fn uninstall(node: &NewNode) -> Result<String> {
         service::UNIT,
     ])];
     if node.loaded.config.database.url.is_some() {
-        let (own, file) = (quoted(&own), quoted(&node.file));
-        commands.push(format!(
-            "{own} database uninstall --config {file} >/dev/null"
-        ));
+        commands.push(uninstall_database(node)?);
     }
     commands.push(format!(
         "rm -f {}; systemctl daemon-reload; systemctl reset-failed {} 2>/dev/null",
@@ -379,6 +382,14 @@ fn uninstall(node: &NewNode) -> Result<String> {
         service::UNIT
     ));
     Ok(commands.join("\n"))
+}
+
+pub(super) fn uninstall_database(node: &NewNode) -> Result<String> {
+    let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
+    let (own, file) = (quoted(&own), quoted(&node.file));
+    Ok(format!(
+        "{own} database uninstall --config {file} >/dev/null"
+    ))
 }
 
 /// The command that starts a process again as it was, without the guardian's lock and ignored signals.

@@ -111,6 +111,7 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
         plan.table("node").retain(|key, _| key == "cluster");
     }
     plan.installation = choices.installation.clone();
+    plan.owners = choices.owners.clone();
     for (table, key) in OWN_KEYS {
         plan.table(table).remove(key);
     }
@@ -331,6 +332,10 @@ fn follow_database(
     if topology == "per-node" {
         return match given.filter(|given| !given.user.is_empty()) {
             Some(_) => Ok(()),
+            // The dump names the lost node's account as the owner of the agent's tables.
+            None if request.recovery().is_some() => {
+                LocalServer::of(&used)?.plan_named_account(plan, endpoint.name, endpoint.user)
+            }
             None => LocalServer::of(&used)?.plan_account(plan, endpoint.name),
         };
     }

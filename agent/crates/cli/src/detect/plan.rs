@@ -1,5 +1,6 @@
 //! What `--detect` has decided and why, before anything is changed.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf, absolute};
 
@@ -22,6 +23,8 @@ pub(super) struct Plan {
     /// Files to write there, with mode 0600.
     pub(super) secrets: Vec<(PathBuf, String)>,
     pub(super) installation: Installation,
+    /// Who owned each directory on the lost host.
+    pub(super) owners: BTreeMap<PathBuf, String>,
     pub(super) account: Option<NewAccount>,
     /// The units of the database server that the agent runs from now on.
     pub(super) server_units: Vec<String>,
@@ -59,6 +62,7 @@ impl Plan {
             data_dir: absolute(data_dir).map_err(about(data_dir))?,
             secrets: Vec::new(),
             installation: Installation::default(),
+            owners: BTreeMap::new(),
             account: None,
             server_units: Vec::new(),
             processes: Vec::new(),
@@ -67,6 +71,12 @@ impl Plan {
             found: Vec::new(),
             notes: Vec::new(),
         })
+    }
+
+    /// The user who gets a directory that is missing here.
+    pub(super) fn owner_of(&self, directory: &Path) -> Option<&str> {
+        let user = self.installation.user.as_ref();
+        user.or(self.owners.get(directory)).map(String::as_str)
     }
 
     pub(super) fn table(&mut self, name: &str) -> &mut Table {

@@ -14,15 +14,21 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::Topology;
+use basic_agent_inspect::roots::Account;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, table, value};
 
+use super::chores::uninstall_database;
+use super::client::Client;
+use super::plan::Plan;
 use super::undo::Undo;
-use super::{DetectError, Result, about};
+use super::{DetectError, Result, about, refuse};
 use crate::backup::Recovery;
 use crate::output::Output;
+use crate::settings::sqlite_file;
 use crate::setup::{NewNode, quoted};
+use crate::takeover::Takeover;
 use crate::{block_on, doctor};
 
 const KEPT_TABLES: [&str; 5] = ["node", "peer", "app", "database", "collections"];
@@ -39,6 +45,28 @@ struct Loader {
     log: PathBuf,
 }
 
+/// Refuses a host on which the result would be wrong.
+pub(super) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
+    let config = &node.loaded.config;
+    // It would go on writing to the files that are set aside.
+    if !launches_app(node) && Client::new(config)?.get(config.app.health.as_str()).is_ok() {
+        let what = "the app runs, and the agent does not control it";
+        return Err(refuse(what, "stop it, and start it after the recovery"));
+    }
+    for path in plan.owners.keys().filter(|path| !path.exists()) {
+        if let Some(user) = plan.owner_of(path).filter(|it| Account::find(it).is_none()) {
+            let what = format!("this host lacks {user}, who owned {}", path.display());
+            return Err(refuse(what, "create that user, or the directory"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn launches_app(node: &NewNode) -> bool {
+    node.loaded.application().unit.is_some()
+        || !node.loaded.config.launch.command.words().is_empty()
+}
+
 /// The app and the database server must have been stopped.
 pub(super) fn run(
     recovery: &Recovery,
@@ -50,12 +78,18 @@ pub(super) fn run(
     let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
     // The undo script would delete it, with the log and the files that were set aside.
     undo.push(keep_failed(&config.node.data_dir, &time))?;
+    undo.push(Takeover::reversal(&node.loaded))?;
     let server = config.database.primary().map(|it| &it.data_dir);
     let previous = server.map(|it| set_aside(it, &time, undo, output));
     let previous = previous.transpose()?.flatten();
 
     let rebuilt = block_on(recovery.rebuild(config, output))?;
     let is_rebuilt = rebuilt.is_some();
+    let has_server = config.database.url.is_some() && sqlite_file(&node.loaded).is_none();
+    if has_server && server.is_none() && config.database.topology != Topology::Shared {
+        // The host's own server stays in use, and the agent's tables would keep its account alive.
+        undo.push(uninstall_database(node)?)?;
+    }
     let loader = Loader::start(node, undo)?;
     if let Some(rebuilt) = rebuilt {
         block_on(rebuilt.restore_files(loader.api, output))?;

@@ -206,12 +206,30 @@ impl LocalServer {
 
     /// Plans an account with a new name and password.
     pub(super) fn plan_account(&mut self, plan: &mut Plan, database: &str) -> Result<()> {
+        self.plan_named_account(plan, database, ACCOUNT)
+    }
+
+    /// The account gets the `wanted` name, if that is free and needs no quotes.
+    pub(super) fn plan_named_account(
+        &mut self,
+        plan: &mut Plan,
+        database: &str,
+        wanted: &str,
+    ) -> Result<()> {
         let taken = self.query(match self.is_postgres() {
             true => "SELECT rolname FROM pg_roles",
             false => "SELECT user FROM mysql.user",
         })?;
-        let mut names = [ACCOUNT.to_owned()]
+        let is_plain = |name: &&str| {
+            name.starts_with(|c: char| c.is_ascii_lowercase())
+                && name
+                    .chars()
+                    .all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'))
+        };
+        let mut names = [wanted, ACCOUNT]
             .into_iter()
+            .filter(is_plain)
+            .map(str::to_owned)
             .chain((2..).map(|number| format!("{ACCOUNT}_{number}")));
         let name = names.find(|name| !taken.contains(name)).unwrap_or_default();
         // MySQL replicates only with a password of up to 32 characters.

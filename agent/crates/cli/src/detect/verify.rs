@@ -54,13 +54,18 @@ pub(super) fn database(
 }
 
 /// Waits until the agent is ready. With `front_page_works`, the app must run here too, and as well as it did.
-pub(super) fn service(loaded: &Loaded, front_page_works: Option<bool>) -> Result<()> {
+pub(super) fn service(
+    loaded: &Loaded,
+    front_page_works: Option<bool>,
+    needs_app: bool,
+) -> Result<()> {
     let (client, mut fine_at) = (Client::new(&loaded.config)?, Instant::now());
     loop {
         let status = block_on(async { Ok(doctor::status_at(loaded.config.api.listen).await) })?;
         let error = status
             .iter()
             .flat_map(|it| &it.findings)
+            .filter(|it| needs_app || it.code != Code::AppUnhealthy)
             // The node serves without its backups, and `status` reports them.
             .find(|it| it.is_error() && it.code != Code::BackupFailed);
         let trouble = match (&status, error) {

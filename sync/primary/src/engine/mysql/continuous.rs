@@ -170,14 +170,9 @@ impl Mysql {
         let gtids = ["--gtid-mode=ON", "--enforce-gtid-consistency=ON"];
         let (login, script) = (self.set_password()?, data.join(LOGIN_FILE));
         data.write(LOGIN_FILE, login.as_bytes())?;
-        // No setting and no replayed DATA DIRECTORY may lead to the live server's files.
-        let confined = match self.is_mariadb {
-            true => ["--skip-symbolic-links", "--aria-log-dir-path=."],
-            false => ["--innodb-directories=", "--persisted-globals-load=OFF"],
-        };
         let server = (self.server_in(data, &Node::new("scratch", 0)))
             .args(LOCATIONS.map(|name| format!("--{name}={}", data.path.display())))
-            .args(confined)
+            .args(self.confinement())
             .option("init-file", script.display())
             .option("port", port)
             .args(gtids.into_iter().filter(|_| !self.is_mariadb))

@@ -153,6 +153,14 @@ impl Mysql {
         tool.args((self.directory.owner.user == 0).then_some("--user=root"))
     }
 
+    /// With these options and [`LOCATIONS`], no setting and no DATA DIRECTORY leads to the live server's files.
+    fn confinement(&self) -> [&'static str; 2] {
+        match self.is_mariadb {
+            true => ["--skip-symbolic-links", "--aria-log-dir-path=."],
+            false => ["--innodb-directories=", "--persisted-globals-load=OFF"],
+        }
+    }
+
     /// The server on any directory, reachable only by a socket in it.
     fn server_in(&self, directory: &Directory, node: &Node) -> Tool {
         let server = (self.server(&self.program))
@@ -429,6 +437,14 @@ impl Engine for Mysql {
             "--innodb-buffer-pool-size=128M",
             "--innodb-flush-log-at-trx-commit=0",
         ])
+    }
+
+    fn confined_command(&self) -> Option<Vec<String>> {
+        let mut command = vec![self.program.display().to_string()];
+        command.extend(self.config.command.iter().skip(1).cloned());
+        command.extend(LOCATIONS.map(|name| format!("--{name}=./")));
+        command.extend(self.confinement().map(str::to_owned));
+        Some(command)
     }
 
     fn shell(&self) -> Result<Tool> {
