@@ -91,7 +91,7 @@ impl RecoveryArgs {
             offsite,
             scratch,
         };
-        let survey = recovery.read_documents(named.clone()).await?;
+        let mut survey = recovery.read_documents(named.clone()).await?;
         recovery.take_settings(&survey)?;
         match (self.at, named) {
             (Some(time), _) => recovery.require_restorable(time).await?,
@@ -101,9 +101,11 @@ impl RecoveryArgs {
                 recovery.moment = recovery.newest_moment().await?.filter(is_newer);
             }
         }
-        if recovery.moment.is_none() {
-            survey.print_omitted(output);
+        if recovery.moment.is_some() {
+            // The replay reports the other databases that it does not bring back.
+            (survey.notes.omitted).retain(|it| !it.ends_with(" on the same server"));
         }
+        survey.print_omitted(output);
         Ok(Some(recovery))
     }
 }
@@ -223,7 +225,9 @@ impl Recovery {
         let mut snapshot = File::create(self.snapshot()).map_err(unwritable)?;
         let source = Source::open(&file, Some(&key::read(&self.key_file())?))?;
         Ok(source.survey(true, |piece, _| {
-            if Frame::is_app_data(piece.frame.packed()) {
+            // `open` prints the notes that apply.
+            let is_notes = matches!(piece.frame.notes(), Ok(Some(_)));
+            if is_notes || Frame::is_app_data(piece.frame.packed()) {
                 return Ok(());
             } else if let Some(chunk) = piece.frame.redis().map_err(ArchiveError::Stream)? {
                 return snapshot.write_all(&chunk).map_err(unwritable);
