@@ -4,6 +4,7 @@ Select parts with `-k`: throughput, restore. The backups are encrypted, in a dir
 disk. The variables are those of bench_primary.py; the restore needs four times BENCH_COPY_GB free.
 """
 
+import os
 import re
 import shutil
 import statistics
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from bench_primary import COPY_GB, ROUNDS, Load
+from bench_primary import COPY_GB, ROUNDS, SECONDS, Load
 from support import repeating, run, wait
 from test_continuous import restorable_moment
 
@@ -29,9 +30,14 @@ def configure(hosts, directory):
     return key
 
 
+def cpu_seconds(pid):
+    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
 @pytest.mark.engines("postgres", "mariadb")
 def test_throughput(managed, engine, directory):
-    first, rates = managed[0], {False: [], True: []}
+    first, rates, cores = managed[0], {False: [], True: []}, {False: [], True: []}
     first.create()
     with first.by_hand():
         Load(first, "127.0.0.1", first.db.port).prepare()
@@ -51,9 +57,12 @@ def test_throughput(managed, engine, directory):
             restorable_moment(writer)
         load = Load(writer, "127.0.0.1", writer.db.port)
         load.rate(seconds=2)
-        rates[continuous].append(load.rate())
+        before = cpu_seconds(writer.agent.child.pid)
+        rates[continuous].append(round(load.rate()))
+        cores[continuous].append(round((cpu_seconds(writer.agent.child.pid) - before) / SECONDS, 3))
     without, with_it = (statistics.median(each) for each in rates.values())
     print(f"\n{engine}: transactions/s without and with the continuous backup: {rates}")
+    print(f"{engine}: cores that the writer's agent used: {cores}")
     print(f"{engine}: it costs {1 - with_it / without:.1%} by the medians; target: 5%")
 
 
