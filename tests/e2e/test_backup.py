@@ -19,7 +19,7 @@ from engines import OWN_PREFIX, SERVERS
 from nodes import AGENT, ITEMS
 from support import BINARIES, SCRIPTS, request, run, wait
 
-MANUAL = SCRIPTS.parent / "agent/docs/backup.md"
+MANUAL = [SCRIPTS.parent / f"agent/docs/{page}.md" for page in ("backup", "backup-reference")]
 UNREPLICATED = (
     "CREATE TABLE roles (name VARCHAR(40))",
     "INSERT INTO roles VALUES ('CREATE TRIGGER _basic_agent')",
@@ -81,7 +81,7 @@ def mysql_programs(monkeypatch):
 
 def example(heading, language, paths):
     """The first code block of a section of the manual, with other paths."""
-    section = MANUAL.read_text().split(f"## {heading}\n")[1]
+    section = "".join(page.read_text() for page in MANUAL).split(f"## {heading}\n")[1]
     text = dedent(re.search(rf"```{language}\n(.*?) *```", section, re.DOTALL)[1])
     for old, new in paths.items():
         text = text.replace(old, str(new))
@@ -166,7 +166,7 @@ def test_the_manual_recovers_a_django_site(cluster, directory):
     first.start()
     wait(lambda: first.get("/healthz").expect(200))
     paths["n1-20260301T020000Z.backup"] = schedule["files"][0]["name"]
-    _, *command = example("Recover on new hosts", "sh", paths).split()
+    _, *command = example("Recovery by hand", "sh", paths).split()
     assert "access tokens" in json.loads(first.cli("", *command, "--json"))["omitted"][0]
     project.serve(pair[1])
     pair[1].start(require_majority=True)
