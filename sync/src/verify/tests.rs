@@ -335,6 +335,7 @@ proptest! {
         let before = world.dump(0);
         prop_assume!(!before.is_empty());
         let mut hit: BTreeMap<Bytes, BTreeSet<usize>> = BTreeMap::new();
+        let mut corrupt = hit.clone();
         for (node, index, way) in hits {
             let (key, _) = &before[index.index(before.len())];
             let key = row_key(key);
@@ -346,6 +347,7 @@ proptest! {
             let row = way.map(|way| corrupted(way, &row)).unwrap_or_default();
             let held = world.fetch(&key).0[node].digest;
             world.corrupt_row(node, Table::Entries, &key, row);
+            corrupt.entry(key.clone()).or_default().insert(node);
             // A corrupt tombstone may leave the digest unchanged.
             if world.fetch(&key).0[node].digest != held {
                 hit.entry(key).or_default().insert(node);
@@ -356,7 +358,7 @@ proptest! {
         prop_assert!(differing.iter().all(|key| alike.contains(key)));
         let found: Vec<Bytes> = world.found().into_keys().collect();
         // If every node was corrupted, there may be no good copy, or all may be corrupt in the same way.
-        let lost: Vec<&Bytes> = hit.iter().filter(|(_, nodes)| nodes.len() == NODES).map(|(key, _)| key).collect();
+        let lost: Vec<&Bytes> = corrupt.iter().filter(|(_, nodes)| nodes.len() == NODES).map(|(key, _)| key).collect();
         prop_assume!(lost.is_empty());
         prop_assert_eq!(&found, &alike, "what was damaged, and nothing else");
         world.repair();
