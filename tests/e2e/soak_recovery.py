@@ -294,7 +294,7 @@ def test_a_failed_recovery_leaves_the_host_as_it_was(boot, engine):
 
     set_up(new, command)
     assert_entries(new, PROXY, [0, 1, 2])
-    assert new.sh(f"cat {DATA_DIR}/before-join/directories/*/7") == "7"
+    assert new.sh(f"cat {DATA_DIR}/before-join/directories/*/uploads/7") == "7"
 
 
 @pytest.mark.engines("sqlite")
