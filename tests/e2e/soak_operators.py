@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import psycopg
+import pymysql
 import pytest
 
 import faults
@@ -47,6 +48,39 @@ def depose(managed):
             writer.kill()
     writer.start()
     return writer
+
+
+def offer_tls(managed):
+    pem = managed.directory / "server.pem"
+    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
+    run("openssl", *request, "-keyout", pem, "-out", pem)
+    shutil.chown(pem, managed[0].owner)
+    pem.chmod(0o600)
+    options = [f"--ssl-cert={pem}", f"--ssl-key={pem}"]
+    if managed.engine == "postgres":
+        options = ["--ssl=on", f"--ssl_cert_file={pem}", f"--ssl_key_file={pem}"]
+    for host in managed:
+        host.settings["database"]["command"] += options
+
+
+def connect(host, tls):
+    with host.network:
+        if host.engine == "postgres":
+            mode = "require" if tls else "disable"
+            return psycopg.connect(host.db.url, autocommit=True, sslmode=mode)
+        connection = pymysql.connect(
+            host="127.0.0.1",
+            port=host.db.port,
+            user="root",
+            database="app",
+            autocommit=True,
+            read_timeout=TIMEOUT,
+            **({"ssl": {"check_hostname": False}} if tls else {"ssl_disabled": True}),
+        )
+    cursor = connection.cursor()
+    cursor.execute("SHOW STATUS LIKE 'Ssl_cipher'")
+    assert bool(cursor.fetchone()[1]) == bool(tls)
+    return connection
 
 
 # Failover
@@ -213,10 +247,121 @@ def test_a_commit_that_a_signal_cancels_is_not_acknowledged(managed, fault):
             commit = pool.submit(connection.execute, "INSERT INTO items VALUES (9, 'plum', 0)")
             while not observe("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"):
                 assert not commit.done()
-            # The guarantee does not cover the first 10 ms of the wait.
-            time.sleep(0.03)
             faults.send([connection.info.backend_pid], signal.SIGINT)
             holds(lambda: not commit.done(), 0.5)
+
+
+# It cancels a session's wait as soon as that begins, and returns once it sees the commit.
+CANCEL = {
+    "postgres": """CREATE PROCEDURE cancel(victim INT) LANGUAGE plpgsql AS $$ BEGIN
+        WHILE NOT EXISTS (SELECT FROM pg_stat_get_activity(victim) WHERE wait_event = 'SyncRep')
+        LOOP PERFORM pg_stat_clear_snapshot(); END LOOP;
+        PERFORM pg_cancel_backend(victim);
+        WHILE NOT EXISTS (SELECT FROM items WHERE id = 9) LOOP PERFORM pg_sleep(0.001); END LOOP;
+        END $$""",
+    "mysql": """CREATE PROCEDURE cancel(victim INT) BEGIN
+        WHILE NOT EXISTS (SELECT 1 FROM information_schema.processlist
+            WHERE id = victim AND state LIKE '%semi-sync ACK%') DO DO 0; END WHILE;
+        KILL QUERY victim;
+        WHILE NOT EXISTS (SELECT 1 FROM items WHERE id = 9) DO DO SLEEP(0.001); END WHILE;
+        END""",
+}
+
+
+@pytest.mark.parametrize("tls", [0, 1])
+def test_a_commit_that_is_cancelled_at_once_is_not_acknowledged(managed, tls):
+    cancel_at_once(managed, tls)
+
+
+@postgres_only
+@pytest.mark.parametrize("setting", ["logging_collector=on", "log_min_messages=error"])
+def test_no_log_setting_hides_a_cancelled_commit(managed, setting):
+    for host in managed:
+        host.settings["database"]["command"].append(f"--{setting}")
+    cancel_at_once(managed, tls=1)
+
+
+def cancel_at_once(managed, tls):
+    engine = managed.engine
+    is_postgres = engine == "postgres"
+    offer_tls(managed)
+    managed.start(*ITEMS, CANCEL["postgres" if is_postgres else "mysql"])
+    writer, other, _ = managed.roles()
+    with (
+        closing(connect(writer, tls)) as victim,
+        closing(connect(writer, tls)) as canceller,
+        writer.own().db.session() as observe,
+        ThreadPoolExecutor(1) as pool,
+        deadline(victim),
+        deadline(canceller),
+    ):
+        if is_postgres:
+            victim.execute("SET client_min_messages = error")
+        session = victim.info.backend_pid if is_postgres else victim.thread_id()
+        # Whatever the start has left to check is done by then.
+        holds(lambda: victim.cursor().execute("UPDATE items SET amount = amount + 1"), 2)
+        seen = pool.submit(canceller.cursor().execute, f"CALL cancel({session})")
+        with managed.isolating(writer), ThreadPoolExecutor(1) as second:
+            insert = "INSERT INTO items VALUES (9, 'plum', 0)"
+            commit = second.submit(victim.cursor().execute, insert)
+            if engine == "mysql":
+                # MySQL goes on waiting, so the agent checks none of its responses.
+                sleeping = "SELECT 1 FROM information_schema.processlist WHERE state = 'User sleep'"
+                wait(lambda: bool(observe(sleeping)))
+                holds(lambda: not observe("SELECT 1 FROM items WHERE id = 9"), 0.5)
+            else:
+                wait(lambda: bool(observe("SELECT 1 FROM items WHERE id = 9")))
+            for outcome in (commit, seen):
+                with pytest.raises(ERRORS):
+                    outcome.result()
+            wait_writes(other, 5)
+    managed.wait_redundant()
+    managed.wait_items(apple=5, pear=5)
+
+
+@postgres_only
+def test_standbys_copies_and_rewinds_use_the_agents_account(managed):
+    first = managed[0]
+    first.create(*ITEMS, "CREATE ROLE reports LOGIN")
+    # The administrator may not replicate, and nobody else may log in.
+    (first.data_dir / "pg_hba.conf").write_text("host all postgres all trust\n")
+    managed.start()
+    users = "SELECT usename FROM pg_stat_replication WHERE state = 'streaming'"
+    wait(lambda: first.db.column(users) == ["basic_agent_standby"] * 2)
+
+    first.db.sql("ALTER ROLE basic_agent_standby NOLOGIN PASSWORD 'other'")
+    first.db.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+    wait_writes(first, 4)
+    managed.wait_redundant()
+
+    writer, other, _ = managed.roles()
+    with closing(writer.own().db.connect()) as own, managed.isolating(writer):
+        own.execute("SET synchronous_commit = local; INSERT INTO items VALUES (9, 'plum', 0)")
+        wait_writes(other, 5)
+    managed.wait_redundant()
+    managed.wait_items(apple=5, pear=5)
+    assert "the database was rewound" in writer.agent.log.read_text()
+
+    # The user's rules still apply, from the next reload on.
+    writer = managed.roles()[0]
+    log_in = writer.network(lambda: psycopg.connect(writer.db.url_as("reports")).close())
+
+    def is_refused():
+        with pytest.raises(psycopg.OperationalError, match="pg_hba.conf"):
+            log_in()
+
+    (writer.data_dir / "readers").write_text("reports\n")
+    (writer.data_dir / "pg_hba.conf").write_text("host all postgres,@readers all trust\n")
+    holds(is_refused, 2)
+    writer.db.sql("SELECT pg_reload_conf()")
+    wait(log_in)
+    (writer.data_dir / "pg_hba.conf").write_text("host all postgres all trust\n")
+    writer.db.sql("SELECT pg_reload_conf()")
+    wait(
+        lambda: (
+            "pg_hba.conf" in writer.run("psql", writer.db.url_as("reports"), "-c", "", code=None)
+        )
+    )
 
 
 @postgres_only
@@ -344,42 +489,46 @@ def test_a_crash_within_a_myisam_statement_leaves_no_difference(managed):
     managed.wait_rows("SELECT SUM(n) FROM old", [(100,)])
 
 
-@pytest.mark.engines("mariadb")
+@mysql_family
 @pytest.mark.parametrize("tls", [0, 1])
-def test_an_outside_replica_confirms_no_commit(managed, tls):
-    pem = managed.directory / "server.pem"
-    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
-    run("openssl", *request, "-keyout", pem, "-out", pem)
-    pem.chmod(0o644)
-    for host in managed:
-        host.settings["database"]["command"] += [f"--ssl-cert={pem}", f"--ssl-key={pem}"]
+def test_an_outside_replica_confirms_no_commit(managed, engine, tls):
+    offer_tls(managed)
     account = "outside@'127.0.0.1'"
     create = f"CREATE USER {account} REQUIRE {'SSL' if tls else 'NONE'}"
     managed.start(*ITEMS, create, f"GRANT REPLICATION SLAVE ON *.* TO {account}")
     writer = managed.roles()[0]
     directory, replica = writer.db.directory / "replica", Process(managed.directory / "replica.log")
     options = ["--no-defaults", "--user=root", f"--datadir={directory}"]
-    writer.run("mariadb-install-db", *options, "--auth-root-authentication-method=normal")
+    if engine == "mariadb":
+        server, source, status = program(engine, "mariadbd"), "MASTER", "SHOW MASTER STATUS"
+        writer.run("mariadb-install-db", *options, "--auth-root-authentication-method=normal")
+        options += ["--rpl-semi-sync-slave-enabled"]
+    else:
+        server, source, status = program(engine, "mysqld"), "SOURCE", "SHOW BINARY LOG STATUS"
+        writer.run(server, *options, "--initialize-insecure")
+        options += ["--plugin-load=semisync_replica.so", "--rpl-semi-sync-replica-enabled"]
+        options += ["--gtid-mode=ON", "--enforce-gtid-consistency", "--mysqlx=OFF"]
     options += [f"--socket={directory}.sock", "--skip-networking", "--server-id=77"]
+    options += ["--relay-log=relay"]
+    client = ["mariadb", "--no-defaults", f"-S{directory}.sock", "-Ne"]
+    [(file, offset, *_)] = writer.db.sql(status)
+    follow = f"""CHANGE {"MASTER" if engine == "mariadb" else "REPLICATION SOURCE"} TO
+        X_HOST = '127.0.0.1', X_PORT = {writer.db.port}, X_USER = 'outside',
+        X_SSL = {tls}, X_SSL_VERIFY_SERVER_CERT = 0, X_LOG_FILE = '{file}', X_LOG_POS = {offset}"""
     with writer.network:
-        replica.start(program("mariadb", "mariadbd"), *options, "--rpl-semi-sync-slave-enabled")
-    [position] = writer.db.column("SELECT @@gtid_binlog_pos")
-    follow = f"""SET GLOBAL gtid_slave_pos = '{position}';
-        CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {writer.db.port},
-        MASTER_SSL = {tls}, MASTER_SSL_VERIFY_SERVER_CERT = 0,
-        MASTER_USER = 'outside', MASTER_USE_GTID = slave_pos; START SLAVE IO_THREAD"""
+        replica.start(server, *options)
     try:
-        wait(writer.run, "mariadb", "--no-defaults", f"-S{directory}.sock", "-e", follow)
-        clients = "SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'"
-        wait(lambda: writer.db.sql(clients)[0][1] == "3")
-        # With TLS, the agent needs a second to recognize it.
-        age = "SELECT time FROM information_schema.processlist WHERE user = 'outside'"
-        wait(lambda: writer.db.column(age)[0] >= 3 * tls)
+        wait(writer.run, *client, follow.replace("X_", f"{source}_"))
+        clients = "SHOW STATUS LIKE 'Rpl_semi_sync_%_clients'"
         # The server's own port, so that no response is held back.
-        with closing(writer.own().db.connect()) as own, ThreadPoolExecutor(1) as pool:
+        with writer.own().db.session() as own, ThreadPoolExecutor(1) as pool:
+            writer.run(*client, "START REPLICA IO_THREAD")
+            wait(lambda: own(clients)[0][1] == "3")
             with managed.isolating(writer):
-                commit = pool.submit(own.cursor().execute, "UPDATE items SET amount = 5")
-                holds(lambda: not commit.done(), 1)
+                commit = pool.submit(own, "UPDATE items SET amount = 5")
+                events = "SHOW RELAYLOG EVENTS IN 'relay.000002'"
+                wait(lambda: "Update_rows" in writer.run(*client, events))
+                holds(lambda: not commit.done(), 0.5)
     finally:
         replica.kill()
         shutil.rmtree(directory)

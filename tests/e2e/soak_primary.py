@@ -140,9 +140,6 @@ def test_a_cancelled_commit_is_not_acknowledged(managed, engine):
     ):
         commit = pool.submit(connection.cursor().execute, "INSERT INTO items VALUES (9, 'plum', 0)")
         session = wait(lambda: observe(waiting)[0][0])
-        if engine != "postgres":
-            # There, the guarantee does not cover the first 10 ms of the wait.
-            time.sleep(0.03)
         # The agent may have closed this connection already.
         with suppress(*ERRORS):
             administer(cancel.format(session))

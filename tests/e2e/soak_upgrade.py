@@ -63,3 +63,6 @@ def test_a_mixed_cluster_fails_over(directory, engine, topology):
                     victim.start()
                     hosts.wait_redundant()
         stack.check(hosts)
+        if (engine, topology) == ("postgres", "primary"):
+            users = "SELECT usename FROM pg_stat_replication"
+            wait(lambda: hosts[0].db.column(users) == ["basic_agent_standby"] * 2)

@@ -103,12 +103,6 @@ def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
             db.wipe()
             host.launch(BINARIES / "sample-server", f"--port={host.port}", f"--database={db.url}")
             account(host.port, "register", host.name).expect(200)
-            if engine == "postgres" and host is first:
-                assert_refused(first, "pg_hba.conf")
-                assert not db.column("SELECT 1 FROM pg_roles WHERE rolname = 'basic_agent'")
-                with db.directory.with_suffix(".hba").open("a") as rules:
-                    rules.write("host replication all all scram-sha-256\n")
-                db.sql("SELECT pg_reload_conf()")
             if host is first:
                 # A URL without a user names the database, and the agent still gets its account.
                 given = [f"--database={db.url.replace('root@', '')}"] * (engine != "postgres")

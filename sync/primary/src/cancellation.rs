@@ -1,21 +1,24 @@
 //! Keeps clients from seeing a commit whose wait for a standby was cancelled.
 //!
-//! Such a commit becomes visible and reports success, and TLS hides which response that is. So a new
-//! connection, which is how drivers cancel, waits until the commits before it are confirmed. And
-//! while the standbys confirm nothing, every response waits until they have all that the server has written.
+//! Such a commit becomes visible and reports success, and TLS hides which response that is. So once a
+//! wait may have been cancelled, every response waits until the standbys have all that the server has
+//! written. New connections always do, and so does every response while the standbys confirm nothing:
+//! an administrator may have switched the waiting off.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_sql::Stream;
 use basic_writer::Confirmation;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
 
-use crate::server::ReconnectingSession;
+use crate::confirmed_log::{ConfirmedLog, FilePosition};
+use crate::engine::Session;
+use crate::guard::{Evidence, Guard};
 use crate::{Primary, Result};
 
 /// Waiting for every confirmation would make all queries as slow as commits.
@@ -29,23 +32,13 @@ pub(crate) struct Confirmations {
     /// When log was first and last sent, since an in-sync standby has responded. Each standby's
     /// connection holds a reference.
     unanswered: Arc<Mutex<Option<(Instant, Instant)>>>,
-    responded: Notify,
 }
 
 impl Confirmations {
-    pub(crate) fn are_overdue(&self) -> bool {
-        self.are_missing_for(SILENCE_MAX)
-    }
-
-    /// Makes them overdue at once, because a commit is known to have stopped waiting.
-    pub(crate) fn expire(&self) {
-        let now = Instant::now();
-        *self.unanswered.lock() = Some((now - SILENCE_MAX, now));
-    }
-
-    fn are_missing_for(&self, time: Duration) -> bool {
+    fn are_overdue(&self) -> bool {
         let is_connected = Arc::strong_count(&self.unanswered) > 1;
-        !is_connected || (self.unanswered.lock()).is_some_and(|(first, _)| first.elapsed() >= time)
+        !is_connected
+            || (self.unanswered.lock()).is_some_and(|(first, _)| first.elapsed() >= SILENCE_MAX)
     }
 }
 
@@ -66,11 +59,16 @@ impl Primary {
                 !read.is_empty()
             };
             if confirms && this.0.access.borrow().may_confirm(&node) {
+                if let Some(position) = FilePosition::last_in(read)
+                    && let Some(guard) = this.guard()
+                    && let Some(log) = &guard.log
+                {
+                    log.confirm(position);
+                }
                 // It may have confirmed only the first of what was sent. PostgreSQL can be asked.
                 let mut unanswered = this.0.confirmations.unanswered.lock();
                 let later = unanswered.filter(|(first, last)| is_postgres && first != last);
                 *unanswered = later.map(|(_, last)| (Instant::now(), last));
-                this.0.confirmations.responded.notify_waiters();
             }
         });
         let unanswered = self.0.confirmations.unanswered.clone();
@@ -81,20 +79,69 @@ impl Primary {
         (Box::new(standby), Box::new(server))
     }
 
-    /// Returns once the commits so far have been confirmed.
+    pub(crate) fn guard(&self) -> Option<Arc<Guard>> {
+        self.view().local.guard.clone()
+    }
+
+    /// Returns once the response that has just been read cannot depend on a cancelled wait.
+    pub(crate) async fn check_response(&self, guard: &Guard) -> Result<()> {
+        if self.0.confirmations.are_overdue() {
+            return self.await_commits_in_flight().await;
+        }
+        match (&guard.evidence, &guard.log) {
+            (
+                Evidence::Output {
+                    writes,
+                    has_warnings,
+                },
+                _,
+            ) => {
+                if !has_warnings.load(Relaxed) {
+                    writes.raise();
+                }
+                writes.handle(self.await_commits_in_flight()).await
+            }
+            (Evidence::Position(checked), Some(log)) => {
+                let arrived = Instant::now();
+                let mut checked = tokio::select! {
+                    biased;
+                    () = log.until_complete() => return Ok(()),
+                    checked = checked.lock() => checked,
+                };
+                // One check serves all that arrived before it began.
+                if *checked < Some(arrived) && self.needs_confirmations() {
+                    let began = Instant::now();
+                    let visible = guard
+                        .asking
+                        .with(|it| async move { it.visible_end().await });
+                    if !visible.await?.is_some_and(|visible| log.covers(visible)) {
+                        self.await_commits_in_flight().await?;
+                    }
+                    *checked = Some(began);
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns once the standbys have all that the server has written so far.
     pub(crate) async fn await_commits_in_flight(&self) -> Result<()> {
         let (arrived, confirmations) = (Instant::now(), &self.0.confirmations);
-        if self.0.access.borrow().confirmers == Confirmation::NotRequired {
+        if !self.needs_confirmations() {
             return Ok(());
         }
-        let Some(session) = self.view().local.relay_session.clone() else {
+        let Some(guard) = self.guard() else {
             return Ok(());
         };
         // One wait serves all that arrived before it began.
         let mut awaited = confirmations.awaited.lock().await;
         if *awaited < Some(arrived) {
             let began = Instant::now();
-            self.await_standbys(&session).await?;
+            match &guard.log {
+                Some(log) => self.await_binary_log(&guard, log).await?,
+                None => self.await_wal(&guard).await?,
+            }
             *awaited = Some(began);
             // A heartbeat gets no response, but a commit may have followed it during the wait.
             let mut unanswered = confirmations.unanswered.lock();
@@ -103,28 +150,40 @@ impl Primary {
         Ok(())
     }
 
-    async fn await_standbys(&self, session: &ReconnectingSession) -> Result<()> {
-        let responded = self.0.confirmations.responded.notified();
-        session
-            .with(|it| async move { it.await_confirmations().await })
-            .await?;
-        // A commit is sent before it begins to wait, and may already have stopped.
-        if !self.0.confirmations.are_missing_for(Duration::ZERO) {
-            return Ok(());
-        }
-        let observe = || session.with(|it| async move { it.observe().await });
+    fn needs_confirmations(&self) -> bool {
+        self.0.access.borrow().confirmers != Confirmation::NotRequired
+    }
+
+    async fn await_wal(&self, guard: &Guard) -> Result<()> {
+        let observe = || guard.waiting.with(|it| async move { it.observe().await });
         let mut seen = observe().await?;
         let written = seen.received.take().unwrap_or_default();
-        while let Some(confirmed) = &seen.confirmed {
-            if confirmed.covers(&written) || self.view().is_durable(&written) {
-                return Ok(());
-            }
+        while !seen.confirmed.is_some_and(|it| it.covers(&written))
+            && !self.view().is_durable(&written)
+        {
             sleep(POLL_INTERVAL).await;
             seen = observe().await?;
         }
-        tokio::select! {
-            () = responded => {}
-            () = self.until(|view| view.is_durable(&written)) => {}
+        Ok(())
+    }
+
+    async fn await_binary_log(&self, guard: &Guard, log: &ConfirmedLog) -> Result<()> {
+        if timeout(SILENCE_MAX, log.until_complete()).await.is_ok() {
+            return Ok(());
+        }
+        // Standbys confirm only transactions. Their statuses also cover a log that ends otherwise.
+        let read =
+            |it: Arc<dyn Session>| async move { Ok((it.log_end().await?, it.observe().await?)) };
+        let (end, seen) = guard.waiting.with(read).await?;
+        let written = seen.received.unwrap_or_default();
+        if !end.is_some_and(|end| log.covers(end)) {
+            tokio::select! {
+                () = log.until_complete() => {}
+                () = self.until(|view| view.is_durable(&written)) => {}
+            }
+        }
+        if let Some(end) = end {
+            log.confirm(end);
         }
         Ok(())
     }

@@ -42,7 +42,8 @@ pub(crate) struct Lineage {
     /// Whether each scheduled event is enabled, by its quoted name. MySQL does not replicate that.
     #[serde(default)]
     pub(crate) events: BTreeMap<String, bool>,
-    /// That of the account with which MySQL's standbys log in. Empty under an older agent.
+    /// That of the account with which standbys log in. Empty under an older agent, and on a
+    /// PostgreSQL server that may not have that account yet.
     #[serde(default)]
     pub(crate) password: String,
 }

@@ -12,6 +12,7 @@
 //! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
 //! - `pages`: the same for SQLite, which has no server.
 //! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
+//! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
 //! - `admin`, `dump`: operators' commands.
 //! - `continuous`: the base copies and the log of a continuous backup.
 //! - `drill`: the trial restore of a backup.
@@ -23,13 +24,16 @@
 mod accounts;
 mod admin;
 mod cancellation;
+mod confirmed_log;
 mod continuous;
 mod control_loop;
 mod directory;
 mod drill;
 mod dump;
 mod engine;
+mod file_events;
 mod founding;
+mod guard;
 mod history;
 mod pages;
 mod peers;

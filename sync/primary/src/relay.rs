@@ -20,9 +20,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+use crate::guard::Guard;
 use crate::peers::{Purpose, connect_local, write};
 use crate::view::{Access, Route};
-use crate::{Primary, Result, TICK, replication, socket_login};
+use crate::{Primary, Result, TICK, socket_login};
 
 /// Connections to one relay. Further ones wait in the kernel's backlog.
 pub(crate) const CLIENTS_MAX: usize = 4096;
@@ -207,30 +208,22 @@ impl Primary {
 
     /// Forwards a client's requests to this node's server, until they end.
     async fn pass_requests(
-        &self,
+        guard: &Guard,
         mut from: impl AsyncRead + Unpin,
         mut to: OwnedWriteHalf,
     ) -> io::Result<()> {
-        let (is_mysql, port) = (
-            !self.0.config.endpoint().is_postgres,
-            to.local_addr()?.port(),
-        );
-        let (mut buffer, mut is_replica) = (vec![0; BUFFER_BYTES], false);
+        let (mut buffer, port) = (vec![0; BUFFER_BYTES], to.local_addr()?.port());
         loop {
             let length = from.read(&mut buffer).await?;
-            let chunk = &buffer[..length];
-            is_replica |= is_mysql && replication::announces_replica(chunk);
-            // With TLS, only the server can tell.
-            let is_listed = is_mysql && self.0.access.borrow().replicas.contains(&port);
             if length == 0 {
                 return Ok(());
-            } else if is_listed || is_replica && replication::is_confirmation(chunk) {
+            } else if guard.is_replica(port).await.map_err(io::Error::other)? {
                 // A replica outside the cluster must confirm nothing, and it sends nothing else any more.
                 return tokio::io::copy(&mut from, &mut tokio::io::sink())
                     .await
                     .map(drop);
             }
-            to.write_all(chunk).await?;
+            to.write_all(&buffer[..length]).await?;
         }
     }
 
@@ -241,13 +234,14 @@ impl Primary {
         client: Box<dyn Stream>,
         server: TcpStream,
     ) -> io::Result<()> {
+        let guard = self.guard().ok_or(io::ErrorKind::NotConnected)?;
         let serving = term.zip(Some(server.peer_addr()?.port()));
         let ((requests, mut to_client), (mut responses, to_server)) =
             (tokio::io::split(client), server.into_split());
         let (mut gate, mut end) = (self.0.access.subscribe(), self.0.access.subscribe());
         let requesting = async {
             // Dropping the sending side passes the end on. The server's last words must still arrive.
-            let _ = self.pass_requests(requests, to_server).await;
+            let _ = Self::pass_requests(&guard, requests, to_server).await;
             std::future::pending().await
         };
         let responding = async {
@@ -255,15 +249,7 @@ impl Primary {
             loop {
                 let length = responses.read(&mut buffer).await?;
                 self.0.traffic.fetch_add(1, Relaxed);
-                if reports_cancelled_wait(&buffer[..length]) {
-                    self.0.confirmations.expire();
-                    return to_client.shutdown().await;
-                }
-                if self.0.confirmations.are_overdue() {
-                    self.await_commits_in_flight()
-                        .await
-                        .map_err(io::Error::other)?;
-                }
+                (self.check_response(&guard).await).map_err(io::Error::other)?;
                 let may_respond = gate
                     .wait_for(|access| !access.holding || access.serving != serving)
                     .await;
@@ -330,15 +316,6 @@ pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io
         outcome = forward(responses, to_client) => outcome,
         () = forward_requests(requests, to_server) => Ok(()),
     }
-}
-
-/// PostgreSQL names this routine in the warning that precedes the success of a commit whose wait was
-/// cancelled. Where the bytes are readable, that also covers the moment before the standbys count as silent.
-fn reports_cancelled_wait(response: &[u8]) -> bool {
-    const ROUTINE: &[u8] = b"\0RSyncRepWaitForLSN\0";
-    const TAIL_BYTES: usize = 128;
-    let tail = &response[response.len().saturating_sub(TAIL_BYTES)..];
-    tail.windows(ROUTINE.len()).any(|window| window == ROUTINE)
 }
 
 /// Copies until the end, and passes the end on.

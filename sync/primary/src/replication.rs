@@ -86,18 +86,7 @@ pub(crate) async fn join_standby(
     }
 }
 
-/// Whether these bytes are one whole packet, with the query by which a replica offers to confirm.
-/// A client with TLS cannot be recognized.
-pub(crate) fn announces_replica(chunk: &[u8]) -> bool {
-    let [length, 0, 0, 0, 3, query @ ..] = chunk else {
-        return false;
-    };
-    // MySQL's clients send the number of query attributes first.
-    let text = query.strip_prefix(&[0, 1]).unwrap_or(query);
-    usize::from(*length) == query.len() + 1 && text.starts_with(b"SET @rpl_semi_sync_")
-}
-
 /// A packet has three bytes of length and one of sequence. Only a login's later packets may begin alike.
-pub(crate) fn is_confirmation(packet: &[u8]) -> bool {
+fn is_confirmation(packet: &[u8]) -> bool {
     matches!(packet, [_, _, _, 0, 0xef, ..])
 }

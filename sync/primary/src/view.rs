@@ -10,10 +10,10 @@ use basic_writer::{Confirmation, Election, Health, Node, Phase, Quorum, Record, 
 use crate::Config;
 use crate::directory::Member;
 use crate::engine::{Contents, Engine, Observation};
+use crate::guard::Guard;
 use crate::history::{Log, Position};
 use crate::pages::Requests;
 use crate::probe::Backlog;
-use crate::server::ReconnectingSession;
 use crate::status::{Candidacy, Role, Status};
 
 /// One observation, with what was in force before it was made.
@@ -74,8 +74,8 @@ pub(crate) struct Local {
     pub(crate) backlog: Backlog,
     /// The writer's log was reset, and its lineage does not say so yet.
     pub(crate) has_reset_log: bool,
-    /// The relay's own session with the writer's server.
-    pub(crate) relay_session: Option<Arc<ReconnectingSession>>,
+    /// Set once the server is the writer.
+    pub(crate) guard: Option<Arc<Guard>>,
     /// The term in which the running server was made writable.
     pub(crate) promoted: Option<Version>,
     /// The standbys whose confirmations the relay passes on.
@@ -86,8 +86,6 @@ pub(crate) struct Local {
     /// The running server's program has been replaced.
     pub(crate) is_outdated: bool,
     pub(crate) is_saturated: bool,
-    /// The ports from which the relay has connected replicas outside the cluster to it.
-    pub(crate) replicas: BTreeSet<u16>,
     /// The last look at it timed out.
     pub(crate) is_silent: bool,
     pub(crate) oldest: Log,
@@ -116,8 +114,6 @@ pub(crate) struct Access {
     /// Its responses must wait.
     pub(crate) holding: bool,
     pub(crate) confirmers: Confirmation,
-    /// See [`Local::replicas`].
-    pub(crate) replicas: BTreeSet<u16>,
     /// The peers whose status arrives.
     pub(crate) peers: BTreeSet<String>,
 }
@@ -344,7 +340,6 @@ impl View {
             serving: self.term.zip(self.local.port).filter(|_| serves),
             holding: self.held.is_some() || self.local.has_reset_log,
             confirmers: self.local.confirmers.clone(),
-            replicas: self.local.replicas.clone(),
             peers: self.peers.keys().cloned().collect(),
         }
     }

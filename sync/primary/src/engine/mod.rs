@@ -14,6 +14,7 @@ use basic_sql::{Code, Error, Stream};
 use basic_writer::{Confirmation, Node};
 use serde::{Deserialize, Serialize};
 
+use crate::confirmed_log::FilePosition;
 use crate::continuous::{Files, LogCursor, Sink};
 use crate::directory::Directory;
 use crate::dump::{Definitions, Replacement};
@@ -25,6 +26,18 @@ use crate::{Config, Result};
 pub(crate) const LOOPBACK: &str = "127.0.0.1";
 /// The file in the data directory with the id of the server that the agent runs.
 pub(crate) const PID_FILE: &str = "basic-agent.pid";
+/// Standbys log in with it.
+const STANDBY_ACCOUNT: &str = "basic_agent_standby";
+
+/// What becomes of a commit whose wait for a standby is cancelled.
+pub(crate) enum Cancellation {
+    /// It succeeds, after the server has written a warning to its standard error.
+    Logged,
+    /// It succeeds, and only [`Session::visible_end`] shows that.
+    Silent,
+    /// It goes on waiting.
+    Ignored,
+}
 
 /// What a stopped server's data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -93,8 +106,8 @@ pub(crate) struct Maintenance {
     pub(crate) oldest: Log,
     /// It accepts no more connections from apps.
     pub(crate) is_saturated: bool,
-    /// The ports from which MySQL's replicas are connected.
-    pub(crate) replicas: BTreeSet<u16>,
+    /// No setting keeps PostgreSQL's warnings from its standard error.
+    pub(crate) logs_warnings: bool,
     /// See [`Lineage::events`].
     pub(crate) events: BTreeMap<String, bool>,
 }
@@ -123,6 +136,12 @@ pub(crate) trait Engine: Send + Sync {
     /// Whether a standby keeps what it receives in a relay log. Such a server accepts any standby's
     /// confirmation, confirms without a sync, and passes on only what it has applied.
     fn has_relay_log(&self) -> bool;
+    fn cancellation(&self) -> Cancellation;
+    /// Sets the [`Lineage::password`] of the server that this one follows or is copied from. Returns
+    /// whether that takes a restart.
+    fn use_standby_account(&self, _password: &str) -> bool {
+        false
+    }
     /// Makes all that a standby has received durable. It blocks.
     fn sync_relay_log(&self) -> io::Result<()> {
         Ok(())
@@ -222,8 +241,22 @@ pub(crate) trait Session: Send + Sync {
     async fn promote(&self, start: &Log, lineage: &Lineage) -> Result<()>;
     /// Returns once commits wait as `confirmation` says, with the [`Observation::requirement`] for that.
     async fn require(&self, confirmation: &Confirmation) -> Result<String>;
-    /// Returns once the commits that wait for a standby now have been confirmed.
-    async fn await_confirmations(&self) -> Result<()>;
+    /// Creates the account for PostgreSQL's standbys, or gives it this password.
+    async fn create_standby_role(&self, _password: &str) -> Result<()> {
+        Ok(())
+    }
+    /// The end of the binary log. It waits for a commit that is being written.
+    async fn log_end(&self) -> Result<Option<FilePosition>> {
+        Ok(None)
+    }
+    /// The end of the last commit in MariaDB's binary log that has stopped waiting.
+    async fn visible_end(&self) -> Result<Option<FilePosition>> {
+        Ok(None)
+    }
+    /// The ports from which the binary log is being read.
+    async fn replicas(&self) -> Result<BTreeSet<u16>> {
+        Ok(BTreeSet::new())
+    }
     /// Makes a writer whose log was reset forget its earlier position.
     async fn forget_position(&self) -> Result<()> {
         Ok(())

@@ -31,6 +31,8 @@ const OWN_CHANGES_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 enum Ending {
     NeedsCopy(Previous),
     HasOwnChanges,
+    /// The source has created the account for standbys.
+    NewAccount,
 }
 
 impl Reconciler {
@@ -57,6 +59,9 @@ impl Reconciler {
             return Err(Error::new(Code::Server, message)
                 .next("install the same major version on all nodes"));
         }
+        if engine.use_standby_account(&lineage.password) {
+            self.stop().await;
+        }
         let (stored, is_own, contents) = {
             let view = self.primary.view();
             (
@@ -79,6 +84,7 @@ impl Reconciler {
             };
             match self.stream(&server, source, &lineage).await? {
                 Ending::NeedsCopy(previous) => previous,
+                Ending::NewAccount => return Ok(()),
                 Ending::HasOwnChanges
                     if self
                         .own_changes_replaced
@@ -128,6 +134,7 @@ impl Reconciler {
         // The source's lineage changes with a reset of its log.
         let current = |view: &View| view.peers.get(source)?.lineage.clone();
         let lineage = self.primary.found(current).await;
+        engine.use_standby_account(&lineage.password);
         if previous == Previous::Unacknowledged {
             delete(engine.directory().diverged()).await?;
             if let Some((fork, end)) = fork
@@ -192,6 +199,10 @@ impl Reconciler {
             }
             self.update_member(server.engine.directory(), |member| {
                 (member.lineage, member.led) = (lineage.clone(), false);
+                // A successor may collect from this server, so it must not offer a role that it has yet to replay.
+                if own.lineage.password != lineage.password && !server.engine.has_relay_log() {
+                    member.lineage.password.clear();
+                }
             })?;
             let upstream = self.upstream.local_addr()?.port();
             connection
@@ -201,9 +212,15 @@ impl Reconciler {
                 view.local.restamp(|_| {});
                 (view.local.failure, view.local.is_copying) = (None, false);
             });
+            let has_new_account = |view: &View| {
+                let theirs = view.peers.get(source).and_then(|it| it.lineage.as_ref());
+                theirs.is_some_and(|theirs| theirs.password != lineage.password)
+            };
             tokio::select! {
                 error = primary.tunnel(&self.upstream, source, Purpose::Replicate) => Err(error),
                 error = self.catch_up(server, source) => Err(error),
+                error = self.await_account(server, source, lineage) => Err(error),
+                () = primary.until(has_new_account) => Ok(Ending::NewAccount),
                 () = self.report_interruptions(source) => pending().await,
                 error = self.keep_receiving(&connection, upstream, lineage) => Err(error),
                 () = self.until_ahead_of(source) => Ok(Ending::HasOwnChanges),
@@ -298,6 +315,29 @@ impl Reconciler {
         error
     }
 
+    /// Stores the source's password once this server has applied the account. Returns only on failure.
+    async fn await_account(&self, server: &Server, source: &str, lineage: &Lineage) -> Error {
+        let (primary, password) = (&self.primary, &lineage.password);
+        if (primary.view().member()).is_some_and(|member| member.lineage.password != *password) {
+            let target = primary
+                .found(|view| view.peers.get(source)?.log.clone())
+                .await;
+            primary
+                .until(|view| {
+                    view.own
+                        .applied
+                        .as_ref()
+                        .is_some_and(|it| it.covers(&target))
+                })
+                .await;
+            let store = |member: &mut Member| member.lineage.password.clone_from(password);
+            if let Err(error) = self.update_member(server.engine.directory(), store) {
+                return error;
+            }
+        }
+        pending().await
+    }
+
     async fn keep_receiving(
         &self,
         connection: &ReconnectingSession,
@@ -338,9 +378,15 @@ impl Reconciler {
                 .is_err()
             {
                 self.primary.update(|view| {
-                    let cause = view.local.current().and_then(|seen| seen.interruption.as_deref());
-                    let message = format!("it receives no log from {source}: {}", cause.unwrap_or("its server's output says why"));
-                    let next = "see the agent's output; the account in [database] url must be allowed to replicate from 127.0.0.1";
+                    let cause = view
+                        .local
+                        .current()
+                        .and_then(|seen| seen.interruption.as_deref());
+                    let message = format!(
+                        "it receives no log from {source}: {}",
+                        cause.unwrap_or("its server's output says why")
+                    );
+                    let next = "see the agent's output on both nodes";
                     view.local.interruption = Some(Error::new(Code::Server, message).next(next));
                 });
             }

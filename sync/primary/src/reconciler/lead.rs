@@ -10,10 +10,11 @@ use basic_writer::{Confirmation, Record};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::{Reconciler, Server, delete, stage};
+use super::{Reconciler, Server, delete, process, stage};
 use crate::control_loop::random;
-use crate::directory::Previous;
+use crate::directory::{Member, Previous};
 use crate::engine::{Contents, Engine};
+use crate::guard::Guard;
 use crate::history::{Lineage, Log};
 use crate::server::ReconnectingSession;
 use crate::status::Role;
@@ -107,9 +108,12 @@ impl Reconciler {
         connection
             .with(|session| async move { session.secure().await })
             .await?;
+        // A founder's first standbys begin their copies as soon as it leads.
+        if (primary.view().local.current()).is_some_and(|seen| seen.writable) {
+            self.create_standby_role(server, connection).await?;
+        }
         let (id, mut lineage) = (random()?, Lineage::default());
-        // Upper and lower case, a digit and a symbol satisfy MySQL's password policies.
-        let password = format!("Aa1-{:014x}{:014x}", random()? >> 8, random()? >> 8);
+        let password = new_password()?;
         // The wait for a holder also ends when an operator removes it.
         let has_all = {
             let view = primary.view();
@@ -136,6 +140,7 @@ impl Reconciler {
         connection
             .with(|session| async move { session.promote(start, lineage).await })
             .await?;
+        self.create_standby_role(server, connection).await?;
         if lineage.epochs.len() == 1 {
             connection
                 .with(|session| async move { session.create_database().await })
@@ -145,13 +150,40 @@ impl Reconciler {
             term = version.term,
             "this node's database server is the writer"
         );
+        let pid = process::pid(server.engine.directory());
+        let guard = Arc::new(Guard::new(&server.engine, server.port, pid));
         primary.update(|view| {
             view.local.restamp(|_| {});
             view.local.failure = None;
-            view.local.relay_session = Some(Arc::new(server.connection()));
+            view.local.guard = Some(guard);
             view.election.prepared(version);
         });
         Ok(())
+    }
+
+    /// PostgreSQL's is in the log, so only a writable server can create it. Then the standbys learn of it.
+    async fn create_standby_role(
+        &self,
+        server: &Server,
+        connection: &ReconnectingSession,
+    ) -> Result<()> {
+        let has_none = |member: &Member| member.lineage.password.is_empty();
+        if server.engine.has_relay_log() || !self.primary.view().member().is_some_and(has_none) {
+            return Ok(());
+        }
+        let password = &new_password()?;
+        connection
+            .with(|session| async move { session.create_standby_role(password).await })
+            .await?;
+        // A status that has the password must also have a position after the role.
+        self.primary.update(|view| view.local.restamp(|_| {}));
+        self.primary
+            .until(|view| view.local.current().is_some())
+            .await;
+        server.engine.use_standby_account(password);
+        self.update_member(server.engine.directory(), |member| {
+            member.lineage.password.clone_from(password);
+        })
     }
 
     /// Keeps the server's commits waiting for the standbys that the election requires.
@@ -311,4 +343,13 @@ impl Reconciler {
             }
         }
     }
+}
+
+/// Upper and lower case, a digit and a symbol satisfy MySQL's password policies.
+fn new_password() -> Result<String> {
+    Ok(format!(
+        "Aa1-{:014x}{:014x}",
+        random()? >> 8,
+        random()? >> 8
+    ))
 }

@@ -7,6 +7,7 @@ mod process;
 use std::future::pending;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
@@ -18,6 +19,7 @@ use tracing::{debug, info, warn};
 use crate::control_loop::Store;
 use crate::directory::{Directory, Member};
 use crate::engine::{self, Engine, Session, Start};
+use crate::guard::Evidence;
 use crate::probe::Backlog;
 use crate::server::{Process, ReconnectingSession};
 use crate::view::{Goal, Local, Service, View};
@@ -86,7 +88,7 @@ impl Store for Reconciler {
         self.primary.update(|view| {
             let local = &mut view.local;
             (local.port, local.sample, local.promoted) = (None, None, None);
-            (local.backlog, local.relay_session) = (Backlog::default(), None);
+            (local.backlog, local.guard) = (Backlog::default(), None);
             local.has_reset_log = false;
             (local.service, local.confirmers) = (Service::Serving, Confirmation::default());
             local.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
@@ -164,6 +166,7 @@ impl Reconciler {
                 directory.set_member(Some(member))?;
             }
         }
+        engine.use_standby_account(member.as_ref().map_or("", |it| &it.lineage.password));
         let (has_snapshots, saved) = (engine.snapshot(0).is_some(), directory.saved());
         self.primary.update(|view| {
             let local = &mut view.local;
@@ -339,11 +342,15 @@ impl Reconciler {
                     oldest,
                     member,
                     is_saturated,
-                    replicas,
+                    guard,
                     ..
                 } = &mut view.local;
                 (*oldest, *is_saturated) = (maintenance.oldest, maintenance.is_saturated);
-                *replicas = maintenance.replicas;
+                if let Some(Evidence::Output { has_warnings, .. }) =
+                    guard.as_ref().map(|it| &it.evidence)
+                {
+                    has_warnings.store(maintenance.logs_warnings, Relaxed);
+                }
                 view.own.is_leading()
                     && member
                         .as_ref()

@@ -14,7 +14,7 @@ use crate::engine::{Engine, PID_FILE};
 /// It was told to stop when its agent ended, and a clean stop saves a recovery.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
-fn pid(directory: &Directory) -> Option<i32> {
+pub(super) fn pid(directory: &Directory) -> Option<i32> {
     let text = fs::read_to_string(directory.join(PID_FILE)).ok()?;
     text.trim().parse().ok()
 }

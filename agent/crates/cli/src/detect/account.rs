@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use super::undo::{self, Undo};
-use super::{DetectError, Result, refuse};
+use super::{DetectError, Result};
 
 /// An administrator's account to create for the agent.
 pub(super) struct NewAccount {
@@ -12,8 +12,6 @@ pub(super) struct NewAccount {
     pub(super) password: String,
     pub(super) is_postgres: bool,
     pub(super) client: Vec<String>,
-    /// The arguments with which `psql` logs in as a standby would, if the server is to have standbys.
-    pub(super) standby_client: Option<Vec<String>>,
 }
 
 impl NewAccount {
@@ -42,32 +40,20 @@ impl NewAccount {
         undo.push(format!(
             "for attempt in $(seq 30); do {dropping} && break; sleep 1; done"
         ))?;
-        run(&self.client, None, &create).map_err(|error| {
+        run(&self.client, &create).map_err(|error| {
             DetectError::Failed(format!(
                 "cannot create the account {name}: {}",
                 error.replace(password, "***")
             ))
         })?;
-        let as_standby = self
-            .standby_client
-            .as_ref()
-            .map(|client| run(client, Some(password), "IDENTIFY_SYSTEM"));
-        as_standby.transpose().map(|_| ()).map_err(|error| {
-            let next = "allow `host replication all 127.0.0.1/32 scram-sha-256` in pg_hba.conf, and reload the server";
-            refuse(format!("standbys could not copy the database: {error}"), next)
-        })
+        Ok(())
     }
 }
 
 /// The statements go to standard input, where other users cannot see a password.
-pub(super) fn run(
-    client: &[String],
-    password: Option<&str>,
-    statements: &str,
-) -> Result<String, String> {
+pub(super) fn run(client: &[String], statements: &str) -> Result<String, String> {
     let mut command = Command::new("timeout");
     command.arg("30").args(client).current_dir("/");
-    command.envs(password.map(|password| ("PGPASSWORD", password)));
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -238,19 +238,7 @@ impl LocalServer {
         let password = format!("{:032x}", u128::from_ne_bytes(bytes));
         plan.set("database", "url", self.url(&name, database));
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
-        let has_standbys =
-            self.is_postgres() && plan.get("database", "topology") == Some("primary");
-        let standby_client = self.port().filter(|_| has_standbys).map(|port| {
-            let connection =
-                format!("host=127.0.0.1 port={port} user={name} replication=true sslmode=disable");
-            vec![
-                self.program(&["psql"]),
-                "-XwvON_ERROR_STOP=1".to_owned(),
-                connection,
-            ]
-        });
         plan.account = Some(NewAccount {
-            standby_client,
             name,
             password,
             is_postgres: self.is_postgres(),
@@ -282,12 +270,12 @@ impl LocalServer {
     }
 
     fn query(&mut self, statement: &str) -> Result<Vec<String>> {
-        let rows = run(&self.client()?, None, statement).map_err(DetectError::Failed)?;
+        let rows = run(&self.client()?, statement).map_err(DetectError::Failed)?;
         Ok(rows.lines().map(str::to_owned).collect())
     }
 
     fn client(&mut self) -> Result<Vec<String>> {
-        let works = |client: &Vec<String>| run(client, None, "SELECT 1").is_ok();
+        let works = |client: &Vec<String>| run(client, "SELECT 1").is_ok();
         self.client = self
             .client
             .take()

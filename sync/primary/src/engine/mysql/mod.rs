@@ -25,7 +25,9 @@ use basic_writer::Node;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use super::settings::{self, Product};
-use super::{Contents, Engine, PID_FILE, Session, Source, Start, not_a_data_directory};
+use super::{
+    Cancellation, Contents, Engine, PID_FILE, Session, Source, Start, not_a_data_directory,
+};
 use crate::continuous::{Files, LogCursor, Sink};
 use crate::directory::Directory;
 use crate::dump::{Definitions, Replacement};
@@ -302,6 +304,13 @@ impl Engine for Mysql {
 
     fn has_relay_log(&self) -> bool {
         true
+    }
+
+    fn cancellation(&self) -> Cancellation {
+        match self.is_mariadb {
+            true => Cancellation::Silent,
+            false => Cancellation::Ignored,
+        }
     }
 
     fn sync_relay_log(&self) -> io::Result<()> {

@@ -9,11 +9,11 @@ use basic_writer::Confirmation;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
 use tokio::sync::Mutex;
-use tokio::time::sleep;
 
 use super::standby::ACCOUNT;
 use super::{Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
 use crate::Result;
+use crate::confirmed_log::FilePosition;
 use crate::engine::settings::{self, Rule};
 use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
 use crate::history::{Lineage, Log};
@@ -21,7 +21,6 @@ use crate::history::{Lineage, Log};
 /// A file with the GTIDs of a new copy, until the server has been told.
 pub(super) const COPY_POSITION: &str = "basic-agent-position";
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(1);
 /// MySQL only: the ids of the clients whose writes bypass the log. The agents' own set a variable.
 pub(super) const UNLOGGED_SESSIONS: &str = "SELECT processlist_id FROM performance_schema.variables_by_thread \
     JOIN performance_schema.threads USING (thread_id) \
@@ -331,14 +330,29 @@ impl Session for Connection {
         Ok(waits.to_string())
     }
 
-    async fn await_confirmations(&self) -> Result<()> {
-        let mut now = self.counters().await?;
-        let target = now.confirmed + now.waiting;
-        while now.waiting > 0 && now.confirmed < target {
-            sleep(CONFIRMATION_INTERVAL).await;
-            now = self.counters().await?;
-        }
-        Ok(())
+    async fn log_end(&self) -> Result<Option<FilePosition>> {
+        let [file, offset, ..] = self.log_status().await?;
+        Ok(file_position(&file, &offset))
+    }
+
+    async fn visible_end(&self) -> Result<Option<FilePosition>> {
+        let rows = self.table("SHOW STATUS LIKE 'Binlog_snapshot_%'").await?;
+        Ok(match &rows[..] {
+            [[_, file], [_, offset]] => file_position(file, offset),
+            _ => None,
+        })
+    }
+
+    async fn replicas(&self) -> Result<BTreeSet<u16>> {
+        // The thread of a closed connection may linger while another has its port.
+        let sql = "SELECT SUBSTRING_INDEX(host, ':', -1) AS port FROM information_schema.processlist \
+            GROUP BY port HAVING MIN(command LIKE 'Binlog Dump%')";
+        Ok(self
+            .column(sql)
+            .await?
+            .iter()
+            .flat_map(|port| port.parse())
+            .collect())
     }
 
     async fn forget_position(&self) -> Result<()> {
@@ -388,13 +402,11 @@ impl Session for Connection {
             )
         };
         let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist WHERE host LIKE '%:%'";
-        let ports = "SELECT SUBSTRING_INDEX(host, ':', -1) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'";
-        let ports = self.column(ports).await?;
         Ok(Maintenance {
-            replicas: ports.iter().flat_map(|port| port.parse()).collect(),
             is_saturated: self.column(saturated).await? == ["1"],
             events: events.map(state).collect(),
             oldest,
+            ..Maintenance::default()
         })
     }
 
@@ -474,6 +486,10 @@ impl Session for Connection {
         }
         Ok(checksums)
     }
+}
+
+fn file_position(file: &str, offset: &str) -> Option<FilePosition> {
+    FilePosition::new(file, offset.parse().ok()?)
 }
 
 /// Whether an event arrived through the log, which disables it.

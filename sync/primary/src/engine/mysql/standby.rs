@@ -14,8 +14,8 @@ use crate::Result;
 use crate::engine::{Observation, Session as _, settings};
 use crate::history::{Lineage, Log};
 
-/// Standbys log in with it. Each server has its own copy, which is not in the log.
-pub(super) const ACCOUNT: &str = "basic_agent_standby";
+/// Each server has its own copy, which is not in the log.
+pub(super) const ACCOUNT: &str = crate::engine::STANDBY_ACCOUNT;
 /// As `SHOW REPLICA STATUS` names them. They cannot be cleared by an option.
 const FILTERS: [&str; 7] = [
     "Replicate_Do_DB",

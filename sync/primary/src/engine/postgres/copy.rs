@@ -78,12 +78,14 @@ impl Postgres {
         for name in OWN_SETTINGS {
             settings.push((name, self.directory.read(name)?));
         }
-        let source = format!("host={LOOPBACK} port={port} dbname=postgres sslmode=disable");
+        let database = self.rewind_database();
+        let source = format!("host={LOOPBACK} port={port} dbname={database} sslmode=disable");
         let rewind = self.tool("pg_rewind")?.option("target-pgdata", &path);
-        let user = Some(self.config.endpoint().user.to_owned());
+        let (user, password) = self.replication_login()?;
         rewind
             .option("source-server", source)
-            .variable("PGUSER", user)
+            .variable("PGUSER", Some(user))
+            .variable("PGPASSWORD", password)
             .run()
             .await?;
         if !self.directory.join("backup_label").exists() {

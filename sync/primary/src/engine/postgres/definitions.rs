@@ -6,6 +6,7 @@ use super::{Postgres, identifier};
 use crate::Result;
 use crate::accounts::Account;
 use crate::dump::Definitions;
+use crate::engine::STANDBY_ACCOUNT;
 
 impl Postgres {
     async fn print(&self, program: &str, options: &[&str]) -> Result<String> {
@@ -50,6 +51,8 @@ fn accounts(script: &str) -> Vec<Account> {
             _ => account.grants.push(sql),
         }
     }
+    // Every cluster has its own.
+    accounts.remove(identifier(STANDBY_ACCOUNT).as_str());
     accounts.into_values().collect()
 }
 

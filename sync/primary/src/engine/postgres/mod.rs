@@ -3,6 +3,7 @@
 //! The agent's settings are in a file of its own, which includes the server's. So a server that is
 //! started by hand has none of them.
 
+mod account;
 mod continuous;
 mod copy;
 mod definitions;
@@ -19,11 +20,16 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basic_sql::{Code, Error};
 use basic_writer::{Confirmation, Node};
+use parking_lot::Mutex;
 use rustix::process::Pid;
 
+use self::account::{Account, RULES_FILE};
 use self::unopened::{Unopened, is_starting};
 use super::settings::{self, Product};
-use super::{Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start, not_a_data_directory};
+use super::{
+    Cancellation, Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start,
+    not_a_data_directory,
+};
 use crate::continuous::{Files, LogCursor, Sink};
 use crate::directory::Directory;
 use crate::dump::{Definitions, Replacement};
@@ -61,6 +67,7 @@ pub(super) struct Postgres {
     version: String,
     /// Clients connect to a socket in `directory` instead of the relay.
     is_scratch: bool,
+    account: Arc<Mutex<Account>>,
 }
 
 impl Postgres {
@@ -104,6 +111,7 @@ impl Postgres {
             major,
             version,
             is_scratch: false,
+            account: Arc::default(),
         })
     }
 
@@ -133,7 +141,7 @@ impl Postgres {
     }
 
     fn write_password(&self) -> Result<()> {
-        let password = self.config.url.password()?.unwrap_or_default();
+        let password = self.replication_login()?.1.unwrap_or_default();
         let password = password.replace('\\', "\\\\").replace(':', "\\:");
         let line = format!("*:*:*:*:{password}\n").into_bytes();
         match self.directory.read(PASSWORD_FILE)?.as_ref() == Some(&line) {
@@ -149,6 +157,12 @@ impl Postgres {
             .option("host", host)
             .option("port", port);
         let tool = tool.variable("PGSSLMODE", Some("disable".to_owned()));
+        if name == "pg_basebackup" {
+            let (user, password) = self.replication_login()?;
+            return Ok(tool
+                .option("username", user)
+                .variable("PGPASSWORD", password));
+        }
         Ok(tool.option("username", self.config.endpoint().user))
     }
 
@@ -293,6 +307,15 @@ impl Engine for Postgres {
         false
     }
 
+    fn cancellation(&self) -> Cancellation {
+        Cancellation::Logged
+    }
+
+    /// The user's name is on the command line, where no `ALTER SYSTEM` can override it.
+    fn use_standby_account(&self, password: &str) -> bool {
+        std::mem::replace(&mut self.account.lock().password, password.to_owned()) != password
+    }
+
     /// The server exits only once `archive_command` has worked through its backlog.
     async fn final_position(&self) -> Option<Log> {
         let control = self.control().await.ok()?;
@@ -317,7 +340,7 @@ impl Engine for Postgres {
         let upstream = format!(
             "host=127.0.0.1 port={} user={} {} passfile={PASSWORD_FILE} sslmode=disable gssencmode=disable",
             start.upstream,
-            literal(self.config.endpoint().user).replace("''", "\\'"),
+            literal(&self.replication_login()?.0).replace("''", "\\'"),
             self.signature(start.node)
         );
         let path = self.directory.path.display().to_string();
@@ -333,6 +356,10 @@ impl Engine for Postgres {
             .option("primary_conninfo", upstream)
             .option("wal_keep_size", log_max)
             .args(settings::options(self.product()));
+        let rules = tool.clone().args(["-C", "hba_file"]).run().await?;
+        self.write_rules(Path::new(rules.trim_end_matches('\n')))
+            .await?;
+        let tool = tool.option("hba_file", self.directory.join(RULES_FILE).display());
         let limits = match start.as_standby {
             true => self.raised_limits(&tool).await?,
             false => Vec::new(),
@@ -341,9 +368,15 @@ impl Engine for Postgres {
     }
 
     fn uninstall(&self) -> Result<()> {
-        [STANDBY_SIGNAL, SETTINGS_FILE, STANDBYS_FILE, PASSWORD_FILE]
-            .iter()
-            .try_for_each(|name| self.directory.remove(name))
+        [
+            STANDBY_SIGNAL,
+            SETTINGS_FILE,
+            STANDBYS_FILE,
+            PASSWORD_FILE,
+            RULES_FILE,
+        ]
+        .iter()
+        .try_for_each(|name| self.directory.remove(name))
     }
 
     async fn connect_to(&self, host: &str, port: u16) -> Result<Arc<dyn Session>> {

@@ -16,7 +16,6 @@ use crate::history::{Lineage, Log};
 use crate::{Config, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(1);
 const RELOAD_MAX: Duration = Duration::from_secs(30);
 /// Settings of the server or the role must not end or flood this session.
 pub(super) const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=0 -c search_path=pg_catalog \
@@ -36,6 +35,10 @@ const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64):
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') AS first";
 const SATURATED: &str = "SELECT count(*) >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
     FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend'";
+/// The settings that may keep a warning from the server's standard error.
+const SILENCERS: &str = "SELECT name FROM pg_settings WHERE name = 'log_destination' AND setting !~* 'stderr|csvlog|jsonlog' \
+    OR name = 'log_min_messages' AND (setting ~ 'error|log|fatal|panic' \
+    OR EXISTS (SELECT FROM pg_db_role_setting WHERE array_to_string(setconfig, ',') ~* 'log_min_messages='))";
 pub(super) const DATABASES: &str =
     "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
 pub(super) const TABLES: &str =
@@ -189,17 +192,15 @@ impl Session for Connection {
         Ok(wanted)
     }
 
-    async fn await_confirmations(&self) -> Result<()> {
-        let mut now = self.observe().await?;
-        let flushed = now.applied.total();
-        while now.waiting.is_some_and(|confirmed| confirmed < flushed) {
-            sleep(CONFIRMATION_INTERVAL).await;
-            now = self.observe().await?;
-        }
-        Ok(())
+    async fn create_standby_role(&self, password: &str) -> Result<()> {
+        (self
+            .engine
+            .keep_role(&self.client, &self.host, self.port, password))
+        .await
     }
 
     async fn reload(&self) -> Result<()> {
+        self.engine.follow_rules(&self.client).await?;
         self.column("SELECT pg_reload_conf()").await.map(drop)
     }
 
@@ -213,12 +214,22 @@ impl Session for Connection {
         Ok(false)
     }
 
-    async fn maintenance(&self, _: &Lineage) -> Result<Maintenance> {
+    async fn maintenance(&self, lineage: &Lineage) -> Result<Maintenance> {
         self.engine.write_password()?;
+        if let Err(error) = self.engine.follow_rules(&self.client).await {
+            tracing::warn!(%error, "cannot follow a change of pg_hba.conf");
+        }
+        if !lineage.password.is_empty()
+            && self.column("SELECT pg_is_in_recovery()").await? == ["f"]
+            && let Err(error) = self.create_standby_role(&lineage.password).await
+        {
+            tracing::warn!(%error, "cannot restore the account of the standbys");
+        }
         let oldest = self.column(OLDEST).await?.concat();
         Ok(Maintenance {
             oldest: Log::at(oldest.parse().unwrap_or(0)),
             is_saturated: self.column(SATURATED).await? == ["t"],
+            logs_warnings: self.column(SILENCERS).await?.is_empty(),
             ..Maintenance::default()
         })
     }
@@ -254,7 +265,13 @@ impl Session for Connection {
             "their readers must then start again; drop a slot that has none with pg_drop_replication_slot",
         )
         .map(|advice| Error { code: Code::Hint, ..advice });
-        Ok([unlogged, tablespaces, peers, local, slots]
+        let silencers = advice(
+            &self.column(SILENCERS).await?,
+            "every query waits for the standbys, because these settings may hide the warning of a cancelled commit",
+            "keep stderr in log_destination, and log_min_messages at warning or below, without a value for a role or database",
+        )
+        .map(|advice| Error { code: Code::Hint, ..advice });
+        Ok([unlogged, tablespaces, peers, local, slots, silencers]
             .into_iter()
             .flatten()
             .collect())

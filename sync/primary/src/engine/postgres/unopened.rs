@@ -132,7 +132,7 @@ impl Session for Unopened {
         unopened()
     }
 
-    async fn await_confirmations(&self) -> Result<()> {
+    async fn create_standby_role(&self, _: &str) -> Result<()> {
         unopened()
     }
 

@@ -1,0 +1,106 @@
+//! What a writer's relay knows about its server, to decide whether a client's bytes may pass.
+//!
+//! TLS hides those bytes, so each decision rests on something that the server does before it sends them.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::Result;
+use crate::confirmed_log::{ConfirmedLog, LOG_PREFIX};
+use crate::engine::{Cancellation, Engine, Session};
+use crate::file_events::{Event, FileEvents};
+use crate::server::ReconnectingSession;
+
+/// It lives for one term of a writer.
+pub(crate) struct Guard {
+    pub(crate) evidence: Evidence,
+    /// MySQL and MariaDB only.
+    pub(crate) log: Option<ConfirmedLog>,
+    replicas: Option<Replicas>,
+    /// For statements that can wait behind commits, ...
+    pub(crate) waiting: GuardSession,
+    /// ... and for those that cannot.
+    pub(crate) asking: GuardSession,
+}
+
+/// How the relay finds out that a wait for a standby was cancelled. See [`Cancellation`].
+pub(crate) enum Evidence {
+    Output {
+        writes: FileEvents,
+        /// Otherwise the server is asked before every response.
+        has_warnings: AtomicBool,
+    },
+    /// With the time at which the last completed check began.
+    Position(tokio::sync::Mutex<Option<Instant>>),
+    Unnecessary,
+}
+
+/// The connections that read the binary log. Their threads open its files before they send any of it.
+struct Replicas {
+    opens: FileEvents,
+    ports: Mutex<BTreeSet<u16>>,
+}
+
+pub(crate) struct GuardSession(ReconnectingSession);
+
+impl Guard {
+    pub(crate) fn new(engine: &Arc<dyn Engine>, port: u16, pid: Option<i32>) -> Self {
+        let (directory, has_binary_log) = (&engine.directory().path, engine.has_relay_log());
+        let session = || GuardSession(ReconnectingSession::new(engine.clone(), port));
+        // All processes of the server share it, also if it leads to the logging collector.
+        let output = format!("/proc/{}/fd/2", pid.unwrap_or(0));
+        Self {
+            evidence: match engine.cancellation() {
+                Cancellation::Logged => Evidence::Output {
+                    writes: FileEvents::watch(Path::new(&output), Event::Write),
+                    has_warnings: AtomicBool::new(false),
+                },
+                Cancellation::Silent => Evidence::Position(tokio::sync::Mutex::default()),
+                Cancellation::Ignored => Evidence::Unnecessary,
+            },
+            log: has_binary_log.then(|| ConfirmedLog::new(directory.clone())),
+            replicas: has_binary_log.then(|| Replicas {
+                opens: FileEvents::watch(directory, Event::Open(LOG_PREFIX)),
+                ports: Mutex::default(),
+            }),
+            waiting: session(),
+            asking: session(),
+        }
+    }
+
+    /// Whether what has just arrived for the connection from that port may be a replica's confirmation.
+    pub(crate) async fn is_replica(&self, port: u16) -> Result<bool> {
+        let Some(Replicas { opens, ports }) = &self.replicas else {
+            return Ok(false);
+        };
+        // The port may have been an earlier connection's.
+        if ports.lock().contains(&port) {
+            opens.raise();
+        }
+        let listing = async {
+            let listed = self.asking.with(|it| async move { it.replicas().await });
+            *ports.lock() = listed.await?;
+            Ok(())
+        };
+        opens.handle(listing).await?;
+        Ok(ports.lock().contains(&port))
+    }
+}
+
+impl GuardSession {
+    /// An administrator may have ended the session, which must not end a client's too.
+    pub(crate) async fn with<T, F>(&self, work: impl Fn(Arc<dyn Session>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        if let Ok(value) = self.0.with(&work).await {
+            return Ok(value);
+        }
+        self.0.with(&work).await
+    }
+}
