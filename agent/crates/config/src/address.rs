@@ -9,8 +9,7 @@ use http::uri::{PathAndQuery, Scheme, Uri};
 use ipnet::IpNet;
 use toml_edit::{Array, Value};
 
-use super::schema::FlagShape;
-use super::value::{Setting, ValueError};
+use super::value::{FlagShape, Setting, UrlFault, ValueError};
 
 /// Longest DNS name in text form (RFC 1035, section 2.3.4).
 const HOST_MAX: usize = 253;
@@ -206,26 +205,6 @@ impl<T: Listed> Setting for Vec<T> {
 /// A server's base URL: `http://host:port`, without a path or query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HttpUrl(HostPort, &'static str);
-
-/// What is wrong with a URL of a server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum UrlFault {
-    /// It does not parse.
-    #[error("is not a URL such as \"http://127.0.0.1:8080\"")]
-    Malformed,
-    /// It is not `http`.
-    #[error("is not an http URL; only http is supported")]
-    Scheme,
-    /// It has a user name.
-    #[error("contains a user name, which would not be sent; remove it")]
-    UserInfo,
-    /// It has a path or a query.
-    #[error("has a path, but only host and port are allowed; remove it")]
-    Path,
-    /// The host is invalid or the wildcard address, or the port is 0.
-    #[error("has no usable host and port")]
-    Host,
-}
 
 impl HttpUrl {
     /// Host and port; the port of a URL without one is 80.
@@ -537,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_told_from_other_hosts() {
+    fn loopback_is_distinguished_from_other_hosts() {
         for (text, loopback) in [
             ("127.0.0.2:1", true),
             ("[::1]:1", true),
@@ -569,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn an_app_url_that_cannot_be_used_says_why() {
+    fn an_invalid_app_url_is_refused_with_the_reason() {
         for (text, fault) in [
             ("", UrlFault::Malformed),
             ("127.0.0.1:8080", UrlFault::Malformed),
@@ -591,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn an_app_is_at_a_url_or_at_a_socket_file_with_a_full_path() {
+    fn an_app_address_is_a_url_or_an_absolute_socket_path() {
         let app = AppUrl::from_text("http://127.0.0.1:80").unwrap();
         assert_eq!(app.curl("/up"), "curl -i http://127.0.0.1:80/up");
         let app = AppUrl::from_text("https://app").unwrap();
@@ -616,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn a_health_path_is_a_path_and_perhaps_a_query() {
+    fn a_health_path_may_have_a_query() {
         for good in ["/", "/health", "/health?deep=1"] {
             assert_eq!(
                 HealthPath::from_text(good).map(|p| p.0).as_deref(),

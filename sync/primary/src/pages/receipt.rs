@@ -2,7 +2,7 @@
 //!
 //! It is synced after the pages and before the confirmation. It counts only while each database has the same inode,
 //! the same change time, which no program can set, and the same log, which may have grown. The file has the number
-//! and the logs' total length, both big-endian, and the sum of the databases' hashes.
+//! and the logs' total length, 8 bytes each and big-endian, and the 16-byte sum of the databases' hashes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use super::store::Store;
 use super::{copy, sibling};
 
 const FILE_NAME: &str = "pages-confirmed";
-/// It has the salts, which change whenever the log begins again.
+/// The header has the salts, which change whenever the log restarts.
 const LOG_HEADER_BYTES: usize = 32;
 
 pub(super) struct Receipt {

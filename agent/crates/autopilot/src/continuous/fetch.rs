@@ -20,7 +20,7 @@ const SPANS_LISTED: usize = 5;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Fetched<W = File> {
-    /// The last moment that was recorded up to the one asked for.
+    /// It has all that was acknowledged before this moment, and nothing from after the one asked for.
     pub moment: Timestamp,
     /// The input of [`basic_primary::replay`].
     pub database: W,
@@ -89,7 +89,7 @@ impl Storage {
         let mark = found.ok_or_else(|| Error::Corrupt(last.to_string()))?;
         files.rewind()?;
         Ok(Fetched {
-            moment: Timestamp::from_millisecond(mark.time).map_err(other)?,
+            moment: Timestamp::from_millisecond(mark.began.unwrap_or(mark.time)).map_err(other)?,
             database,
             end: mark.database,
             files: Some(files).filter(|_| mark.files.is_some()),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_occurred_twice_means_the_first() {
+    fn a_repeated_time_selects_its_first_occurrence() {
         let (before, after) = ([(10_000, 12_800), (13_800, 15_800)], (11_500, 13_500));
         let one = [chain("a", "x", &[before[0], before[1], after])];
         assert_eq!(chosen(&one, 13), Ok(("a", 1)));

@@ -1,6 +1,9 @@
 //! Turns observed load into a node count, without a clock or IO.
 //!
 //! The count rises at once. It falls only when fewer nodes would have headroom, and have had it for a while.
+//!
+//! The mean number of requests in flight is divided by `concurrency`, and growth above 10% is projected one
+//! window ahead.
 
 use std::collections::VecDeque;
 
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn follows_a_noisy_day_without_flapping() {
+    fn the_node_count_follows_a_noisy_day_without_flapping() {
         let curve = (0..1440).map(|minute| {
             let noise = 0.95 + f64::from(minute * 7919 % 101) / 1000.0;
             (5.0 + 95.0 * (f64::from(minute) / 1440.0 * std::f64::consts::PI).sin()) * noise
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn anticipates_a_ramp_and_outlasts_a_dip() {
+    fn the_node_count_anticipates_a_ramp_and_ignores_a_dip() {
         assert_eq!(
             replay([20.0, 30.0, 40.0, 0.0, 0.0, 500.0], 0.1),
             [3, 4, 5, 5, 5, 16]
