@@ -14,6 +14,7 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -118,6 +119,17 @@ impl Balancer {
         self.with_roster(|roster| roster.preference())
     }
 
+    /// Names the endpoint beside the database, which then takes the others' turns while it responds
+    /// clearly faster. That applies only to round robin without a [`Preference`] or a [`Split`].
+    pub fn set_preferred_writer(&self, writer: Option<EndpointId>) {
+        self.with_roster(|roster| roster.set_preferred_writer(writer));
+    }
+
+    /// The endpoint of [`Balancer::set_preferred_writer`], if that applies now.
+    pub fn preferred_writer(&self) -> Option<EndpointId> {
+        self.with_roster(|roster| roster.preferred_writer())
+    }
+
     /// Selects an endpoint that the request has not tried yet.
     ///
     /// It counts as in flight until the returned value is dropped.
@@ -134,7 +146,12 @@ impl Balancer {
         } else {
             table.choose(memory, &ask, config)
         };
-        entry.map(|entry| Picked::new(entry, self.shared.queue.as_ref()))
+        let mut picked = Picked::new(entry?, self.shared.queue.as_ref());
+        if table.writer_for(&ask).is_some() {
+            let in_flight = picked.entry.learned.counters.in_flight.value();
+            picked.sampled_among = u32::try_from(in_flight).ok().and_then(NonZeroU32::new);
+        }
+        Some(picked)
     }
 
     /// Picks the endpoint `id` whatever its health and admission; `None` if it is unknown or at its concurrency limit.
@@ -164,6 +181,18 @@ impl Balancer {
 
     /// Records the outcome of the attempt on `picked`.
     pub fn record(&self, now: Instant, picked: &Picked, outcome: Outcome<'_>) {
+        if let Some(in_flight) = picked.sampled_among {
+            let waited = match outcome {
+                // An app may also shed load with 429.
+                Outcome::Answered {
+                    status: 429 | 500..,
+                    ..
+                }
+                | Outcome::Failed(..) => None,
+                Outcome::Answered { waited, .. } => Some(waited),
+            };
+            picked.entry.learned.service_time.observe(waited, in_flight);
+        }
         match outcome {
             Outcome::Answered { waited, status } => {
                 self.record_response(now, &picked.entry, waited, status);
@@ -299,6 +328,8 @@ pub struct Picked {
     entry: Arc<Entry>,
     /// The queue to wake on drop.
     queue: Option<Arc<Queue>>,
+    /// The endpoint's requests in flight with this one, if its outcome is a sample of the service time.
+    sampled_among: Option<NonZeroU32>,
 }
 
 impl Picked {
@@ -331,6 +362,7 @@ impl Picked {
         Self {
             entry,
             queue: queue.cloned(),
+            sampled_among: None,
         }
     }
 }

@@ -34,6 +34,7 @@ pub(crate) struct Roster {
     strategy: Strategy,
     prefer: Preference,
     split: Option<Split>,
+    writer: Option<EndpointId>,
     members: Vec<Member>,
     /// When outlier detection runs next. `None` while nothing fails.
     next_outlier_check: Option<Instant>,
@@ -78,6 +79,7 @@ impl Roster {
             strategy,
             prefer,
             split: None,
+            writer: None,
             members: Vec::new(),
             next_outlier_check: None,
             has_changed: false,
@@ -105,6 +107,25 @@ impl Roster {
     pub(crate) fn set_split(&mut self, split: Option<Split>) {
         self.has_changed |= self.split != split;
         self.split = split;
+    }
+
+    pub(crate) fn set_preferred_writer(&mut self, writer: Option<EndpointId>) {
+        if self.writer != writer {
+            self.writer = writer;
+            self.has_changed = true;
+            for member in &self.members {
+                member.entry.learned.service_time.reset();
+            }
+        }
+    }
+
+    /// The preferred writer, unless something else decides the shares.
+    pub(crate) fn preferred_writer(&self) -> Option<EndpointId> {
+        // A split compares its groups' latencies, which a preference in one of them would skew.
+        let is_plain = self.strategy == Strategy::RoundRobin
+            && self.prefer == Preference::None
+            && self.split.is_none();
+        self.writer.clone().filter(|_| is_plain)
     }
 
     /// Whether the roster changed since the last call, so that a new table is needed.
@@ -335,6 +356,7 @@ impl Roster {
             self.next_review(now, config),
         )
         .with_split(self.split.as_ref())
+        .with_writer(self.preferred_writer())
     }
 
     /// The longest time in service of any serving endpoint, capped at the slow-start period.

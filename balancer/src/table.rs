@@ -14,6 +14,7 @@ use crate::endpoint::{Endpoint, EndpointId};
 use crate::load::{Latency, is_overload};
 use crate::metrics::EndpointCounters;
 use crate::split::{self, Split};
+use crate::strategy::writer_first::{self, ServiceTime};
 use crate::strategy::{Candidates, Due, GroupTurns, Strategy, seed};
 
 /// The observed state of an endpoint. Outlives the tables that it appears in.
@@ -21,6 +22,8 @@ use crate::strategy::{Candidates, Due, GroupTurns, Strategy, seed};
 pub(crate) struct EndpointState {
     pub(crate) counters: EndpointCounters,
     pub(crate) latency: Latency,
+    /// Sampled only while a writer is preferred.
+    pub(crate) service_time: ServiceTime,
     /// Its next due time, for the least-connections strategy.
     pub(crate) due: Due,
     /// Whether it is ejected or has failed since its last response, so that the roster must see its
@@ -106,6 +109,8 @@ pub(crate) struct Table {
     eligible: Vec<Eligible>,
     review: Review,
     groups: Option<Box<Groups>>,
+    /// The endpoint that takes the others' turns while it is faster.
+    writer: Option<EndpointId>,
 }
 
 /// A table for each group of a [`Split`]. That of a group without a share is empty.
@@ -126,7 +131,18 @@ impl Table {
             eligible,
             review,
             groups: None,
+            writer: None,
         }
+    }
+
+    /// Prefers this endpoint while it is faster.
+    pub(crate) fn with_writer(self, writer: Option<EndpointId>) -> Self {
+        Self { writer, ..self }
+    }
+
+    /// The writer to prefer for this request. A route with its own strategy has none.
+    pub(crate) fn writer_for(&self, ask: &Ask<'_>) -> Option<&EndpointId> {
+        self.writer.as_ref().filter(|_| ask.spread.is_none())
     }
 
     /// Divides the requests as `split` says.
@@ -196,6 +212,7 @@ impl Table {
             strategy: ask.spread.map_or(self.strategy, |own| own.strategy),
             turns: ask.spread.map_or(&memory.turns, |own| &own.turns),
             clock: &memory.clock,
+            writer: self.writer_for(ask),
         };
         if let Some(groups) = &self.groups
             && let Some(group) = self.group(groups, by.strategy, ask)
@@ -268,6 +285,7 @@ struct By<'a> {
     strategy: Strategy,
     turns: &'a GroupTurns,
     clock: &'a Due,
+    writer: Option<&'a EndpointId>,
 }
 
 /// The candidates of one tier.
@@ -310,8 +328,11 @@ impl Rotation {
         } else {
             (&self.others, &by.turns.others)
         };
-        let chosen = by.strategy.choose(group, turns, by.clock, ask, config);
-        chosen.map(|candidate| Arc::clone(&candidate.entry))
+        let mut chosen = by.strategy.choose(group, turns, by.clock, ask, config)?;
+        if let Some(writer) = by.writer {
+            chosen = writer_first::choose(group, chosen, writer);
+        }
+        Some(Arc::clone(&chosen.entry))
     }
 
     /// Whether the next request goes to a preferred endpoint.

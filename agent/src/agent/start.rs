@@ -6,6 +6,7 @@ use std::time::Instant;
 use basic_agent_autopilot::apps::Apps;
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::Files;
+use basic_agent_wiring::locality::Locality;
 use tokio::sync::watch;
 use tracing::info;
 
@@ -61,6 +62,19 @@ impl Agent {
                 audit: audit.clone(),
             },
         );
+        if let Some(voter) = traffic.voter.clone()
+            && traffic.roles.queries_writer()
+        {
+            let locality = Locality::new(
+                cluster.clone(),
+                core.connector.clone(),
+                traffic.balancer.clone(),
+                proxy.metrics().clone(),
+            );
+            let (strategies, records) = (parts.strategies.clone(), core.records.clone());
+            let following = locality.run(voter, reloader.loaded(), strategies, records);
+            tasks.spawn("preference for the writer", following);
+        }
         let monitor = parts.monitor(database.clone(), current.clone());
         let (replica, records) = (core.replica.clone(), core.records.clone());
         let files = Files::new(

@@ -130,6 +130,11 @@ impl Roles {
         self.primary.clone().filter(|_| self.only_on_writer)
     }
 
+    /// Whether every node runs the app, and queries the writer's server.
+    pub(super) fn queries_writer(&self) -> bool {
+        self.has_server && !self.only_on_writer
+    }
+
     /// What the proxy's requests must pass, if anything.
     pub(super) async fn gate(
         &self,

@@ -4,6 +4,7 @@ mod health;
 mod shares;
 mod simulation;
 mod splits;
+mod writer_first;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::candidates::{Candidate, Candidates};
 
 /// The second sample wins only if its cost is below this fraction of the first's.
-const CLEARLY_FASTER: f64 = 0.75;
+pub(super) const CLEARLY_FASTER: f64 = 0.75;
 
 /// The faster of two samples; `None` if there are no candidates.
 pub(super) fn choose(

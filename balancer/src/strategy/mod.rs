@@ -10,6 +10,7 @@ mod latency;
 mod least_connections;
 mod round_robin;
 mod two_choices;
+pub(crate) mod writer_first;
 
 use std::fmt;
 use std::str::FromStr;

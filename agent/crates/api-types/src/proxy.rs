@@ -16,10 +16,16 @@ pub struct Proxy {
     pub strategy: String,
     /// The hash key of ip-hash.
     pub hash: String,
+    /// The setting, or `writer` while the proxy prefers the writer's node by default.
     pub prefer: String,
     pub decision: Option<StrategyOverride>,
     pub endpoints: Vec<Endpoint>,
     pub routes: Vec<Route>,
+}
+
+impl Proxy {
+    /// The value of `prefer` that is not a setting.
+    pub const PREFER_WRITER: &str = "writer";
 }
 
 /// An operator's choice, which replaces the configured one on all nodes.

@@ -89,8 +89,12 @@ impl Proxy {
                     why.map_or_else(String::new, |why| format!(": {}", Printable::plain(why)));
                 format!(", set by {}{why}", Printable::plain(&order.by))
             });
+        let preference = match proxy.prefer.as_str() {
+            Response::PREFER_WRITER => ", preferring the writer while it responds faster",
+            _ => "",
+        };
         let head = format!(
-            "{}, {}{}\n",
+            "{}, {}{preference}{}\n",
             Printable::plain(&proxy.listen),
             Printable::plain(&proxy.strategy),
             decided.unwrap_or_default()

@@ -18,6 +18,11 @@ use super::notices::Notices;
 use super::protocol::Protocol;
 use super::stream::{self, PeerStream};
 
+/// The handshakes of one measurement. On a busy host, some are delayed by the scheduler.
+const ROUND_TRIP_SAMPLES: usize = 7;
+/// The timeout of each.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
 /// Opens streams to other agents. Cheap to clone.
 #[derive(Clone)]
 pub struct Connector {
@@ -72,6 +77,46 @@ impl Connector {
         }
         result
     }
+
+    /// The network's round-trip time to the agent at `address`: the fastest of a few TCP
+    /// handshakes, or the first that takes less than `enough`. Any version of the agent responds.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub async fn round_trip(
+        &self,
+        address: SocketAddr,
+        enough: Duration,
+    ) -> Result<Duration, ConnectError> {
+        let (mut fastest, after) = (Duration::MAX, self.shared.timeout);
+        for _ in 0..ROUND_TRIP_SAMPLES {
+            let (tcp, took) = timed_connect(address)
+                .await
+                .map_err(|source| ConnectError::Unreachable { address, source })?;
+            // The peer would log a connection without a TLS handshake as refused.
+            timeout(after, self.shared.open_tls(tcp, Protocol::Control))
+                .await
+                .map_err(|_| ConnectError::Timeout { address, after })?
+                .map_err(|refusal| self.shared.explain(refusal, address, Protocol::Control))?;
+            fastest = fastest.min(took);
+            if fastest < enough {
+                break;
+            }
+        }
+        Ok(fastest)
+    }
+}
+
+/// Connects on a thread of its own, so that the time does not include waiting for a busy runtime.
+async fn timed_connect(address: SocketAddr) -> io::Result<(TcpStream, Duration)> {
+    let connecting = tokio::task::spawn_blocking(move || {
+        let began = std::time::Instant::now();
+        let tcp = std::net::TcpStream::connect_timeout(&address, ROUND_TRIP_MAX)?;
+        io::Result::Ok((tcp, began.elapsed()))
+    });
+    let (tcp, took) = connecting.await??;
+    tcp.set_nonblocking(true)?;
+    Ok((TcpStream::from_std(tcp)?, took))
 }
 
 impl fmt::Debug for Connector {

@@ -9,6 +9,7 @@
 //! - `stores`: follows the members and accepts their connections, for the next four.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
+//! - [`locality`]: makes the proxy prefer that topology's writer when the hosts are apart.
 //! - [`directories`]: members, streams and the commands for replicated directories.
 //! - [`redis`]: members, streams and the writer record for Redis.
 //! - [`hold`]: holds responses until their files and SQLite commits are replicated.
@@ -33,6 +34,7 @@ pub mod error;
 pub mod health;
 pub mod hold;
 pub mod isolation;
+pub mod locality;
 pub mod namesake;
 pub mod pause;
 pub mod peers;

@@ -2,7 +2,7 @@
 //!
 //! It takes the same input as `run` and produces a [`Report`] with a verdict, evidence and a next step for each
 //! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app and its
-//! unreplicated state, Redis, the seeds and advertised address (over TLS), peer clocks, the disk, process limits, the hook command, the access
+//! unreplicated state, Redis, the seeds and advertised address (over TLS), the round trip to the writer, peer clocks, the disk, process limits, the hook command, the access
 //! log, the proxy's certificate, and conflicts with another agent.
 //!
 //! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
@@ -27,6 +27,7 @@ mod ports;
 mod redis;
 mod removal;
 mod report;
+mod round_trip;
 mod running;
 mod seeds;
 mod state;
@@ -154,6 +155,13 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let rest = [ports, data, disk, app, state, database, seeds, advertised];
     checks.extend(rest.into_iter().flatten());
     checks.extend(limited("Redis", redis::examine(application.redis.as_ref())).await);
+    checks.extend(
+        limited(
+            "round trip",
+            round_trip::examine(&subject, application.run_on),
+        )
+        .await,
+    );
     checks.push(clocks::examine(&subject));
     checks.push(limits::examine(&subject));
     checks.extend(hooks::examine(&subject));

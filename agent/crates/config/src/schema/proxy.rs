@@ -62,7 +62,7 @@ pub(crate) static LISTEN: Key<SocketAddr> = Key::new(
 pub(crate) static STRATEGY: Key<Strategy> = Key::new(
     id("strategy"),
     Initial::Default("round-robin"),
-    "Load-balancing strategy: round-robin (weighted), least-connections, two-choices (the less busy of two random nodes), ip-hash (the same node for the same client) or latency (the faster of two).",
+    "Load-balancing strategy: round-robin (weighted), least-connections, two-choices (the less busy of two random nodes), ip-hash (the same node for the same client) or latency (the faster of two). If it is not set, topology primary prefers the writer's node while that is faster.",
 )
 .with_flag("--strategy");
 

@@ -34,7 +34,10 @@ impl Monitor {
             retried: sources.proxy.retries.value(),
             strategy: sources.balancer.strategy().name().into(),
             hash: sources.strategies.routes().hash().to_string(),
-            prefer: sources.balancer.preference().name().into(),
+            prefer: match sources.balancer.preferred_writer() {
+                Some(_) => Proxy::PREFER_WRITER.into(),
+                None => sources.balancer.preference().name().into(),
+            },
             endpoints: endpoints
                 .iter()
                 .map(|known| endpoint(known, &members))
