@@ -51,9 +51,10 @@ class Project:
         self.manage(node, "makemigrations", "notes")
         self.manage(node, "migrate")
 
-    def serve(self, node):
+    def serve(self, node, threads=4):
         node.settings["app"]["health"] = "/"
-        options = f"--bind 127.0.0.1:{node.app_port} --threads 4 --no-control-socket".split()
+        bind = f"127.0.0.1:{node.app_port}"
+        options = ("--bind", bind, "--threads", threads, "--no-control-socket")
         command = (sys.executable, "-m", "gunicorn", "--chdir", self.path, *options, "website.wsgi")
         node.app.start(*command, env=variables(node.db))
 
