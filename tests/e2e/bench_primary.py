@@ -1,30 +1,30 @@
 """Measures the primary topology. Not collected by default: run `scripts/bench primary`.
 
-Select parts with `-k`: throughput, resume, handover, copy, rejoin, patroni. All hosts are
+Select parts with `-k`: throughput, idle, resume, handover, copy, rejoin, patroni. All hosts are
 network namespaces, so servers, agents and clients share this machine's cores and disk.
 
-BENCH_SECONDS   length of each throughput run (5)
+BENCH_SECONDS   length of each throughput run and idle round (5)
 BENCH_CLIENTS   connections of each throughput run (8)
-BENCH_ROUNDS    kills and handovers (3)
+BENCH_ROUNDS    throughput runs, idle rounds, kills and handovers (3)
 BENCH_COPY_GB   size of the copied database (5); it needs three times as much free space
 """
 
 import json
 import os
 import re
-import shutil
 import statistics
 import time
 import urllib.request
 from contextlib import closing, suppress
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
+from typing import NamedTuple
 
 import psycopg
 import pytest
 
 from history import ACKNOWLEDGED, SCHEMA, History
-from managed import SqlClient, kill_host, program
+from managed import ManagedHosts, SqlClient, kill_host, program
 from support import TIMEOUT, Process, repeating, run, wait
 
 SECONDS = int(os.environ.get("BENCH_SECONDS", 5))
@@ -39,22 +39,60 @@ SEMI_SYNC = """--log-bin=binlog --binlog-format=ROW --log-slave-updates --sync-b
     --relay-log=relay --slave-parallel-threads=4
     --rpl-semi-sync-slave-enabled --skip-name-resolve
     --rpl-semi-sync-master-wait-point=AFTER_SYNC --rpl-semi-sync-master-timeout=3600000""".split()
+BALANCED = 15000
+HAPROXY = """
+listen database
+    mode tcp
+    timeout connect 5s
+    timeout client 1m
+    timeout server 1m
+    bind 127.0.0.1:{port}
+    server writer {writer}
+"""
 
 
 def summary(seconds):
     return f"{statistics.median(seconds):.2f} s (median), {max(seconds):.2f} s (worst)"
 
 
-class Load:
-    """pgbench's TPC-B on PostgreSQL, and sysbench's oltp_read_write on MariaDB."""
+class Usage(NamedTuple):
+    """Microseconds of CPU time, and how often a thread has slept."""
 
-    def __init__(self, host, address, port):
+    cpu: float
+    wakeups: float
+
+    @classmethod
+    def of(cls, processes):
+        """Since their start."""
+        cpu = wakeups = 0
+        for process in processes:
+            for thread in Path(f"/proc/{process.child.pid}/task").iterdir():
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    cpu += int((thread / "schedstat").read_text().split()[0]) / 1000
+                    status = (thread / "status").read_text()
+                    wakeups += int(re.search(r"\nvoluntary_ctxt_switches:\s+(\d+)", status)[1])
+        return cls(cpu, wakeups)
+
+    def since(self, before, per):
+        return Usage((self.cpu - before.cpu) / per, (self.wakeups - before.wakeups) / per)
+
+    @classmethod
+    def median(cls, rounds):
+        return cls(*map(statistics.median, zip(*rounds, strict=True)))
+
+
+class Load:
+    """pgbench's TPC-B or SELECT on PostgreSQL; sysbench's oltp_read_write or _only on MariaDB."""
+
+    def __init__(self, host, port, kind="writes"):
         self.host, self.postgres = host, host.engine == "postgres"
         if self.postgres:
-            self.command = ["pgbench", f"postgres://postgres@{address}:{port}/app"]
+            self.command = ["pgbench", f"postgres://postgres@127.0.0.1:{port}/app"]
+            self.command += ["--select-only"] if kind == "reads" else []
         else:
-            self.command = ["sysbench", "oltp_read_write", "--tables=2", "--table-size=20000"]
-            self.command += [f"--mysql-host={address}", f"--mysql-port={port}"]
+            script = "oltp_read_only" if kind == "reads" else "oltp_read_write"
+            self.command = ["sysbench", script, "--tables=2", "--table-size=20000"]
+            self.command += ["--mysql-host=127.0.0.1", f"--mysql-port={port}"]
             self.command += ["--mysql-user=root", "--mysql-db=app"]
 
     def prepare(self):
@@ -66,6 +104,11 @@ class Load:
             return float(re.search(r"tps = ([\d.]+)", report)[1])
         report = self.host.run(*self.command, f"--threads={CLIENTS}", f"--time={seconds}", "run")
         return float(re.search(r"transactions: +\d+ +\(([\d.]+)", report)[1])
+
+    def measure(self, processes):
+        """Transactions per second, and what each costs these processes."""
+        before, rate = Usage.of(processes), self.rate()
+        return rate, Usage.of(processes).since(before, per=rate * SECONDS)
 
 
 def replicate_postgres(writer, standbys):
@@ -97,37 +140,74 @@ def replicate_mariadb(writer, standbys):
     wait(lambda: writer.db.sql("SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'")[0][1] == "2")
 
 
-def test_throughput(managed, engine):
-    writer, *standbys = managed
+def start_haproxy(host, writer):
+    """Runs HAProxy in place of the host's agent, as the relay to the writer's server."""
+    address = "127.0.0.1" if host is writer else writer.address
+    file = host.config.with_name("haproxy.cfg")
+    file.write_text(HAPROXY.format(port=BALANCED, writer=f"{address}:{writer.db.port}"))
+    with host.network:
+        host.agent.start(program(host.engine, "haproxy"), "-db", "-f", file)
+    wait(lambda: host.run("ss", "-Hltn", f"sport = {BALANCED}"))
+
+
+@pytest.fixture
+def plain(engine, directory):
+    """Three more hosts, which get no agents."""
+    (directory / "plain").mkdir()
+    with closing(ManagedHosts(directory / "plain", engine)) as hosts:
+        hosts.add(3)
+        yield hosts
+
+
+def test_throughput(managed, plain, engine):
+    """Against the engine's synchronous replication, with HAProxy on the client's host.
+
+    Both start from the same files, and take turns, so that the machine's other work hits both.
+    """
+    writer = managed[0]
     remote = ["CREATE USER root@'10.0.0.%'", "GRANT ALL ON *.* TO root@'10.0.0.%'"]
     writer.create(*remote if engine == "mariadb" else [])
     with writer.by_hand():
-        Load(writer, "127.0.0.1", writer.db.port).prepare()
-    # Both arrangements start from the same files.
-    pristine = writer.data_dir.with_name("pristine")
-    run("cp", "-a", writer.data_dir, pristine)
-
-    def measure(*loads):
-        loads[0].rate(seconds=2)
-        return [load.rate() for load in loads]
-
-    local = Load(writer, "127.0.0.1", writer.db.port)
-    (replicate_postgres if engine == "postgres" else replicate_mariadb)(writer, standbys)
-    alone = measure(local, Load(standbys[0], writer.address, writer.db.port))
-    for host in managed:
-        host.kill()
-        shutil.rmtree(host.data_dir)
-    pristine.rename(writer.data_dir)
+        Load(writer, writer.db.port).prepare()
+    run("cp", "-a", writer.data_dir, plain[0].data_dir)
+    (replicate_postgres if engine == "postgres" else replicate_mariadb)(plain[0], plain[1:])
+    for host in plain[:2]:
+        start_haproxy(host, plain[0])
     managed.start()
     term = writer.status()["failover"]["term"]
-    relayed = measure(local, Load(standbys[0], "127.0.0.1", standbys[0].db.port))
+    agents, proxies = [host.agent for host in managed], [host.agent for host in plain[:2]]
+    Load(writer, writer.db.port).rate(seconds=2)
+    Load(plain[0], BALANCED).rate(seconds=2)
+    places = [(0, "the writer's host", 0.95), (1, "another host", 0.75)]
+    for (number, place, target), kind in product(places, ["writes", "reads"]):
+        relayed = Load(managed[number], managed[number].db.port, kind)
+        balanced = Load(plain[number], BALANCED, kind)
+        rounds = [(relayed.measure(agents), balanced.measure(proxies)) for _ in range(ROUNDS)]
+        ratios = [ours / theirs for (ours, _), (theirs, _) in rounds]
+        spread = f"{statistics.median(ratios):.2f}x ({min(ratios):.2f} to {max(ratios):.2f})"
+        print(f"\n{engine}, {kind} from {place}: {spread}; target: {target}x")
+        for name, runs in zip(["agents", "HAProxy"], zip(*rounds, strict=True), strict=True):
+            rates, usages = zip(*runs, strict=True)
+            rate, usage = statistics.median(rates), Usage.median(usages)
+            cost = f"{usage.cpu:.0f} µs of CPU time and {usage.wakeups:.1f} wake-ups"
+            print(f"  {name}: {rate:.0f} transactions/s, each with {cost}")
     failover = writer.status()["failover"]
     assert (failover["term"], len(failover["standbys"])) == (term, 2), failover
-    places = [("the writer's host", 0.85), ("another host", 0.7)]
-    for (place, target), base, rate in zip(places, alone, relayed, strict=True):
-        rates = f"{rate:.0f} transactions/s with agents, {base:.0f} without"
-        print(f"\n{engine} from {place}: {rates}: {rate / base:.2f}x; target: {target}x", end="")
+
+
+def test_idle(managed, engine):
+    managed.start(*SCHEMA)
+    rounds = {host.name: [] for host in managed}
+    for _ in range(ROUNDS):
+        before = [Usage.of([host.agent]) for host in managed]
+        time.sleep(SECONDS)
+        for host, earlier in zip(managed, before, strict=True):
+            rounds[host.name].append(Usage.of([host.agent]).since(earlier, per=SECONDS))
     print()
+    for host, role in zip(managed.roles(), ["writer", "standby", "standby"], strict=True):
+        usage = Usage.median(rounds[host.name])
+        cost = f"{usage.cpu / 1e6:.2%} of a core, in {usage.wakeups:.0f} wake-ups a second"
+        print(f"{engine}: the agent of an idle {role} uses {cost}; target: 0.5%")
 
 
 def test_resume_after_a_kill(managed, engine):

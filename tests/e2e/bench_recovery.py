@@ -40,7 +40,7 @@ def test_throughput(managed, engine, directory):
     first, rates, cores = managed[0], {False: [], True: []}, {False: [], True: []}
     first.create()
     with first.by_hand():
-        Load(first, "127.0.0.1", first.db.port).prepare()
+        Load(first, first.db.port).prepare()
     configure(managed, directory)
     managed.start()
     # The order alternates, because the tables bloat.
@@ -55,7 +55,7 @@ def test_throughput(managed, engine, directory):
         writer = managed.roles()[0]
         if continuous:
             restorable_moment(writer)
-        load = Load(writer, "127.0.0.1", writer.db.port)
+        load = Load(writer, writer.db.port)
         load.rate(seconds=2)
         before = cpu_seconds(writer.agent.child.pid)
         rates[continuous].append(round(load.rate()))

@@ -1,6 +1,6 @@
 //! Coarse connection timeouts, without a timer for each wait.
 //!
-//! Each worker scans its connections ten times per second ([`Sweep::sweep`]). It wakes those past
+//! While it has connections, a worker scans them ten times per second ([`Sweep::sweep`]). It wakes those past
 //! their deadline, and all of them when the proxy starts draining or stops. A wait therefore only
 //! stores a deadline. It may expire up to [`SWEEP_INTERVAL`] late, but never early. The sweep also caches the
 //! time, so waiting reads no clock.
@@ -69,6 +69,10 @@ impl Sweep {
     /// The time of the last sweep.
     pub(super) fn now(&self) -> Instant {
         self.now.get()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.connections.borrow().is_empty()
     }
 
     pub(super) fn lifecycle(&self) -> Lifecycle {

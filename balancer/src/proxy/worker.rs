@@ -313,7 +313,17 @@ async fn serve(
     maintenance.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_open = true;
     let mut has_lifecycle = true;
+    // Without connections there is nothing to sweep, and the worker need not wake up for it.
+    let is_sweeping = Cell::new(false);
+    let look = || {
+        let now = Instant::now();
+        worker.balancer.check_stalls(now);
+        worker.sweep.sweep(now);
+    };
     let take = |accepted| {
+        if !is_sweeping.replace(true) {
+            look();
+        }
         let open = Open::new(&worker.metrics, load, &counts);
         // Spawning moves the future several times, which costs more than boxing its kilobytes.
         spawn_local(Box::pin(connection::serve(
@@ -337,10 +347,9 @@ async fn serve(
                 None => is_open = false,
             },
             () = counts.all_closed.notified() => {}
-            _ = sweep.tick() => {
-                let now = Instant::now();
-                worker.balancer.check_stalls(now);
-                worker.sweep.sweep(now);
+            _ = sweep.tick(), if is_sweeping.get() => {
+                look();
+                is_sweeping.set(counts.open.get() > 0 || !worker.sweep.is_empty());
                 if let Some(acceptor) = &mut acceptor {
                     acceptor.sample_lifetimes();
                 }

@@ -31,10 +31,15 @@ impl DiskProbe {
         Ok(Self { directory, pending })
     }
 
+    /// The disk cannot count as stalled any sooner.
+    pub(crate) fn time_to_stall(&self) -> Duration {
+        let since = *self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        since.map_or(STALL_MIN, |since| STALL_MIN.saturating_sub(since.elapsed()))
+    }
+
     /// A message, if the disk is stalled.
     pub(crate) fn stall(&self) -> Option<String> {
-        let since = (*self.pending.lock().unwrap_or_else(PoisonError::into_inner))?;
-        (since.elapsed() >= STALL_MIN).then(|| {
+        self.time_to_stall().is_zero().then(|| {
             let directory = self.directory.display();
             format!("the disk of {directory} has completed no sync for {STALL_MIN:?}")
         })

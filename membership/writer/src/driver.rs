@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{mpsc as channel, watch};
+use tokio::sync::{Notify, mpsc as channel, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use crate::disk::DiskProbe;
+use crate::disk::{DiskProbe, STALL_MIN};
 use crate::log::json;
-use crate::mesh::follow_peers;
+use crate::mesh::follow_peers_on;
 use crate::quorum::Quorum;
 use crate::record::Record;
 use crate::register::{Members, Message, Register, SILENCE_MAX, TICK};
@@ -47,6 +47,7 @@ pub type Save = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 pub struct Voter {
     events: mpsc::SyncSender<Event>,
     inputs: watch::Sender<Inputs>,
+    members_changed: Arc<Notify>,
     quorum: watch::Sender<Quorum>,
     /// When the majority on which `quorum` rests was last heard.
     observed: watch::Sender<Instant>,
@@ -78,6 +79,7 @@ impl Voter {
         let voter = Self {
             events,
             inputs: watch::Sender::default(),
+            members_changed: Arc::default(),
             quorum: watch::Sender::new(register.quorum()),
             observed: watch::Sender::new(Instant::now()),
         };
@@ -112,7 +114,10 @@ impl Voter {
 
     /// Updates the other nodes.
     pub fn set_members(&self, members: Members) {
-        self.change(|inputs| inputs.members = members);
+        if self.inputs.borrow().members != members {
+            self.change(|inputs| inputs.members = members);
+            self.members_changed.notify_one();
+        }
     }
 
     /// Sets whether this node refrains from replacing a writer that has failed.
@@ -148,7 +153,8 @@ impl Voter {
         };
         let probes = tokio::task::spawn_blocking(start).await.unwrap_or_default();
         loop {
-            sleep(2 * TICK).await;
+            let earliest = probes.values().map(DiskProbe::time_to_stall).min();
+            sleep(earliest.unwrap_or(STALL_MIN).max(2 * TICK)).await;
             let stall = probes.values().find_map(DiskProbe::stall);
             if self.quorum.borrow().stall != stall {
                 self.quorum.send_modify(|quorum| quorum.stall = stall);
@@ -214,7 +220,7 @@ impl Voter {
                 false
             }
         };
-        follow_peers(expected, follow).await;
+        follow_peers_on(&self.members_changed, expected, follow).await;
     }
 
     async fn follow(&self, peer: &str, connect: &Connect) -> io::Result<()> {

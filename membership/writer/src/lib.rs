@@ -38,7 +38,7 @@ mod voters;
 pub use driver::{Connect, Save, Stream, Voter};
 pub use election::{Election, Goal};
 pub use lease::{Clearance, Lease};
-pub use mesh::follow_peers;
+pub use mesh::{follow_peers, follow_peers_on};
 pub use quorum::Quorum;
 pub use record::{Node, Phase, Record, Version};
 pub use register::{Members, Message, Register, TICK};

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -12,7 +13,26 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps `follow` running for each of the `expected` peers, which it asks for once a tick. `follow`
 /// returns whether it had been connected, in which case it is restarted without a delay. Never returns.
-pub async fn follow_peers<F>(
+pub async fn follow_peers<F>(expected: impl FnMut() -> Vec<String>, follow: impl Fn(String) -> F)
+where
+    F: Future<Output = bool> + Send + 'static,
+{
+    run(None, expected, follow).await;
+}
+
+/// Like [`follow_peers`], without a timer. Call `changed.notify_one()` when `expected` may have changed.
+pub async fn follow_peers_on<F>(
+    changed: &Notify,
+    expected: impl FnMut() -> Vec<String>,
+    follow: impl Fn(String) -> F,
+) where
+    F: Future<Output = bool> + Send + 'static,
+{
+    run(Some(changed), expected, follow).await;
+}
+
+async fn run<F>(
+    changed: Option<&Notify>,
     mut expected: impl FnMut() -> Vec<String>,
     follow: impl Fn(String) -> F,
 ) where
@@ -34,6 +54,12 @@ pub async fn follow_peers<F>(
                 });
             }
         }
-        sleep(TICK).await;
+        match changed {
+            Some(changed) => tokio::select! {
+                () = changed.notified() => {}
+                Some(Ok(peer)) = tasks.join_next() => drop(followed.remove(&peer)),
+            },
+            None => sleep(TICK).await,
+        }
     }
 }

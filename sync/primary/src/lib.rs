@@ -11,7 +11,7 @@
 //! - `control_loop`: the loop that follows the view's goal.
 //! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
 //! - `pages`: the same for SQLite, which has no server.
-//! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
+//! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`, `threads`: the connections to other agents, and those of clients.
 //! - `admin`, `dump`: operators' commands.
 //! - `continuous`: the base copies and the log of a continuous backup.
 //! - `drill`: the trial restore of a backup.
@@ -43,6 +43,7 @@ mod report;
 mod server;
 mod socket_login;
 mod status;
+mod threads;
 mod tool;
 mod view;
 
@@ -55,8 +56,9 @@ use std::time::{Duration, Instant};
 
 use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Membership};
 use basic_writer::Voter;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 pub use admin::{examine, shell, uninstall};
 pub use continuous::{LogCursor, Replayed, replay};
@@ -70,7 +72,7 @@ use self::view::{Access, View};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// How often deadlines and the set of peers are checked.
+/// How often deadlines are checked.
 const TICK: Duration = Duration::from_millis(100);
 
 /// The settings of one node.
@@ -145,6 +147,7 @@ struct Shared {
     store: Arc<pages::Store>,
     /// A response waits for a capture of the SQLite files.
     capture_wanted: Notify,
+    members_changed: Notify,
     view: watch::Sender<View>,
     /// Projections of the view, which notify only when they change.
     status: watch::Sender<Status>,
@@ -152,6 +155,7 @@ struct Shared {
     serving: watch::Sender<Option<BTreeSet<String>>>,
     /// Counts what this node's server has sent to clients.
     traffic: AtomicU64,
+    threads: threads::Threads,
     confirmations: cancellation::Confirmations,
     remote_clients: Semaphore,
     queued_writes: Semaphore,
@@ -166,6 +170,7 @@ impl Primary {
             view: watch::Sender::new(View::new(config.clone(), quorum, Instant::now())),
             store: Arc::new(pages::Store::new(config.clone())),
             capture_wanted: Notify::new(),
+            members_changed: Notify::new(),
             config,
             connect,
             launcher,
@@ -174,6 +179,7 @@ impl Primary {
             access: watch::Sender::default(),
             serving: watch::Sender::new(Some(BTreeSet::new())),
             traffic: AtomicU64::new(0),
+            threads: threads::Threads::new(),
             confirmations: cancellation::Confirmations::default(),
             remote_clients: Semaphore::new(relay::REMOTE_CLIENTS_MAX),
             queued_writes: Semaphore::new(relay::CLIENTS_MAX),
@@ -210,6 +216,14 @@ impl Primary {
         }
     }
 
+    /// The runtime that should own the next connection's socket and run its [`Primary::serve`].
+    pub fn next_runtime(&self) -> Handle {
+        match self.0.config.has_server() {
+            true => self.0.threads.next(),
+            false => Handle::current(),
+        }
+    }
+
     /// Whether this node's data has been marked as part of a cluster since the agent started, even of another one.
     pub fn has_joined(&self) -> bool {
         self.view().was_member
@@ -241,6 +255,7 @@ impl Primary {
     /// Updates what is known about the cluster. Only `others` and `accepting` matter.
     pub fn set_membership(&self, membership: Membership) {
         self.update(|view| view.membership = membership);
+        self.0.members_changed.notify_one();
     }
 
     /// Sets or clears the reason to suspect a cluster that this node has not reached.
@@ -255,7 +270,19 @@ impl Primary {
             self.update(|view| view.quorum = current);
             tokio::select! {
                 Ok(()) = quorum.changed() => {}
-                () = sleep(TICK) => {}
+                () = self.until_update_is_due() => {}
+            }
+        }
+    }
+
+    /// Every update lets the deadlines pass. While a server responds, its probe makes one each tick.
+    async fn until_update_is_due(&self) {
+        let mut view = self.0.view.subscribe();
+        loop {
+            let is_probed = self.0.config.has_server() && view.borrow().local.sample.is_some();
+            let limit = if is_probed { TICK * 3 / 2 } else { TICK };
+            if timeout(limit, view.changed()).await.is_err() {
+                return;
             }
         }
     }

@@ -19,12 +19,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::history::Log;
 use crate::relay::{self, forward};
+use crate::threads::accept_for;
 use crate::{Primary, Result, replication};
 
 const FRAME_MAX: u32 = 16 << 20;
@@ -141,12 +143,12 @@ impl Primary {
     ) -> Error {
         let (term, mut tunnels) = (self.view().term, FuturesUnordered::new());
         let engine = self.view().local.engine.clone();
-        let engine =
-            engine.filter(|it| it.has_relay_log() && matches!(purpose, Purpose::Replicate));
+        let engine = engine.filter(|_| matches!(purpose, Purpose::Replicate));
+        let runtime = self.next_runtime();
         let carry = |local: TcpStream| {
             let (this, node, purpose) = (self.clone(), node.to_owned(), purpose.clone());
             let engine = engine.clone();
-            on_own_task(async move {
+            on_own_task(runtime.clone(), async move {
                 local.set_nodelay(true)?;
                 let remote = this
                     .open_in(term, &node, purpose)
@@ -160,7 +162,7 @@ impl Primary {
         };
         loop {
             tokio::select! {
-                accepted = listener.accept(), if tunnels.len() < TUNNELS_MAX => match accepted {
+                accepted = accept_for(&runtime, listener.accept()), if tunnels.len() < TUNNELS_MAX => match accepted {
                     Ok((local, _)) => tunnels.push(carry(local)),
                     Err(error) => return Error::new(Code::Other, format!("cannot accept a local connection: {error}")),
                 },
@@ -181,7 +183,7 @@ impl Primary {
                 false
             }
         };
-        basic_writer::follow_peers(expected, follow).await;
+        basic_writer::follow_peers_on(&self.0.members_changed, expected, follow).await;
     }
 
     async fn receive_statuses(&self, peer: &str) -> io::Result<()> {
@@ -284,6 +286,7 @@ impl Primary {
 /// Runs a tunnel where its packets do not wake the reconciler. Unlike an aborted task, it has
 /// closed its connections by the time that dropping this returns, which fencing relies on.
 async fn on_own_task(
+    runtime: Handle,
     tunnel: impl Future<Output = io::Result<()>> + Send + 'static,
 ) -> io::Result<()> {
     struct Slot(Arc<Mutex<Option<BoxFuture<'static, io::Result<()>>>>>);
@@ -294,10 +297,11 @@ async fn on_own_task(
     }
     let slot = Slot(Arc::new(Mutex::new(Some(Box::pin(tunnel)))));
     let (shared, mut task) = (slot.0.clone(), JoinSet::new());
-    task.spawn(poll_fn(move |context| match &mut *shared.lock() {
+    let running = poll_fn(move |context| match &mut *shared.lock() {
         Some(tunnel) => tunnel.as_mut().poll(context),
         None => Poll::Ready(Ok(())),
-    }));
+    });
+    task.spawn_on(running, &runtime);
     task.join_next().await.unwrap_or(Ok(Ok(())))?
 }
 

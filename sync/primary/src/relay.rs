@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::peers::{Purpose, connect_local, write};
+use crate::threads::accept_for;
 use crate::view::{Access, Route};
 use crate::{Primary, Result, TICK, replication, socket_login};
 
@@ -69,12 +70,15 @@ impl Primary {
             }
             sleep(BIND_INTERVAL).await;
         };
-        let mut clients = JoinSet::new();
+        let (mut clients, mut runtime) = (JoinSet::new(), self.next_runtime());
         loop {
             tokio::select! {
                 Some(_) = clients.join_next() => {}
-                Some(client) = accepted.next(), if clients.len() < CLIENTS_MAX => match client {
-                    Ok(client) => drop(clients.spawn(self.clone().serve_client(client))),
+                Some(client) = accept_for(&runtime, accepted.next()), if clients.len() < CLIENTS_MAX => match client {
+                    Ok(client) => {
+                        clients.spawn_on(self.clone().serve_client(client), &runtime);
+                        runtime = self.next_runtime();
+                    }
                     Err(error) => {
                         warn!(%error, "cannot accept a database connection");
                         sleep(TICK).await;

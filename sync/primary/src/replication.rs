@@ -1,5 +1,5 @@
-//! Relays MySQL's semi-synchronous replication, so that a confirmation means that an in-sync
-//! standby has the commit on its disk.
+//! Relays replication. With MySQL, this makes a confirmation mean that an in-sync standby has the
+//! commit on its disk. With PostgreSQL, it leaves out the reports that confirm nothing.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::engine::Engine;
 use crate::relay::{BUFFER_BYTES, forward};
 use crate::view::Access;
 
-/// On a standby's node. Whatever the standby sends waits until its relay log is synced.
+/// On a standby's node. Whatever a standby with a relay log sends waits until that is synced.
 pub(crate) async fn join_source(
     standby: TcpStream,
     source: Box<dyn Stream>,
@@ -30,8 +30,12 @@ pub(crate) async fn join_source(
             if length == 0 {
                 return Ok(());
             }
-            let engine = engine.clone();
-            tokio::task::spawn_blocking(move || engine.sync_relay_log()).await??;
+            if engine.has_relay_log() {
+                let engine = engine.clone();
+                tokio::task::spawn_blocking(move || engine.sync_relay_log()).await??;
+            } else if precedes_sync(&buffer[..length]) {
+                continue;
+            }
             to_source.write_all(&buffer[..length]).await?;
             to_source.flush().await?;
         }
@@ -86,6 +90,18 @@ pub(crate) async fn join_standby(
     }
 }
 
+/// Whether these bytes are one report of a PostgreSQL standby that has written more than it has
+/// synced, and asks for no response. The report after the sync replaces it. It has the written,
+/// synced and applied positions, a time and that flag.
+fn precedes_sync(chunk: &[u8]) -> bool {
+    match chunk {
+        [b'd', 0, 0, 0, 38, b'r', numbers @ .., 0] if numbers.len() == 32 => {
+            numbers[..8] > numbers[8..16]
+        }
+        _ => false,
+    }
+}
+
 /// Whether these bytes are one whole packet, with the query by which a replica offers to confirm.
 /// A client with TLS cannot be recognized.
 pub(crate) fn announces_replica(chunk: &[u8]) -> bool {
@@ -100,4 +116,23 @@ pub(crate) fn announces_replica(chunk: &[u8]) -> bool {
 /// A packet has three bytes of length and one of sequence. Only a login's later packets may begin alike.
 pub(crate) fn is_confirmation(packet: &[u8]) -> bool {
     matches!(packet, [_, _, _, 0, 0xef, ..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_report_that_the_next_sync_replaces_is_left_out() {
+        let report = |written: u64, synced: u64, wants_response: u8| {
+            let numbers = [written, synced, 0, 0].map(u64::to_be_bytes).concat();
+            [b"d\0\0\0\x26r", &numbers[..], &[wants_response]].concat()
+        };
+        assert!(precedes_sync(&report(256, 255, 0)));
+        assert!(!precedes_sync(&report(256, 256, 0)));
+        assert!(!precedes_sync(&report(256, 255, 1)));
+        assert!(!precedes_sync(&report(256, 255, 0)[..38]));
+        let with_confirmation = [report(9, 5, 0), report(9, 9, 0)].concat();
+        assert!(!precedes_sync(&with_confirmation));
+    }
 }

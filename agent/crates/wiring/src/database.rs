@@ -63,10 +63,16 @@ pub fn open(
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     });
+    let is_shared = settings.shared;
     let (database, replicating) = Database::new(settings, connect);
     let handle = database.clone();
     let task = async move {
-        let apply = || database.set_membership(membership(&database, &cluster, &records));
+        let apply = || {
+            database.set_membership(match is_shared {
+                true => members(&cluster, &records),
+                false => membership(&database, &cluster, &records),
+            });
+        };
         let following_records = async {
             let mut stored = records.changes(System::Database);
             loop {
@@ -79,7 +85,7 @@ pub fn open(
             biased;
             () = stores::follow_members(&cluster, apply) => {}
             () = following_records => {}
-            () = keep_records(&database, &cluster, &replica, &records) => {}
+            () = keep_records(&database, &cluster, &replica, &records), if !is_shared => {}
             () = stores::serve(incoming, |_, stream| Some(database.clone().serve(stream))) => {}
             () = replicating => {}
         }
@@ -107,7 +113,7 @@ pub async fn write_gate(
     Some(Arc::new(Gate(database.clone())))
 }
 
-/// Stores this node's id offset and, on the writer, what the cluster must remember.
+/// Stores this node's id offset and, on the writer, what the cluster must remember. Only `per-node` has either.
 async fn keep_records(database: &Database, cluster: &Cluster, replica: &Handle, records: &Records) {
     readiness::caught_up(cluster, replica).await;
     let own = cluster.identity().id.to_string();
@@ -192,9 +198,21 @@ pub(super) fn others(cluster: &Cluster, records: &Records) -> BTreeMap<String, M
         .collect()
 }
 
+fn members(cluster: &Cluster, records: &Records) -> Membership {
+    let members = cluster.members();
+    let this = members.iter().find(|member| member.is_self);
+    Membership {
+        healthy: this.is_some_and(|this| this.metadata.app.healthy),
+        accepting: this.is_some_and(|this| this.state == MemberState::Active && this.weight() > 0),
+        others: others(cluster, records),
+        ..Membership::default()
+    }
+}
+
+/// The members, and what only `per-node` needs.
 fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
-    let (members, own) = (cluster.members(), cluster.identity().id.as_str());
-    let others = others(cluster, records);
+    let (members, own) = (members(cluster, records), cluster.identity().id.as_str());
+    let others = &members.others;
     // Nodes that start together begin their search at different offsets. If two still take the
     // same one, the store keeps one record and the other node moves on.
     let mut offsets: Vec<_> = database
@@ -211,13 +229,10 @@ fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Memb
     let offset = offsets
         .iter()
         .min_by_key(|(_, holder)| (holder.as_deref() != Some(own), holder.is_some()));
-    let this = members.iter().find(|member| member.is_self);
     Membership {
-        healthy: this.is_some_and(|this| this.metadata.app.healthy),
-        accepting: this.is_some_and(|this| this.state == MemberState::Active && this.weight() > 0),
         id_offset: offset.map(|(offset, _)| *offset),
         remembered: records.get(System::Database, WRITER).ok().flatten(),
-        others,
+        ..members
     }
 }
 

@@ -85,7 +85,8 @@ pub fn open(
     let (handle, cluster, incoming) = (primary.clone(), cluster.clone(), rpc.accept(METHOD));
     let task = async move {
         let current = || membership(&cluster, &records, needs_app, directories.as_ref());
-        let serving = stores::serve(incoming, |peer, stream| {
+        let next_runtime = || primary.next_runtime();
+        let serving = stores::serve_on(next_runtime, incoming, |peer, stream| {
             stream.allow_unread_data().ok()?;
             Some(primary.clone().serve(peer, stream))
         });

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use basic_agent_peer::{Incoming, PeerStream};
 use basic_membership::Cluster;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -24,13 +25,26 @@ pub(crate) async fn follow_members(cluster: &Cluster, mut apply: impl FnMut()) {
 
 /// Serves each connection in a task, which ends when this is dropped.
 pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
+    incoming: mpsc::Receiver<Incoming>,
+    serve: impl Fn(String, Box<PeerStream>) -> Option<F>,
+) {
+    serve_on(Handle::current, incoming, serve).await;
+}
+
+/// The same, on the runtime that `next_runtime` chooses for each.
+pub(crate) async fn serve_on<F: Future<Output = ()> + Send + 'static>(
+    next_runtime: impl Fn() -> Handle,
     mut incoming: mpsc::Receiver<Incoming>,
     serve: impl Fn(String, Box<PeerStream>) -> Option<F>,
 ) {
     let mut connections = JoinSet::new();
-    while let Some(Incoming { peer, stream, .. }) = incoming.recv().await {
+    while let Some(mut opened) = incoming.recv().await {
         while connections.try_join_next().is_some() {}
-        if let Some(serving) = serve(peer.into_string(), Box::new(stream)) {
+        let runtime = next_runtime();
+        let _entered = runtime.enter();
+        // If this fails, each packet first wakes the thread that has accepted the connection.
+        let _ = opened.stream.move_to_current_runtime();
+        if let Some(serving) = serve(opened.peer.into_string(), Box::new(opened.stream)) {
             connections.spawn(serving);
         }
     }

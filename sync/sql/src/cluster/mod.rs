@@ -38,7 +38,7 @@ use parking_lot::Mutex;
 use tempfile::SpooledTempFile;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 pub use admin::{LostValues, Verification};
@@ -98,6 +98,7 @@ struct Shared {
     proposal: watch::Sender<Option<Record>>,
     jobs: mpsc::SyncSender<Job>,
     worker: OnceLock<Thread>,
+    members_changed: Notify,
     stopped: AtomicBool,
     capture_requests: AtomicU64,
     pending_responses: AtomicU64,
@@ -135,6 +136,7 @@ impl Database {
             proposal: watch::Sender::default(),
             jobs,
             worker: OnceLock::new(),
+            members_changed: Notify::new(),
             stopped: AtomicBool::new(false),
             capture_requests: AtomicU64::new(0),
             pending_responses: AtomicU64::new(0),
@@ -205,6 +207,7 @@ impl Database {
     /// Updates what is known about the cluster.
     pub fn set_membership(&self, membership: Membership) {
         self.update(|view| view.membership = membership);
+        self.0.members_changed.notify_one();
     }
 
     /// The nodes whose application may be sent requests; `None` means all.

@@ -18,6 +18,8 @@ use crate::spool;
 use crate::vector::Vector;
 
 const HEARTBEAT: Duration = Duration::from_millis(250);
+/// With topology `primary` and no sinks, the status says nothing about any data.
+const HEARTBEAT_UNUSED: Duration = Duration::from_millis(750);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_CONNECTIONS_MAX: usize = 8;
 
@@ -42,7 +44,11 @@ impl Database {
                 loop {
                     let status = changes.borrow_and_update().clone();
                     connection.send(&status).await?;
-                    let _ = timeout(HEARTBEAT, changes.changed()).await;
+                    let interval = match self.captures_nothing() {
+                        true => HEARTBEAT_UNUSED,
+                        false => HEARTBEAT,
+                    };
+                    let _ = timeout(interval, changes.changed()).await;
                 }
             }
             Ok(Request::Pull(base)) => match self.export(base).await {
@@ -76,10 +82,14 @@ impl Database {
                 }
                 let was_connected = this.0.clients.lock().remove(&node).is_some();
                 this.update(|view| view.peers.remove(&node));
-                was_connected
+                was_connected && !this.0.config.shared
             }
         };
-        basic_writer::follow_peers(expected, follow).await;
+        match self.0.config.shared {
+            // Its view has no deadlines.
+            true => basic_writer::follow_peers_on(&self.0.members_changed, expected, follow).await,
+            false => basic_writer::follow_peers(expected, follow).await,
+        }
     }
 
     async fn follow(&self, node: &str) -> Result<()> {

@@ -93,9 +93,23 @@ impl Worker {
             // A command may have removed the cause of a failure.
             let has_run_job = jobs.try_recv().map(|job| job(&mut self)).is_ok();
             self.step(has_run_job);
-            std::thread::park_timeout(self.schedule.poll_interval(self.now()));
+            // Several jobs may have shared one wake-up.
+            if !has_run_job && self.has_nothing_to_poll() {
+                std::thread::park();
+            } else {
+                std::thread::park_timeout(self.schedule.poll_interval(self.now()));
+            }
         }
         self.save_progress(true);
+    }
+
+    /// With topology `primary` and no sinks, only a job or a new sink brings work, and both wake it.
+    fn has_nothing_to_poll(&self) -> bool {
+        // Nothing can wake it before its thread is known.
+        self.database.0.worker.get().is_some()
+            && self.database.captures_nothing()
+            && self.sink_tables == self.database.view().sink_tables
+            && self.stage.failure().is_none()
     }
 
     /// Runs one round, unless the last one failed too recently.
