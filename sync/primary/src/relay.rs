@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 
 use crate::guard::Guard;
 use crate::peers::{Purpose, connect_local, write};
+use crate::threads::accept_for;
 use crate::view::{Access, Route};
 use crate::{Primary, Result, TICK, socket_login};
 
@@ -70,12 +71,15 @@ impl Primary {
             }
             sleep(BIND_INTERVAL).await;
         };
-        let mut clients = JoinSet::new();
+        let (mut clients, mut runtime) = (JoinSet::new(), self.next_runtime());
         loop {
             tokio::select! {
                 Some(_) = clients.join_next() => {}
-                Some(client) = accepted.next(), if clients.len() < CLIENTS_MAX => match client {
-                    Ok(client) => drop(clients.spawn(self.clone().serve_client(client))),
+                Some(client) = accept_for(&runtime, accepted.next()), if clients.len() < CLIENTS_MAX => match client {
+                    Ok(client) => {
+                        clients.spawn_on(self.clone().serve_client(client), &runtime);
+                        runtime = self.next_runtime();
+                    }
                     Err(error) => {
                         warn!(%error, "cannot accept a database connection");
                         sleep(TICK).await;
