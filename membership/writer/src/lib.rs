@@ -16,6 +16,7 @@
 //! - `lease`: where the app and the jobs may run. No IO.
 //! - `register`, `log` and `voters`: the record on Raft, and who votes. No IO.
 //! - `driver`, `mesh` and `disk`: the threads and the connections behind [`Voter`].
+//! - `threads`: where relayed connections run.
 //!
 //! What is replicated, and how, is not known here. Neither are gossip, TLS and HTTP.
 
@@ -33,6 +34,7 @@ mod report;
 #[cfg(test)]
 mod simulation;
 mod standbys;
+mod threads;
 mod voters;
 
 pub use driver::{Connect, Save, Stream, Voter};
@@ -44,3 +46,4 @@ pub use record::{Node, Phase, Record, Version};
 pub use register::{Members, Message, Register, TICK};
 pub use report::{Health, Position, Report, Reports};
 pub use standbys::{Confirmation, STANDBYS_MAX};
+pub use threads::Threads;

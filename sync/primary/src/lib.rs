@@ -11,7 +11,7 @@
 //! - `control_loop`: the loop that follows the view's goal.
 //! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
 //! - `pages`: the same for SQLite, which has no server.
-//! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`, `threads`: the connections to other agents, and those of clients.
+//! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
 //! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
 //! - `admin`, `dump`: operators' commands.
 //! - `continuous`: the base copies and the log of a continuous backup.
@@ -47,7 +47,6 @@ mod report;
 mod server;
 mod socket_login;
 mod status;
-mod threads;
 mod tool;
 mod view;
 
@@ -59,7 +58,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Membership};
-use basic_writer::Voter;
+use basic_writer::{Threads, Voter};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
@@ -159,7 +158,7 @@ struct Shared {
     serving: watch::Sender<Option<BTreeSet<String>>>,
     /// Counts what this node's server has sent to clients.
     traffic: AtomicU64,
-    threads: threads::Threads,
+    threads: Threads,
     confirmations: cancellation::Confirmations,
     remote_clients: Semaphore,
     queued_writes: Semaphore,
@@ -183,7 +182,7 @@ impl Primary {
             access: watch::Sender::default(),
             serving: watch::Sender::new(Some(BTreeSet::new())),
             traffic: AtomicU64::new(0),
-            threads: threads::Threads::new(),
+            threads: Threads::new("database-relay", relay::thread_count()),
             confirmations: cancellation::Confirmations::default(),
             remote_clients: Semaphore::new(relay::REMOTE_CLIENTS_MAX),
             queued_writes: Semaphore::new(relay::CLIENTS_MAX),
@@ -223,7 +222,7 @@ impl Primary {
     /// The runtime that should own the next connection's socket and run its [`Primary::serve`].
     pub fn next_runtime(&self) -> Handle {
         match self.0.config.has_server() {
-            true => self.0.threads.next(),
+            true => self.0.threads.next_runtime(),
             false => Handle::current(),
         }
     }

@@ -25,8 +25,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::history::Log;
-use crate::relay::{self, forward};
-use crate::threads::accept_for;
+use crate::relay::{self, accept_for, forward};
 use crate::{Primary, Result, replication};
 
 const FRAME_MAX: u32 = 16 << 20;

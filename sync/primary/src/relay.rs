@@ -2,10 +2,13 @@
 //! clients' bytes, so TLS, authentication and all of the protocol are the server's own.
 
 use std::fs::{self, Permissions};
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::num::NonZeroUsize;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -16,13 +19,13 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::guard::Guard;
 use crate::peers::{Purpose, connect_local, write};
-use crate::threads::accept_for;
 use crate::view::{Access, Route};
 use crate::{Primary, Result, TICK, socket_login};
 
@@ -320,6 +323,22 @@ pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io
         outcome = forward(responses, to_client) => outcome,
         () = forward_requests(requests, to_server) => Ok(()),
     }
+}
+
+/// One for every two cores, because a query costs the server more than it costs the relay.
+pub(crate) fn thread_count() -> NonZeroUsize {
+    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    NonZeroUsize::new(cores.div_ceil(2)).unwrap_or(NonZeroUsize::MIN)
+}
+
+/// Awaits `accepting`, and registers the socket that it creates with `runtime`.
+pub(crate) async fn accept_for<F: Future>(runtime: &Handle, accepting: F) -> F::Output {
+    let mut accepting = pin!(accepting);
+    poll_fn(|context| {
+        let _entered = runtime.enter();
+        accepting.as_mut().poll(context)
+    })
+    .await
 }
 
 /// Copies until the end, and passes the end on.

@@ -29,6 +29,8 @@ pub fn default_file() -> String {
         for key in schema::KEYS.iter().filter(|key| key.id().table == table) {
             text.push_str(&comment(&explanation(*key)));
             let mark = match key.initial() {
+                // Setting it turns off the preference for the writer.
+                Initial::Default(_) if key.id() == schema::proxy::STRATEGY.id() => "# ",
                 Initial::Default(_) => "",
                 Initial::Unset { .. } => "# ",
             };

@@ -12,7 +12,6 @@
 //! number of streams and their idle time. Memory is bounded by one buffer per direction and the stream windows.
 //! Failures are reported to the requesting proxy.
 
-use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroUsize;
 use std::pin::pin;
@@ -21,14 +20,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_balancer::{HttpVersion, Stream, Target};
+use basic_writer::Threads;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::uri::Scheme;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
-use tokio::runtime::{self, Handle};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -59,33 +58,6 @@ pub struct Relay {
     stopping: watch::Receiver<bool>,
     threads_max: Option<NonZeroUsize>,
     holds: Arc<OnceLock<Arc<Holds>>>,
-}
-
-/// A single-threaded runtime on its own thread. Dropping it stops the thread.
-struct Thread {
-    runtime: Handle,
-    _stop: oneshot::Sender<()>,
-}
-
-impl Thread {
-    fn start() -> io::Result<Self> {
-        let (started, handle) = std::sync::mpsc::sync_channel(1);
-        let (stop, stopped) = oneshot::channel();
-        let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let _ = started.send(Ok(runtime.handle().clone()));
-                let _ = runtime.block_on(stopped);
-            }
-            Err(error) => drop(started.send(Err(error))),
-        };
-        std::thread::Builder::new()
-            .name("relay".to_owned())
-            .spawn(run)?;
-        Ok(Self {
-            runtime: handle.recv().map_err(io::Error::other)??,
-            _stop: stop,
-        })
-    }
 }
 
 impl Relay {
@@ -120,7 +92,7 @@ impl Relay {
         let threads_max = self
             .threads_max
             .or(std::thread::available_parallelism().ok());
-        let mut threads = VecDeque::new();
+        let threads = Threads::new("relay", threads_max.unwrap_or(NonZeroUsize::MIN));
         let relay = Arc::new(self);
         let mut peers = JoinSet::new();
         loop {
@@ -131,7 +103,7 @@ impl Relay {
             tokio::select! {
                 accepted = incoming.recv() => {
                     let Some(Incoming { mut stream, .. }) = accepted else { return };
-                    let runtime = next_runtime(&mut threads, threads_max);
+                    let runtime = threads.next_runtime();
                     let relay = Arc::clone(&relay);
                     let serving = async move {
                         // If this fails, the accepting runtime goes on delivering the socket's events.
@@ -256,18 +228,6 @@ impl Relay {
             }
         }
     }
-}
-
-/// Starts another thread, or picks an existing one round-robin. Falls back to the current runtime.
-fn next_runtime(threads: &mut VecDeque<Thread>, threads_max: Option<NonZeroUsize>) -> Handle {
-    let may_grow = threads.len() < threads_max.map_or(1, NonZeroUsize::get);
-    let started = may_grow.then(Thread::start).and_then(Result::ok);
-    let Some(thread) = started.or_else(|| threads.pop_front()) else {
-        return Handle::current();
-    };
-    let runtime = thread.runtime.clone();
-    threads.push_back(thread);
-    runtime
 }
 
 /// The activity on one relayed connection.

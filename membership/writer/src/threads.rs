@@ -3,9 +3,8 @@
 //! A connection stays on one, so a packet wakes only the thread that forwards it, and packets that
 //! arrive together share that wake-up. A work-stealing runtime would wake another thread for them.
 
-use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::num::NonZeroUsize;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,32 +14,35 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 /// Each starts with its first use, and ends when this is dropped.
-pub(crate) struct Threads {
+#[derive(Debug)]
+pub struct Threads {
+    name: &'static str,
     threads: Vec<OnceLock<Option<Thread>>>,
     turn: AtomicUsize,
 }
 
+#[derive(Debug)]
 struct Thread {
     runtime: Handle,
     _stop: oneshot::Sender<()>,
 }
 
 impl Threads {
-    /// One for every two cores, because a query costs the server more than it costs the relay.
-    pub(crate) fn new() -> Self {
-        let count = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    /// At most `count` threads with this name.
+    pub fn new(name: &'static str, count: NonZeroUsize) -> Self {
         Self {
-            threads: (0..count).map(|_| OnceLock::new()).collect(),
+            name,
+            threads: (0..count.get()).map(|_| OnceLock::new()).collect(),
             turn: AtomicUsize::new(0),
         }
     }
 
     /// The runtime for the next connection. It is the caller's if no thread can be started.
-    pub(crate) fn next(&self) -> Handle {
+    pub fn next_runtime(&self) -> Handle {
         let slot = &self.threads[self.turn.fetch_add(1, Relaxed) % self.threads.len()];
         let thread = slot.get_or_init(|| {
-            Thread::start()
-                .inspect_err(|error| warn!(%error, "cannot start a thread for the database relay"))
+            Thread::start(self.name)
+                .inspect_err(|error| warn!(%error, self.name, "cannot start a thread"))
                 .ok()
         });
         (thread.as_ref()).map_or_else(Handle::current, |thread| thread.runtime.clone())
@@ -48,7 +50,7 @@ impl Threads {
 }
 
 impl Thread {
-    fn start() -> io::Result<Self> {
+    fn start(name: &str) -> io::Result<Self> {
         let (started, runtime) = std::sync::mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel();
         let run = move || match Builder::new_current_thread().enable_all().build() {
@@ -58,21 +60,11 @@ impl Thread {
             }
             Err(error) => drop(started.send(Err(error))),
         };
-        let thread = std::thread::Builder::new().name("database-relay".to_owned());
+        let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(run)?;
         Ok(Self {
             runtime: runtime.recv().map_err(io::Error::other)??,
             _stop: stop,
         })
     }
-}
-
-/// Awaits `accepting`, and registers the socket that it creates with `runtime`.
-pub(crate) async fn accept_for<F: Future>(runtime: &Handle, accepting: F) -> F::Output {
-    let mut accepting = pin!(accepting);
-    poll_fn(|context| {
-        let _entered = runtime.enter();
-        accepting.as_mut().poll(context)
-    })
-    .await
 }
