@@ -300,12 +300,15 @@ def cancel_at_once(managed, tls):
         session = victim.info.backend_pid if is_postgres else victim.thread_id()
         # Whatever the start has left to check is done by then.
         holds(lambda: victim.cursor().execute("UPDATE items SET amount = amount + 1"), 2)
+        holds(lambda: victim.cursor().execute("SELECT 1"), 0.2)
         seen = pool.submit(canceller.cursor().execute, f"CALL cancel({session})")
         with managed.isolating(writer), ThreadPoolExecutor(1) as second:
+            # The standbys owe no confirmation, so their silence begins only with the commit.
+            victim.cursor().execute("SELECT 1")
             insert = "INSERT INTO items VALUES (9, 'plum', 0)"
             commit = second.submit(victim.cursor().execute, insert)
             if engine == "mysql":
-                # MySQL goes on waiting, so the agent checks none of its responses.
+                # MySQL goes on waiting.
                 sleeping = "SELECT 1 FROM information_schema.processlist WHERE state = 'User sleep'"
                 wait(lambda: bool(observe(sleeping)))
                 holds(lambda: not observe("SELECT 1 FROM items WHERE id = 9"), 0.5)
@@ -317,6 +320,17 @@ def cancel_at_once(managed, tls):
             wait_writes(other, 5)
     managed.wait_redundant()
     managed.wait_items(apple=5, pear=5)
+
+
+@postgres_only
+def test_standbys_use_the_administrator_if_their_account_cannot_be_created(managed):
+    managed[0].create(*ITEMS)
+    with managed[0].by_hand() as db:
+        db.sql("ALTER FUNCTION pg_ls_dir(text, bool, bool) RENAME TO gone", database="postgres")
+    managed.start()
+    wait_writes(managed[0], 5)
+    users = "SELECT usename FROM pg_stat_replication WHERE state = 'streaming'"
+    assert managed[0].db.column(users) == ["postgres"] * 2
 
 
 @postgres_only

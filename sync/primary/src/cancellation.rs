@@ -65,9 +65,9 @@ impl Primary {
                 {
                     log.confirm(position);
                 }
-                // It may have confirmed only the first of what was sent. PostgreSQL can be asked.
+                // It may have confirmed only the first of what was sent.
                 let mut unanswered = this.0.confirmations.unanswered.lock();
-                let later = unanswered.filter(|(first, last)| is_postgres && first != last);
+                let later = unanswered.filter(|(first, last)| first != last);
                 *unanswered = later.map(|(_, last)| (Instant::now(), last));
             }
         });
@@ -90,16 +90,16 @@ impl Primary {
         }
         match (&guard.evidence, &guard.log) {
             (
-                Evidence::Output {
-                    writes,
-                    has_warnings,
+                Evidence::File {
+                    events,
+                    is_reliable,
                 },
                 _,
             ) => {
-                if !has_warnings.load(Relaxed) {
-                    writes.raise();
+                if !is_reliable.load(Relaxed) {
+                    events.raise();
                 }
-                writes.handle(self.await_commits_in_flight()).await
+                events.handle(self.await_commits_in_flight()).await
             }
             (Evidence::Position(checked), Some(log)) => {
                 let arrived = Instant::now();
@@ -121,7 +121,7 @@ impl Primary {
                 }
                 Ok(())
             }
-            _ => Ok(()),
+            (Evidence::Position(_), None) => self.await_commits_in_flight().await,
         }
     }
 

@@ -4,13 +4,16 @@
 //! server has written. So comparing the two takes no query.
 
 use std::fs::File;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
 use tokio::sync::watch;
 
 /// The files' names are this and a number.
 pub(crate) const LOG_PREFIX: &str = "basic-agent-log.";
+/// A file that MySQL has encrypted begins so, with a header that positions do not count.
+const ENCRYPTED: &[u8; 4] = b"\xfdbin";
+const ENCRYPTED_HEADER_BYTES: u64 = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FilePosition {
@@ -27,6 +30,7 @@ struct Confirmed {
     position: FilePosition,
     /// A file that the server has left ends with an event that nobody confirms, so it never looks complete.
     file: File,
+    header_bytes: u64,
 }
 
 impl FilePosition {
@@ -64,7 +68,7 @@ impl ConfirmedLog {
                 _ => {
                     let name = format!("{LOG_PREFIX}{:06}", position.file);
                     let file = File::open(self.directory.join(name)).ok();
-                    *last = file.map(|file| Confirmed { position, file });
+                    *last = file.map(|file| Confirmed::new(position, file));
                 }
             },
         );
@@ -92,11 +96,27 @@ impl ConfirmedLog {
 }
 
 impl Confirmed {
+    fn new(position: FilePosition, file: File) -> Self {
+        let mut magic = [0; ENCRYPTED.len()];
+        let is_encrypted = file.read_exact_at(&mut magic, 0).is_ok() && magic == *ENCRYPTED;
+        Self {
+            position,
+            file,
+            header_bytes: if is_encrypted {
+                ENCRYPTED_HEADER_BYTES
+            } else {
+                0
+            },
+        }
+    }
+
     /// `None` if the file was deleted. After a reset of the log, positions repeat.
     fn end(&self) -> Option<FilePosition> {
         let metadata = self.file.metadata().ok().filter(|it| it.nlink() > 0)?;
-        let (file, offset) = (self.position.file, metadata.len());
-        Some(FilePosition { file, offset })
+        Some(FilePosition {
+            file: self.position.file,
+            offset: metadata.len().checked_sub(self.header_bytes)?,
+        })
     }
 }
 
@@ -120,6 +140,18 @@ mod tests {
         assert_eq!(FilePosition::last_in(&both), Some(at(7, 9)));
         assert_eq!(FilePosition::last_in(&both[..69]), Some(at(7, 5)));
         assert!((1..35).all(|start| FilePosition::last_in(&both[start..35]).is_none()));
+    }
+
+    #[test]
+    fn positions_leave_out_the_header_of_an_encrypted_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let content = [&ENCRYPTED[..], &[0; 518]].concat();
+        std::fs::write(directory.path().join("basic-agent-log.000001"), content).unwrap();
+        let log = ConfirmedLog::new(directory.path().to_owned());
+        log.confirm(at(1, 9));
+        assert!(log.until_complete().now_or_never().is_none());
+        log.confirm(at(1, 10));
+        assert!(log.until_complete().now_or_never().is_some());
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! inotify queues an event before the server's own call returns. So whatever the server sends
 //! afterwards finds the event here, which no timer or background task could promise.
 
-use std::io;
-use std::os::fd::OwnedFd;
+use std::io::{self, Write as _};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -33,7 +33,8 @@ pub(crate) struct FileEvents {
 impl FileEvents {
     /// It begins with one event, for whatever has happened earlier.
     pub(crate) fn watch(path: &Path, event: Event) -> Self {
-        let inotify = open(path, event).inspect_err(|error| {
+        let inotify = try_on_pipe().and_then(|()| open(path, event));
+        let inotify = inotify.inspect_err(|error| {
             let next = "the agent needs CAP_SYS_PTRACE, and an instance within fs.inotify.max_user_instances";
             tracing::warn!(%error, ?path, next, "cannot watch the database server; asking it instead slows every query");
         });
@@ -71,6 +72,20 @@ impl FileEvents {
         let mut seen = self.seen.lock();
         *seen += u64::from((self.inotify.as_ref()).is_none_or(|it| drain(it, self.event)));
         *seen
+    }
+}
+
+/// An emulated kernel may accept a watch, and never report anything.
+fn try_on_pipe() -> io::Result<()> {
+    let (_reader, mut writer) = io::pipe()?;
+    let path = format!("/proc/self/fd/{}", writer.as_raw_fd());
+    let inotify = open(Path::new(&path), Event::Write)?;
+    writer.write_all(b"-")?;
+    match drain(&inotify, Event::Write) {
+        true => Ok(()),
+        false => Err(io::Error::other(
+            "inotify does not report a write to a pipe",
+        )),
     }
 }
 

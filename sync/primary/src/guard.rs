@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -30,14 +31,13 @@ pub(crate) struct Guard {
 
 /// How the relay finds out that a wait for a standby was cancelled. See [`Cancellation`].
 pub(crate) enum Evidence {
-    Output {
-        writes: FileEvents,
-        /// Otherwise the server is asked before every response.
-        has_warnings: AtomicBool,
+    File {
+        events: FileEvents,
+        /// Otherwise every response waits for the standbys.
+        is_reliable: AtomicBool,
     },
     /// With the time at which the last completed check began.
     Position(tokio::sync::Mutex<Option<Instant>>),
-    Unnecessary,
 }
 
 /// The connections that read the binary log. Their threads open its files before they send any of it.
@@ -54,14 +54,15 @@ impl Guard {
         let session = || GuardSession(ReconnectingSession::new(engine.clone(), port));
         // All processes of the server share it, also if it leads to the logging collector.
         let output = format!("/proc/{}/fd/2", pid.unwrap_or(0));
+        let watch = |path: &Path, event| Evidence::File {
+            events: FileEvents::watch(path, event),
+            is_reliable: AtomicBool::new(false),
+        };
         Self {
             evidence: match engine.cancellation() {
-                Cancellation::Logged => Evidence::Output {
-                    writes: FileEvents::watch(Path::new(&output), Event::Write),
-                    has_warnings: AtomicBool::new(false),
-                },
+                Cancellation::Logged => watch(Path::new(&output), Event::Write),
                 Cancellation::Silent => Evidence::Position(tokio::sync::Mutex::default()),
-                Cancellation::Ignored => Evidence::Unnecessary,
+                Cancellation::ByReplica => watch(directory, Event::Open(LOG_PREFIX)),
             },
             log: has_binary_log.then(|| ConfirmedLog::new(directory.clone())),
             replicas: has_binary_log.then(|| Replicas {
@@ -70,6 +71,13 @@ impl Guard {
             }),
             waiting: session(),
             asking: session(),
+        }
+    }
+
+    /// Sets whether the server is known to log every cancellation that it can.
+    pub(crate) fn set_reliable(&self, value: bool) {
+        if let Evidence::File { is_reliable, .. } = &self.evidence {
+            is_reliable.store(value, Relaxed);
         }
     }
 

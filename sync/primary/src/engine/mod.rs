@@ -35,8 +35,8 @@ pub(crate) enum Cancellation {
     Logged,
     /// It succeeds, and only [`Session::visible_end`] shows that.
     Silent,
-    /// It goes on waiting.
-    Ignored,
+    /// It goes on waiting, unless any replica connects that has it. The server opens the log for that replica first.
+    ByReplica,
 }
 
 /// What a stopped server's data directory holds.
@@ -106,8 +106,8 @@ pub(crate) struct Maintenance {
     pub(crate) oldest: Log,
     /// It accepts no more connections from apps.
     pub(crate) is_saturated: bool,
-    /// No setting keeps PostgreSQL's warnings from its standard error.
-    pub(crate) logs_warnings: bool,
+    /// A setting may keep PostgreSQL's warnings from its standard error.
+    pub(crate) hides_warnings: bool,
     /// See [`Lineage::events`].
     pub(crate) events: BTreeMap<String, bool>,
 }

@@ -172,9 +172,12 @@ impl Reconciler {
             return Ok(());
         }
         let password = &new_password()?;
-        connection
-            .with(|session| async move { session.create_standby_role(password).await })
-            .await?;
+        let creating = connection.with(|it| async move { it.create_standby_role(password).await });
+        // Every successor would fail alike, and leave the cluster without a writer.
+        if let Err(error) = creating.await {
+            warn!(%error, "cannot create the account of the standbys; they log in as the administrator");
+            return Ok(());
+        }
         // A status that has the password must also have a position after the role.
         self.primary.update(|view| view.local.restamp(|_| {}));
         self.primary

@@ -7,7 +7,6 @@ mod process;
 use std::future::pending;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
@@ -19,7 +18,6 @@ use tracing::{debug, info, warn};
 use crate::control_loop::Store;
 use crate::directory::{Directory, Member};
 use crate::engine::{self, Engine, Session, Start};
-use crate::guard::Evidence;
 use crate::probe::Backlog;
 use crate::server::{Process, ReconnectingSession};
 use crate::view::{Goal, Local, Service, View};
@@ -326,10 +324,13 @@ impl Reconciler {
                 info!(path = ?expired.path, ?outcome, "deleted the saved commits that were never acknowledged");
             }
             let lineage = &self.primary.view().own.lineage.clone().unwrap_or_default();
-            let maintenance = match connection
+            let outcome = connection
                 .with(|session| async move { session.maintenance(lineage).await })
-                .await
-            {
+                .await;
+            if let Some(guard) = self.primary.guard() {
+                guard.set_reliable(outcome.as_ref().is_ok_and(|it| !it.hides_warnings));
+            }
+            let maintenance = match outcome {
                 Ok(maintenance) => maintenance,
                 Err(error) if error.code == Code::Invalid => return error,
                 Err(error) => {
@@ -342,15 +343,9 @@ impl Reconciler {
                     oldest,
                     member,
                     is_saturated,
-                    guard,
                     ..
                 } = &mut view.local;
                 (*oldest, *is_saturated) = (maintenance.oldest, maintenance.is_saturated);
-                if let Some(Evidence::Output { has_warnings, .. }) =
-                    guard.as_ref().map(|it| &it.evidence)
-                {
-                    has_warnings.store(maintenance.logs_warnings, Relaxed);
-                }
                 view.own.is_leading()
                     && member
                         .as_ref()

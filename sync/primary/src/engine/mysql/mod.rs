@@ -323,7 +323,7 @@ impl Engine for Mysql {
     fn cancellation(&self) -> Cancellation {
         match self.is_mariadb {
             true => Cancellation::Silent,
-            false => Cancellation::Ignored,
+            false => Cancellation::ByReplica,
         }
     }
 

@@ -229,7 +229,7 @@ impl Session for Connection {
         Ok(Maintenance {
             oldest: Log::at(oldest.parse().unwrap_or(0)),
             is_saturated: self.column(SATURATED).await? == ["t"],
-            logs_warnings: self.column(SILENCERS).await?.is_empty(),
+            hides_warnings: !self.column(SILENCERS).await?.is_empty(),
             ..Maintenance::default()
         })
     }
