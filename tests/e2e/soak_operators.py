@@ -263,7 +263,8 @@ CANCEL = {
         WHILE NOT EXISTS (SELECT 1 FROM information_schema.processlist
             WHERE id = victim AND state LIKE '%semi-sync ACK%') DO DO 0; END WHILE;
         KILL QUERY victim;
-        WHILE NOT EXISTS (SELECT 1 FROM items WHERE id = 9) DO DO SLEEP(0.001); END WHILE;
+        REPEAT DO SLEEP(0.001); SELECT COUNT(*) INTO @seen FROM items WHERE id = 9;
+        UNTIL @seen END REPEAT;
         END""",
 }
 
