@@ -20,9 +20,13 @@ const SAMPLES_MIN: u32 = 4;
 const SAMPLES_MAX: u32 = 32;
 /// An endpoint gets one of this many turns as a probe, so less than 1% of all requests are probes.
 const PROBE_TURNS: u32 = 100;
-/// The response time that a failure counts as, so that failing fast attracts no traffic.
-const FAILURE: Duration = Duration::from_secs(1);
-/// Beyond [`FAILURE`], a sample counts as at most this multiple of the mean: it may be a long poll.
+/// The writer takes this many turns without an outcome. A hang gives no samples, and is detected only
+/// while other endpoints respond.
+const UNANSWERED_MAX: u32 = 16;
+/// By how much the writer's share of failures may exceed another endpoint's. One failure is less.
+const FAILURES_MARGIN: f64 = 0.05;
+const SLOW: Duration = Duration::from_secs(1);
+/// Beyond [`SLOW`], a sample counts as at most this multiple of the mean: it may be a long poll.
 const OUTLIER_FACTOR: f64 = 4.0;
 
 /// The endpoint for a request that round robin has given to `turn`.
@@ -38,7 +42,7 @@ pub(crate) fn choose<'c>(
         && writer.weight >= turn.weight
         && let Some((near, far)) = expected(writer).zip(expected(turn))
         && near < far * CLEARLY_FASTER
-        && turn.entry.learned.service_time.skip_turn()
+        && (writer.entry.learned.service_time).take_turn(&turn.entry.learned.service_time)
     {
         return writer;
     }
@@ -51,28 +55,45 @@ pub(crate) fn choose<'c>(
 /// reflects the load from other proxies. Concurrent updates can lose a sample, which is harmless.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceTime {
-    /// In seconds: the bits of an `f64`.
-    mean: AtomicU64,
+    /// In seconds, of the requests that succeeded, so that failing fast attracts no traffic.
+    time: Mean,
+    /// The share of requests that failed.
+    failures: Mean,
     samples: AtomicU32,
-    /// The turns that the writer has taken since the last sample or probe.
+    /// The turns that the writer has taken from this endpoint since the last sample or probe.
     skipped: AtomicU32,
+    /// The turns that this endpoint has taken since its last outcome.
+    unanswered: AtomicU32,
+}
+
+/// A moving average, as the bits of an `f64`.
+#[derive(Debug, Default)]
+struct Mean(AtomicU64);
+
+impl Mean {
+    fn get(&self) -> f64 {
+        f64::from_bits(self.0.load(Relaxed))
+    }
+
+    fn add(&self, sample: f64, samples: u32) {
+        let mean = self.get() + (sample - self.get()) / f64::from(samples);
+        self.0.store(mean.to_bits(), Relaxed);
+    }
 }
 
 impl ServiceTime {
     /// Records a request that began as one of `in_flight`. `waited` is `None` if it failed.
     pub(crate) fn observe(&self, waited: Option<Duration>, in_flight: NonZeroU32) {
-        let in_flight = f64::from(in_flight.get());
-        let mean = f64::from_bits(self.mean.load(Relaxed));
-        let limit = (FAILURE.as_secs_f64() / in_flight).max(mean * OUTLIER_FACTOR);
-        let sample = match waited {
-            Some(waited) => (waited.as_secs_f64() / in_flight).min(limit),
-            None => (FAILURE.as_secs_f64() / in_flight).max(mean),
-        };
         let samples = (self.samples.load(Relaxed) + 1).min(SAMPLES_MAX);
-        let mean = mean + (sample - mean) / f64::from(samples);
-        self.mean.store(mean.to_bits(), Relaxed);
+        if let Some(waited) = waited {
+            let each = |time: Duration| time.as_secs_f64() / f64::from(in_flight.get());
+            let limit = each(SLOW).max(self.time.get() * OUTLIER_FACTOR);
+            self.time.add(each(waited).min(limit), samples);
+        }
+        self.failures.add(f64::from(waited.is_none()), samples);
         self.samples.store(samples, Relaxed);
         self.skipped.store(0, Relaxed);
+        self.unanswered.store(0, Relaxed);
     }
 
     /// Discards all samples.
@@ -82,8 +103,17 @@ impl ServiceTime {
 
     /// The response time of one more request in seconds; `None` with too few samples.
     fn expected(&self, in_flight: u64) -> Option<f64> {
-        let mean = f64::from_bits(self.mean.load(Relaxed));
-        (self.samples.load(Relaxed) >= SAMPLES_MIN).then_some(mean * (in_flight + 1) as f64)
+        let expected = self.time.get() * (in_flight + 1) as f64;
+        (self.samples.load(Relaxed) >= SAMPLES_MIN).then_some(expected)
+    }
+
+    /// Whether this faster endpoint may take a turn of `other`. If so, it is counted.
+    fn take_turn(&self, other: &Self) -> bool {
+        let is_working = self.failures.get() <= other.failures.get() + FAILURES_MARGIN
+            && self.unanswered.load(Relaxed) < UNANSWERED_MAX;
+        let takes = is_working && other.skip_turn();
+        self.unanswered.fetch_add(u32::from(takes), Relaxed);
+        takes
     }
 
     /// Counts a turn that the writer takes. Returns false if it is needed as a probe instead.

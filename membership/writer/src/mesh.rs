@@ -57,7 +57,7 @@ async fn run<F>(
         match changed {
             Some(changed) => tokio::select! {
                 () = changed.notified() => {}
-                Some(Ok(peer)) = tasks.join_next() => drop(followed.remove(&peer)),
+                Some(ended) = tasks.join_next() => drop(ended.map(|peer| followed.remove(&peer))),
             },
             None => sleep(TICK).await,
         }

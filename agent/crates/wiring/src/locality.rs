@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_config::{Loaded, Origin, WITNESS_LABEL};
+use basic_agent_config::{Affinity, Loaded, Origin, WITNESS_LABEL};
 use basic_agent_control::operations::Strategies;
 use basic_agent_control::records::{Records, System};
 use basic_agent_peer::Connector;
@@ -21,6 +21,8 @@ use tracing::info;
 
 /// Hosts with a shorter round trip share the load evenly.
 const DISTANT: Duration = Duration::from_micros(300);
+/// Distant hosts count as near again only below this, so that the preference does not flap.
+const NEAR: Duration = Duration::from_micros(200);
 /// The interval between measurements while the proxy has traffic.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -64,8 +66,11 @@ impl Locality {
             loop {
                 let is_default =
                     settings.borrow().origins.of("proxy", "strategy") == Some(&Origin::Default);
+                // Sessions that began at light load would all stay on the writer at a peak.
+                let is_sticky = settings.borrow().config.proxy.affinity != Affinity::None;
                 let applies = *is_distant.borrow()
                     && is_default
+                    && !is_sticky
                     && strategies.decided().is_ok_and(|it| it.all.is_none());
                 let writer = (quorum.borrow().record_in_use())
                     .filter(|_| applies)
@@ -96,8 +101,11 @@ impl Locality {
             let (peers, requests) = (self.peers(), self.metrics.requests.value());
             let seen = Some((peers.clone(), requests));
             if seen != last {
-                is_distant.send_replace(self.is_any_distant(&peers).await);
-                last = seen;
+                let limit = if *is_distant.borrow() { NEAR } else { DISTANT };
+                if let Some(measured) = self.is_any_beyond(limit, &peers).await {
+                    is_distant.send_replace(measured);
+                    last = seen;
+                }
             }
             sleep(MEASURE_INTERVAL).await;
         }
@@ -115,13 +123,16 @@ impl Locality {
     }
 
     /// Any peer counts, not only the writer: a node beside the writer must avoid a distant one too.
-    async fn is_any_distant(&self, peers: &[SocketAddr]) -> bool {
+    /// `None` if that depends on a peer that does not respond.
+    async fn is_any_beyond(&self, limit: Duration, peers: &[SocketAddr]) -> Option<bool> {
+        let mut outcome = Some(false);
         for peer in peers {
-            let measured = self.connector.round_trip(*peer, DISTANT).await;
-            if measured.is_ok_and(|round_trip| round_trip >= DISTANT) {
-                return true;
+            match self.connector.round_trip(*peer, limit).await {
+                Ok(round_trip) if round_trip >= limit => return Some(true),
+                Ok(_) => {}
+                Err(_) => outcome = None,
             }
         }
-        false
+        outcome
     }
 }

@@ -217,21 +217,37 @@ fn open_streams_do_not_count_as_a_queue() {
 
 #[test]
 fn a_writer_that_hangs_gets_only_a_few_more_requests_than_its_share() {
-    let site = Site::preferring();
-    let send = |_| site.proxies[0].next_attempt(ask(site.now)).unwrap();
-    let sent = (0..90).map(send);
-    let hanging: Vec<_> = sent.filter(|it| it.id().as_str() == "n0").collect();
-    assert!((30..=36).contains(&hanging.len()), "{}", hanging.len());
+    for (streams, most) in [(0, 36), (500, 46)] {
+        let mut site = Site::preferring();
+        let open = |_| site.proxies[0].pick_pinned(&EndpointId::from("n0"));
+        let _streams: Vec<_> = (0..streams).map(open).collect();
+        site.run(1, 1_000);
+        let send = |_| site.proxies[0].next_attempt(ask(site.now)).unwrap();
+        let sent = (0..90).map(send);
+        let hanging: Vec<_> = sent.filter(|it| it.id().as_str() == "n0").collect();
+        assert!((30..=most).contains(&hanging.len()), "{}", hanging.len());
+    }
 }
 
 #[test]
 fn a_writer_that_fails_fast_attracts_no_requests() {
     for errors in [(100, 500), (20, 503), (50, 429)] {
-        let mut site = Site::preferring();
-        site.errors = errors;
-        let run = site.run(1, 1_000);
-        assert!(run.shares[0] < 0.4, "{errors:?}: {run:?}");
+        for page in [QUERIES, [11, 1_500, 1_500]] {
+            let mut site = Site::new(1, 4, &[page]);
+            assert!(site.run(1, 1_000).shares[0] > 0.95);
+            site.errors = errors;
+            let run = site.run(1, 1_000);
+            assert!(run.shares[0] < 0.4, "{errors:?}, {page:?}: {run:?}");
+        }
     }
+}
+
+#[test]
+fn rare_errors_do_not_end_the_preference() {
+    let mut site = Site::new(1, 4, &[[5, 20, 20]]);
+    site.errors = (1, 500);
+    let run = site.run(1, 10_000);
+    assert!(run.shares[0] > 0.9, "{run:?}");
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn evaluate(round_trip: Duration, far: &str, writer: &str, run_on: RunOn, proxy:
     } else if round_trip < COSTLY || proxy.strategy == Strategy::Latency.name() {
         Check::ok(NAME, fact)
     } else {
-        let next = "to send requests to the writer first, remove [proxy] strategy and prefer, \
+        let next = "to send requests to the writer first, remove [proxy] strategy, prefer and affinity, \
             run `basic-agent strategy default`, and finish any traffic split";
         Check::warning(NAME, fact, next).seen(format!(
             "this proxy balances by {}, and does not prefer the writer",
