@@ -298,6 +298,8 @@ def cancel_at_once(managed, tls):
     ):
         if is_postgres:
             victim.execute("SET client_min_messages = error")
+            # Otherwise the first reads of the catalogs prune them, which writes to the log.
+            victim.execute("VACUUM")
         session = victim.info.backend_pid if is_postgres else victim.thread_id()
         # Whatever the start has left to check is done by then.
         holds(lambda: victim.cursor().execute("UPDATE items SET amount = amount + 1"), 2)

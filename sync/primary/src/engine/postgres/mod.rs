@@ -356,7 +356,9 @@ impl Engine for Postgres {
             .option("primary_conninfo", upstream)
             .option("wal_keep_size", log_max)
             .args(settings::options(self.product()));
-        let rules = tool.clone().args(["-C", "hba_file"]).run().await?;
+        let next = "correct the server's settings, or let the data directory's owner read them";
+        let rules = tool.clone().args(["-C", "hba_file"]).run().await;
+        let rules = rules.map_err(|error| error.next(next))?;
         self.write_rules(Path::new(rules.trim_end_matches('\n')))
             .await?;
         let tool = tool.option("hba_file", self.directory.join(RULES_FILE).display());
