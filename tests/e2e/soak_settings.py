@@ -79,6 +79,14 @@ def test_random_settings_lose_no_commit(managed, engine, seed):
     managed[0].cli("database verify")
 
 
+@pytest.mark.engines("postgres")
+def test_a_copy_needs_no_replication_slot(managed):
+    managed[0].create(*SCHEMA)
+    configure(managed[0], ["max_replication_slots=0"])
+    managed.start()
+    assert managed[1].own().db.column("SHOW max_replication_slots") == ["0"]
+
+
 def test_a_setting_that_cannot_be_forced_is_refused_by_name(managed, engine):
     for host, setting in zip(managed, REFUSED[engine], strict=False):
         host.create(*SCHEMA)

@@ -43,7 +43,8 @@ DEPENDENT = [
 def definitions(db):
     if db.engine == "postgres":
         queries = [
-            "SELECT to_jsonb(r) - 'oid' FROM pg_authid r WHERE oid >= 16384 ORDER BY rolname",
+            """SELECT to_jsonb(r) - 'oid' FROM pg_authid r
+                WHERE oid >= 16384 AND rolname <> 'basic_agent_standby' ORDER BY rolname""",
             "SELECT roleid::regrole::text, member::regrole::text FROM pg_auth_members ORDER BY 1",
             "SELECT setrole::regrole::text, setconfig FROM pg_db_role_setting ORDER BY 1, 2",
             """SELECT datdba::regrole::text, datlocprovider,

@@ -14,6 +14,8 @@ impl Postgres {
         let mut backup = (backup.option("pgdata", target.path.display())).args([
             "--checkpoint=fast",
             "--wal-method=stream",
+            // The server may have no free slot, and `wal_keep_size` keeps the log.
+            "--no-slot",
             "--no-manifest",
         ]);
         // The old directory keeps its log until it is deleted, so the new one goes inside or beside that.
