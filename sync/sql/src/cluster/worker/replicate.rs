@@ -159,6 +159,7 @@ impl Worker {
         let was_writer = self.database.view().was_writer;
         self.replica()?.policy.postdates_inserts = was_writer;
         let changed = self.replica()?.has_changes()?;
+        self.schedule.empty_poll = self.now() - now;
         if changed {
             self.schedule.note_change(requested, self.now());
         }
