@@ -50,6 +50,17 @@ impl Target {
         })
     }
 
+    /// See [`Connect::connect_sending`].
+    pub(crate) fn connect_sending<'c>(
+        &'c self,
+        request: &'c [u8],
+    ) -> Option<ConnectingFlagged<'c>> {
+        match self {
+            Target::Via(way) => way.connect.connect_sending(request),
+            Target::Tcp(_) | Target::Unix(_) => None,
+        }
+    }
+
     /// The `:scheme` of HTTP/2 requests to it.
     pub fn scheme(&self) -> Scheme {
         match self {
@@ -149,6 +160,13 @@ pub trait Connect: Send + Sync + 'static {
     /// Connects for HTTP/1.1, with a flag if the server's end reports its changes.
     fn connect_flagged(&self) -> ConnectingFlagged<'_> {
         Box::pin(async { Ok((self.connect(HttpVersion::Http1).await?, None)) })
+    }
+
+    /// Like [`Connect::connect_flagged`], and sends `request` before the server has accepted, which saves a round
+    /// trip. The server may receive it although this fails, so it must be safe to repeat. `None` if not supported.
+    fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
+        let _ = request;
+        None
     }
 
     /// The `:scheme` of HTTP/2 requests to the server. It need be right only after a connection has succeeded.

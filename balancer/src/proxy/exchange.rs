@@ -176,9 +176,12 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         if let Some(left) = self.properties.options.time_to_forward(time_left) {
             self.payload.set_time_left(self.buffer, left);
         }
-        let (mut upstream, reused) = match self.pooled(picked, started, via, request) {
-            Some(upstream) => (upstream, true),
-            None => (self.connect(picked, time_left).await?, false),
+        let pooled = self.pooled(picked, started, via, request);
+        let reused = pooled.is_some();
+        let is_repeatable = request.idempotent && request.body_buffered && write.is_none();
+        let (mut upstream, is_sent) = match pooled {
+            Some(upstream) => (upstream, false),
+            None => self.connect(picked, time_left, is_repeatable).await?,
         };
         if !request.body_buffered {
             upstream.extend_user_timeout(worker.timeouts().body_idle);
@@ -186,7 +189,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let progress = Progress::default();
         progress
             .is_sent
-            .set(self.send(&mut upstream, reused).await?);
+            .set(is_sent || self.send(&mut upstream, reused).await?);
         if !request.body_buffered {
             self.send_continue().await.map_err(AttemptError::Client)?;
             self.payload.sent(self.buffer);
@@ -288,18 +291,29 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         Some(upstream)
     }
 
+    /// Also returns whether the request was sent meanwhile.
     async fn connect(
         &self,
         picked: &Picked,
         time_left: Option<Duration>,
-    ) -> Result<Upstream, AttemptError> {
+        is_repeatable: bool,
+    ) -> Result<(Upstream, bool), AttemptError> {
         let worker = self.worker;
         let timeouts = &worker.timeouts();
         let limit = time_left.map_or(timeouts.connect, |left| left.min(timeouts.connect));
-        match Upstream::connect(picked.target(), HttpVersion::Http1, limit, timeouts).await {
+        let (target, request) = (picked.target(), self.payload.ready(self.buffer));
+        let sending = is_repeatable
+            .then(|| target.connect_sending(request))
+            .flatten();
+        let is_sent = sending.is_some();
+        let connected = match sending {
+            Some(sending) => Upstream::await_connector(sending, limit).await,
+            None => Upstream::connect(target, HttpVersion::Http1, limit, timeouts).await,
+        };
+        match connected {
             Ok(upstream) => {
                 worker.metrics.upstream_connects.add_one();
-                Ok(upstream)
+                Ok((upstream, is_sent))
             }
             // The client's deadline expired, which is not the endpoint's fault.
             Err(ConnectError::TimedOut(_)) if limit < timeouts.connect => {

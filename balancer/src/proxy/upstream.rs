@@ -14,7 +14,7 @@ use super::bridge;
 use super::transport::Transport;
 use crate::balancer::FailureKind;
 use crate::config::Timeouts;
-use crate::target::{HttpVersion, Target, connect_unix};
+use crate::target::{ConnectingFlagged, HttpVersion, Target, connect_unix};
 
 /// Why connecting failed.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +71,21 @@ impl Upstream {
                 }
             }
         };
+        Self::open(opening, limit).await
+    }
+
+    /// Completes a custom connector's connection within `limit`.
+    pub(super) async fn await_connector(
+        connecting: ConnectingFlagged<'_>,
+        limit: Duration,
+    ) -> Result<Self, ConnectError> {
+        Self::open(flagged(connecting), limit).await
+    }
+
+    async fn open(
+        opening: impl Future<Output = io::Result<Transport>>,
+        limit: Duration,
+    ) -> Result<Self, ConnectError> {
         let transport = tokio::time::timeout(limit, opening)
             .await
             .map_err(|_| ConnectError::TimedOut(limit))?
@@ -117,10 +132,14 @@ async fn connect_otherwise(target: &Target, version: HttpVersion) -> io::Result<
         return bridge::as_tcp(stream).map(Transport::Socket);
     }
     if let (Target::Via(way), HttpVersion::Http1) = (target, version) {
-        let (stream, changes) = way.connect_flagged().await?;
-        return Ok(Transport::from_stream(stream).with_flag(changes));
+        return flagged(way.connect_flagged()).await;
     }
     target.connect(version).await.map(Transport::from_stream)
+}
+
+async fn flagged(connecting: ConnectingFlagged<'_>) -> io::Result<Transport> {
+    let (stream, changes) = connecting.await?;
+    Ok(Transport::from_stream(stream).with_flag(changes))
 }
 
 /// Makes the kernel close the connection if the other host acknowledges nothing for `limit`.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use basic_balancer::probe::{AppState, Probe, ProbeConfig};
-use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use basic_balancer::{Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way};
 use futures_util::future::join_all;
 use http::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -47,6 +47,46 @@ fn counting_target(name: &str, to: SocketAddr) -> (Target, Arc<AtomicUsize>) {
         opened: Arc::clone(&opened),
     });
     (Target::Via(Way::new(name, connect)), opened)
+}
+
+/// Counts only the connections on which it has sent a request early.
+struct EarlyConnector(CountingConnector);
+
+impl Connect for EarlyConnector {
+    fn connect(&self, _: HttpVersion) -> Connecting<'_> {
+        Box::pin(async { Ok(Box::new(TcpStream::connect(self.0.to).await?) as Box<dyn Stream>) })
+    }
+
+    fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
+        Some(Box::pin(async {
+            let mut stream = self.0.connect(HttpVersion::Http1).await?;
+            stream.write_all(request).await?;
+            Ok((stream, None))
+        }))
+    }
+}
+
+#[tokio::test]
+async fn only_a_repeatable_request_is_sent_while_connecting() {
+    for (method, early) in [("PUT", 1), ("POST", 0)] {
+        let (backend, opened) = (
+            Backend::answering("ok").await,
+            Arc::<AtomicUsize>::default(),
+        );
+        let connector = EarlyConnector(CountingConnector {
+            to: backend.addr,
+            opened: Arc::clone(&opened),
+        });
+        let target = Target::Via(Way::new("early", Arc::new(connector)));
+        let proxy = TestProxy::to(&[target], |_| {});
+        let mut client = proxy.client().await;
+        for _ in 0..2 {
+            let response = client.ask(&with_body(method, "/", "", "body")).await;
+            assert_eq!(response.text(), "ok");
+        }
+        assert_eq!(opened.load(Ordering::SeqCst), early);
+        assert_eq!(backend.received().len(), 2);
+    }
 }
 
 /// Serves a backend on a Unix socket, until the task is aborted.

@@ -34,6 +34,8 @@ use basic_agent_peer::{Connector, Protocol};
 /// Workers with their own connections to a peer. With the shared pool, 100 nodes stay within a peer's limit of
 /// 1,024 connections.
 const LOCAL_POOLS: usize = 8;
+/// The longest request that is sent before the app has accepted. It fits every stream's first window.
+const EARLY_BYTES_MAX: usize = 32 * 1024;
 
 /// The tunnels to apps that are reachable only through their agents.
 pub(crate) struct Tunnels {
@@ -147,30 +149,21 @@ impl TunnelClient {
         })
     }
 
-    async fn request(&self, request: Request<()>) -> io::Result<(Tunnel, HeaderMap)> {
+    async fn request(&self, request: Request<()>, early: &[u8]) -> io::Result<(Tunnel, HeaderMap)> {
         let (sender, permit) = self.reserve().await?;
-        let opened = open_stream(request, sender, permit).await;
+        let opened = open_stream(request, early, sender, permit).await;
         let (tunnel, headers) = opened.map_err(|error| {
             io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
         })?;
         (self.is_tls).store(headers.contains_key(APP_TLS), Ordering::Relaxed);
         Ok((tunnel, headers))
     }
-}
 
-impl Connect for TunnelClient {
-    fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+    fn request_marked<'c>(&'c self, early: &'c [u8]) -> ConnectingFlagged<'c> {
         Box::pin(async move {
-            let (tunnel, _) = self.request(connection::request(version)).await?;
-            Ok(Box::new(tunnel) as Box<dyn Stream>)
-        })
-    }
-
-    fn connect_flagged(&self) -> ConnectingFlagged<'_> {
-        Box::pin(async {
             let mut request = connection::request(HttpVersion::Http1);
             request.headers_mut().insert(MARKS, HeaderValue::from(1));
-            let (tunnel, headers) = self.request(request).await?;
+            let (tunnel, headers) = self.request(request, early).await?;
             let flag = headers.contains_key(MARKS).then(ChangeFlag::default);
             let stream: Box<dyn Stream> = match flag.clone() {
                 Some(flag) => Box::new(Marked::new(tunnel, flag)),
@@ -178,6 +171,24 @@ impl Connect for TunnelClient {
             };
             Ok((stream, flag))
         })
+    }
+}
+
+impl Connect for TunnelClient {
+    fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+        Box::pin(async move {
+            let (tunnel, _) = self.request(connection::request(version), &[]).await?;
+            Ok(Box::new(tunnel) as Box<dyn Stream>)
+        })
+    }
+
+    fn connect_flagged(&self) -> ConnectingFlagged<'_> {
+        self.request_marked(&[])
+    }
+
+    /// An app that closes its connection after each response would otherwise cost two round trips.
+    fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
+        (request.len() <= EARLY_BYTES_MAX).then(|| self.request_marked(request))
     }
 
     fn scheme(&self) -> Scheme {
@@ -188,16 +199,22 @@ impl Connect for TunnelClient {
     }
 }
 
-/// Opens a stream to the app, and returns it with the response's headers. An error's text is printable.
+/// Opens a stream to the app, and returns it with the response's headers. `early` is sent without waiting for them.
+/// An error's text is printable.
 /// If the agent is at its connection limit, the error is [`io::ErrorKind::ResourceBusy`].
 pub(super) async fn open_stream(
     request: Request<()>,
+    early: &[u8],
     mut sender: SendRequest<Bytes>,
     permit: OwnedSemaphorePermit,
 ) -> io::Result<(Tunnel, HeaderMap)> {
     let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
     let sent = sender.send_request(request, false);
-    let (response, send) = sent.map_err(|error| refused(error.to_string()))?;
+    let (response, mut send) = sent.map_err(|error| refused(error.to_string()))?;
+    if !early.is_empty() {
+        let sent = send.send_data(Bytes::copy_from_slice(early), false);
+        sent.map_err(|error| refused(error.to_string()))?;
+    }
     let response = response.await;
     let response =
         response.map_err(|error| refused(format!("does not accept requests for it: {error}")))?;

@@ -103,6 +103,30 @@ async fn only_a_cluster_member_reaches_the_app_and_only_that_of_the_intended_nod
 }
 
 #[tokio::test]
+async fn an_early_request_arrives_once_and_a_refusal_keeps_its_reason() {
+    let mut agent = Agent::start().await;
+    let client = client("one", "n2", agent.peer);
+    assert!(client.connect_sending(&[0; EARLY_BYTES_MAX + 1]).is_none());
+    let (mut stream, _) = soon(client.connect_sending(b"early").unwrap())
+        .await
+        .unwrap();
+    stream.write_all(b", late").await.unwrap();
+    stream.shutdown().await.unwrap();
+    let (mut accepted, _) = soon(agent.app.accept()).await.unwrap();
+    let mut received = String::new();
+    soon(accepted.read_to_string(&mut received)).await.unwrap();
+    assert_eq!(received, "early, late");
+
+    agent.app = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    // More than the stream errors after which h2 would close the connection.
+    for _ in 0..1_100 {
+        let refused = soon(client.connect_sending(b"early").unwrap()).await;
+        let error = refused.err().unwrap().to_string();
+        assert!(error.contains("cannot connect to its app"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn many_app_connections_share_a_few_tunnel_connections() {
     let agent = Agent::start().await;
     let client = Arc::new(client("one", "n2", agent.peer));

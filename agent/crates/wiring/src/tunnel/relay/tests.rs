@@ -47,6 +47,7 @@ async fn opened(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
     let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
     let opened = soon(open_stream(
         connection::request(HttpVersion::Http1),
+        &[],
         sender,
         permit,
     ))
