@@ -16,13 +16,13 @@ import pytest
 import faults
 from delay import apart
 from hosts import Host
-from managed import kill_host, power_cut
+from managed import freeze_agent, kill_host, power_cut
 from stores import TOPOLOGIES, Stack, stack_of
 from support import holds
 
 LATENCY_MS = float(os.environ.get("LATENCY_MS", 30))
 SECONDS = int(os.environ.get("STEADY_SECONDS", 60))
-OF_ONE_HOST = [faults.cut, faults.freeze_agent, kill_host]
+OF_ONE_HOST = [faults.cut, freeze_agent, kill_host]
 
 
 @pytest.fixture(params=TOPOLOGIES)
