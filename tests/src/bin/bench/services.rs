@@ -67,16 +67,17 @@ pub(crate) async fn run(arguments: &Arguments, workspace: &Workspace) -> anyhow:
         (2000, 1_000_000)
     };
     let drained = backlog.min(200_000);
-    let receiver = Receiver::start().await?;
     let (mut ours, mut direct) = (
         Figures::new(OURS, Agents::version()?),
         Figures::new("direct", "POST"),
     );
-    let sink = format!(
-        "\n[sinks.user-service]\nurl = \"http://{}\"\nhealth_interval = \"100ms\"\n",
-        receiver.address
-    );
     for round in 0..arguments.rounds(1, 1) {
+        // Its client keeps connections, and each round has new agents on the same ports.
+        let receiver = Receiver::start().await?;
+        let sink = format!(
+            "\n[sinks.user-service]\nurl = \"http://{}\"\nhealth_interval = \"100ms\"\n",
+            receiver.address
+        );
         let start = async |name: &str, nodes, lines: &str| {
             progress(format!("services: {name}"));
             Agents::start_with(
