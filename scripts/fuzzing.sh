@@ -2,13 +2,11 @@
 
 fuzz_directory=tests/fuzz
 
-# Whether fuzzing can be done here; if not, `fuzzing_lacks` says why. Neither a toolchain
-# nor cargo-fuzz is installed for it: the corpora are replayed by ordinary tests anyway.
+# Whether fuzzing can be done here; if not, `fuzzing_lacks` says why. scripts/test installs
+# nothing for it, because ordinary tests replay the corpora.
 fuzzing_possible() {
     fuzzing_lacks=
-    if ! cargo +nightly --version >/dev/null 2>&1; then
-        fuzzing_lacks="there is no nightly toolchain (rustup toolchain install nightly)"
-    elif ! command -v cargo-fuzz >/dev/null; then
+    if ! command -v cargo-fuzz >/dev/null; then
         fuzzing_lacks="there is no cargo-fuzz (cargo install --locked cargo-fuzz)"
     elif ! command -v c++ >/dev/null; then
         fuzzing_lacks="there is no C++ compiler (on Debian: apt-get install g++)"
@@ -23,11 +21,11 @@ fuzz_targets() {
     done
 }
 
-# Our code has no `unsafe`, so there is nothing that a sanitizer could find.
+# Our code has no `unsafe`, so there is nothing that a sanitizer could find. Without one, stable Rust is enough.
 cargo_fuzz() {
     local command=$1
     shift
-    CARGO_TARGET_DIR=$target/fuzz cargo +nightly fuzz "$command" --fuzz-dir "$fuzz_directory" \
+    CARGO_TARGET_DIR=$target/fuzz cargo fuzz "$command" --fuzz-dir "$fuzz_directory" \
         --sanitizer none "$@"
 }
 
@@ -43,7 +41,7 @@ run_fuzz_target() {
         -max_total_time="$seconds" -max_len=8192 -timeout=10 -print_final_stats=1 \
         -artifact_prefix="$found" >"$log" 2>&1; then
         grep -E 'panicked' -A 3 "$log" || tail -n 30 "$log"
-        echo "The input is in $found. Repeat: cargo +nightly fuzz run --fuzz-dir $fuzz_directory -s none $name FILE"
+        echo "The input is in $found. Repeat: cargo fuzz run --fuzz-dir $fuzz_directory -s none $name FILE"
         echo "Then keep it, under a name that says what it shows, in $fuzz_directory/corpus/$name."
         return 1
     fi

@@ -3,7 +3,7 @@
 //! Each target calls a property that is defined next to the decoders (`sync/src/fuzzing.rs`,
 //! `agent/crates/control/src/sessions.rs`). Ordinary tests call it too, with the inputs in
 //! `corpus/` and with random ones. Run a target with `scripts/soak fuzz`, or with
-//! `cargo +nightly fuzz run --fuzz-dir tests/fuzz -s none NAME`.
+//! `cargo fuzz run --fuzz-dir tests/fuzz -s none NAME`.
 #![forbid(unsafe_code)]
 
 /// Checks a property on one input, and checks that its peak memory is within the limit.
