@@ -31,9 +31,11 @@ def wait_app(node, **expected):
     return wait(matches)
 
 
-def test_dev_replicates_the_database_and_leaves_nothing_behind(directory):
+def test_dev_replicates_the_database_and_resumes_with_it(directory):
     output, _ = try_dev(directory, [AGENT])
     assert all(f"n{number} | " in output for number in (1, 2, 3))
+    _, users = try_dev(directory, [AGENT], user="bob")
+    assert "ann" in users and "bob" in users
 
 
 def test_dev_explains_why_it_cannot_start(directory):

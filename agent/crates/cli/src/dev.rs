@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -87,7 +88,7 @@ impl Dev {
                     .map_err(|error| LaunchError::Port(port, error))?;
             }
         }
-        let directory = std::path::Path::new(&self.dir);
+        let directory = Path::new(&self.dir);
         // Naming a file keeps the agents from reading a real node's basic-agent.toml.
         fs::create_dir_all(directory)
             .and_then(|()| {
@@ -110,8 +111,16 @@ impl Dev {
         agents: &mut Vec<Process>,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        // The first app creates and seeds its database alone; the others get a copy.
-        for started in [&nodes[..1], nodes] {
+        let existing = self.existing_nodes();
+        if existing > nodes.len() {
+            output.remark(format!(
+                "{} has the data of {existing} nodes, and these may wait for the others; delete it to start a new cluster",
+                self.dir
+            ));
+        }
+        // The first app creates and seeds its database alone; the others get a copy. Nodes that have run before
+        // start together, because they wait for each other.
+        for started in [&nodes[..existing.clamp(1, nodes.len())], nodes] {
             for node in &started[agents.len()..] {
                 output.remark(format!(
                     "starting {}; its app must listen on 127.0.0.1:{}",
@@ -138,6 +147,12 @@ impl Dev {
             Some(code @ 1..) => Err(LaunchError::Agent(code).into()),
             _ => Ok(()),
         }
+    }
+
+    /// The number of nodes that have a data directory from an earlier run.
+    fn existing_nodes(&self) -> usize {
+        let has_data = |number: &usize| Path::new(&self.dir).join(format!("n{number}")).is_dir();
+        (1..).take_while(has_data).count()
     }
 
     fn spawn(&self, node: &Node) -> io::Result<Process> {
