@@ -57,9 +57,9 @@ class Host(Node):
         self.agent.kill(signal.SIGTERM)
         assert self.agent.child.returncode == 0
 
-    def post(self, *statements, timeout=TIMEOUT):
+    def post(self, *statements, headers=None, timeout=TIMEOUT):
         """Runs a transaction through this host's proxy."""
-        return request(self.proxy, "/", ";".join(statements), timeout=timeout)
+        return request(self.proxy, "/", ";".join(statements), headers, timeout=timeout)
 
     def read(self):
         return request(self.proxy, "/")

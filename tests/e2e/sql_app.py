@@ -1,9 +1,11 @@
 """An app that runs the statements of a POST in one transaction: sql_app.py DATABASE-URL PORT
 
 It responds with 409 if a constraint refused them, and with 500 after any other error.
+With the header `Pause`, it waits that many seconds before it connects, and again afterwards.
 """
 
 import sys
+import time
 from contextlib import closing, suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -26,9 +28,11 @@ else:
     connect = partial(driver.connect, **login, database=parts.path[1:], ssl_disabled=True)
 
 
-def transact(statements):
+def transact(statements, pause):
     try:
+        time.sleep(pause)
         with closing(connect()) as connection:
+            time.sleep(pause)
             cursor = connection.cursor()
             for statement in statements:
                 cursor.execute(statement)
@@ -46,7 +50,8 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         # A proxy that dies in mid-request must not get half a transaction committed.
         if len(body) == int(self.headers["Content-Length"]):
-            self.respond(*transact(body.decode().split(";")))
+            pause = float(self.headers.get("Pause", 0))
+            self.respond(*transact(body.decode().split(";"), pause))
 
     def respond(self, status, text):
         with suppress(ConnectionError):

@@ -6,8 +6,10 @@ import shutil
 import signal
 import sqlite3
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,6 +22,7 @@ from support import BINARIES, Process, holds, request, run, wait
 from writer_app import (
     BALLAST,
     Journal,
+    WriterHosts,
     inflict,
     kill_in_checkpoint,
     kill_in_vacuum,
@@ -34,6 +37,33 @@ pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
 def hosts(directory):
     with writer_hosts(directory) as hosts:
         yield hosts
+
+
+@pytest.mark.engines("postgres", "mariadb")
+def test_a_handover_lets_requests_in_flight_use_the_server(managed):
+    """They connect after the handover has begun, and are then silent for a while."""
+    for host in managed:
+        host.settings["app"].update(run_on="writer", command=host.app_command)
+    managed.wait_ready = partial(WriterHosts.wait_ready, managed)
+    managed.start(*ITEMS)
+    client, second, third = managed.roles()
+
+    def has_request():
+        return any(each["in_flight"] for each in client.get("/v1/proxy").json()["endpoints"])
+
+    def hand_over(successor):
+        insert = f"INSERT INTO items (name, amount) VALUES ('{successor.name}', 1)"
+        with ThreadPoolExecutor() as pool:
+            response = pool.submit(client.post, insert, headers={"Pause": "1"})
+            wait(lambda: response.done() or has_request())
+            managed.hand_over(successor)
+            response.result().expect(200)
+
+    # The request enters at the writer's proxy first, and then at a standby's.
+    hand_over(second)
+    managed.wait_redundant()
+    managed.wait_ready()
+    hand_over(third)
 
 
 def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):

@@ -53,7 +53,7 @@ impl Primary {
     pub async fn admit(&self) -> Result<()> {
         let busy = |_| Error::new(Code::NoWriter, "too many requests are waiting for a writer");
         let _place = self.0.queued_writes.try_acquire().map_err(busy)?;
-        timeout(ROUTE_TIMEOUT, self.route())
+        timeout(ROUTE_TIMEOUT, self.route(|access| &access.route))
             .await
             .unwrap_or_else(|_| Err(self.no_writer()))
             .map(drop)
@@ -93,12 +93,12 @@ impl Primary {
     }
 
     /// The open writer, and its term.
-    async fn route(&self) -> Result<(String, Option<Version>)> {
+    async fn route(&self, of: fn(&Access) -> &Route) -> Result<(String, Option<Version>)> {
         let mut access = self.0.access.subscribe();
         let decided = access
-            .wait_for(|access| access.route != Route::Pending)
+            .wait_for(|access| *of(access) != Route::Pending)
             .await;
-        match decided.map(|access| (access.route.clone(), access.term)) {
+        match decided.map(|access| (of(&access).clone(), access.term)) {
             Ok((Route::Open(writer), term)) => Ok((writer, term)),
             Ok((Route::Refused(error), _)) => Err(error),
             _ => Err(self.no_writer()),
@@ -119,7 +119,7 @@ impl Primary {
     ) {
         let reaching = async {
             loop {
-                let (writer, term) = self.route().await?;
+                let (writer, term) = self.route(|access| &access.database_route).await?;
                 let server = match writer == self.0.config.node {
                     true => self.admit_client(term).await.map(Server::Local),
                     false => self
@@ -207,7 +207,7 @@ impl Primary {
         }
         let port = {
             let access = self.0.access.borrow();
-            let is_open = matches!(access.route, Route::Open(_)) && access.term == term;
+            let is_open = matches!(access.database_route, Route::Open(_)) && access.term == term;
             access.serving.filter(|_| is_open).ok_or_else(closed)?.1
         };
         connect_local(port).await.map_err(|_| closed())

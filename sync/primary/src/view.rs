@@ -106,7 +106,10 @@ pub(crate) enum Adoption {
 /// The state that each relayed connection watches. It changes rarely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Access {
+    /// Where a new request goes.
     pub(crate) route: Route,
+    /// Where a new database connection goes. It differs while a handover waits for requests, which may still connect.
+    pub(crate) database_route: Route,
     /// Connections of other terms must end.
     pub(crate) term: Option<Version>,
     /// The term in which this node's server may respond to clients, and its port.
@@ -334,7 +337,12 @@ impl View {
         let serves = self.own.is_leading()
             && self.local.service == Service::Serving
             && !matches!(route, Route::Refused(_));
+        let has_requests = self.own.busy || self.peers.values().any(|peer| peer.busy);
         Access {
+            database_route: match serves && has_requests {
+                true => Route::Open(self.config.node.clone()),
+                false => route.clone(),
+            },
             route,
             term: self.term,
             serving: self.term.zip(self.local.port).filter(|_| serves),
@@ -381,6 +389,15 @@ impl View {
 
     pub(crate) fn successor(&self) -> Option<&String> {
         Some(&self.record()?.successor()?.name)
+    }
+
+    /// Whether every proxy has heard of the handover, and has no request at this writer's app.
+    pub(crate) fn have_requests_ended(&self) -> bool {
+        let version = self.record().map(|record| record.version);
+        self.requests.in_flight == 0
+            && self.peers.values().all(|peer| {
+                !peer.busy && (peer.version == version || peer.id.is_none() || peer.waiting)
+            })
     }
 
     /// Whether a peer has every acknowledged write. A standby may lack what only another has confirmed.

@@ -360,16 +360,9 @@ impl Reconciler {
     /// Waits for a handover, then for the requests in flight, and then for the app to stop.
     async fn drain(&self) {
         let primary = &self.primary;
-        let is_quiet = |view: &View| {
-            let version = view.record().map(|record| record.version);
-            view.requests.in_flight == 0
-                && view.peers.values().all(|peer| {
-                    !peer.busy && (peer.version == version || peer.id.is_none() || peer.waiting)
-                })
-        };
         loop {
             primary.until(|view| view.successor().is_some()).await;
-            let _ = timeout(REQUESTS_MAX, primary.until(is_quiet)).await;
+            let _ = timeout(REQUESTS_MAX, primary.until(View::have_requests_ended)).await;
             if primary.view().successor().is_some() {
                 break;
             }

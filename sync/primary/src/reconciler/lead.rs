@@ -25,7 +25,7 @@ use crate::{Result, TICK};
 const QUIET: Duration = Duration::from_millis(120);
 /// ... but not for long, ...
 const QUIET_MAX: Duration = Duration::from_millis(360);
-/// ... and for the transactions that were open when it began.
+/// ... and for the transactions that were open when it began, and the requests of an app that runs on the writer.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
@@ -306,9 +306,13 @@ impl Reconciler {
         let primary = &self.primary;
         loop {
             primary.until(|view| view.successor().is_some()).await;
+            let finishing = async {
+                primary.until(View::have_requests_ended).await;
+                self.await_transactions(connection).await
+            };
             tokio::select! {
                 () = primary.until(|view| view.successor().is_none()) => {}
-                _ = timeout(TRANSACTIONS_MAX, self.await_transactions(connection)) => break,
+                _ = timeout(TRANSACTIONS_MAX, finishing) => break,
             }
         }
         primary.update(|view| view.local.service = Service::Closing);
