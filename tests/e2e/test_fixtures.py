@@ -34,6 +34,15 @@ def start(node):
     return node
 
 
+def clock_at(seconds):
+    """The environment of a program whose wall clock goes on from this Unix time."""
+    return {
+        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
+        "FAKETIME": f"{seconds - int(time.time()):+}",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+    }
+
+
 def assert_subset(recorded, current):
     """Compares lists of objects, to which fields may have been added."""
     for old, new in zip(recorded, current, strict=True):
@@ -131,11 +140,7 @@ def test_a_link_reconnects_and_sends_what_the_standby_lacks(linked):
 
 
 def test_an_invitation_is_accepted_on_the_day_it_was_made(linked):
-    clock = {
-        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
-        "FAKETIME": f"{RECORDED['invited_at'] + 60 - int(time.time()):+}",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-    }
+    clock = clock_at(RECORDED["invited_at"] + 60)
     for node in linked:
         node.start_app()
         node.write_config()
