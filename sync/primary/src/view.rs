@@ -337,7 +337,9 @@ impl View {
         let serves = self.own.is_leading()
             && self.local.service == Service::Serving
             && !matches!(route, Route::Refused(_));
-        let has_requests = self.own.busy || self.peers.values().any(|peer| peer.busy);
+        // A peer may still be busy with the last handover, while this node has not opened yet.
+        let has_requests = self.successor().is_some()
+            && (self.own.busy || self.peers.values().any(|peer| peer.busy));
         Access {
             database_route: match serves && has_requests {
                 true => Route::Open(self.config.node.clone()),
