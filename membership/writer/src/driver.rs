@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Notify, mpsc as channel, watch};
+use tokio::sync::{mpsc as channel, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::disk::{DiskProbe, STALL_MIN};
 use crate::log::json;
-use crate::mesh::follow_peers_on;
 use crate::quorum::Quorum;
+use crate::reconnect::follow_peers;
 use crate::record::Record;
 use crate::register::{Members, Message, Register, SILENCE_MAX, TICK};
 
@@ -47,7 +47,6 @@ pub type Save = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 pub struct Voter {
     events: mpsc::SyncSender<Event>,
     inputs: watch::Sender<Inputs>,
-    members_changed: Arc<Notify>,
     quorum: watch::Sender<Quorum>,
     /// When the majority on which `quorum` rests was last heard.
     observed: watch::Sender<Instant>,
@@ -79,7 +78,6 @@ impl Voter {
         let voter = Self {
             events,
             inputs: watch::Sender::default(),
-            members_changed: Arc::default(),
             quorum: watch::Sender::new(register.quorum()),
             observed: watch::Sender::new(Instant::now()),
         };
@@ -116,7 +114,6 @@ impl Voter {
     pub fn set_members(&self, members: Members) {
         if self.inputs.borrow().members != members {
             self.change(|inputs| inputs.members = members);
-            self.members_changed.notify_one();
         }
     }
 
@@ -209,7 +206,7 @@ impl Voter {
     }
 
     async fn follow_voters(&self, connect: Connect) {
-        let expected = || Vec::from_iter(self.inputs.borrow().members.expected.clone());
+        let expected = |inputs: &Inputs| Vec::from_iter(inputs.members.expected.clone());
         let follow = |peer: String| {
             let (this, connect) = (self.clone(), connect.clone());
             async move {
@@ -217,10 +214,9 @@ impl Voter {
                     tracing::debug!(%error, peer, "no votes from a peer");
                 }
                 this.notify(Event::Disconnected(peer));
-                false
             }
         };
-        follow_peers_on(&self.members_changed, expected, follow).await;
+        follow_peers(self.inputs.subscribe(), expected, follow).await;
     }
 
     async fn follow(&self, peer: &str, connect: &Connect) -> io::Result<()> {

@@ -13,9 +13,11 @@
 //! - `record`, `quorum`, `report`: the data, and what a store reports.
 //! - `election`, `inputs` and `standbys`: the rules above, as proposals for the record and goals for
 //!   the store. No IO.
+//! - `store`: the [`Store`] trait, through which that state machine drives each store. No IO.
 //! - `lease`: where the app and the jobs may run. No IO.
 //! - `register`, `log` and `voters`: the record on Raft, and who votes. No IO.
-//! - `driver`, `mesh` and `disk`: the threads and the connections behind [`Voter`].
+//! - `driver`, `reconnect` and `disk`: the threads and the connections behind [`Voter`].
+//! - `mesh` and `frame`: connect a store to its voter and its peers.
 //! - `threads`: where relayed connections run.
 //!
 //! What is replicated, and how, is not known here. Neither are gossip, TLS and HTTP.
@@ -23,27 +25,32 @@
 mod disk;
 mod driver;
 mod election;
+pub mod frame;
 mod inputs;
 mod lease;
 mod log;
 mod mesh;
 mod quorum;
+mod reconnect;
 mod record;
 mod register;
 mod report;
 #[cfg(test)]
 mod simulation;
 mod standbys;
+mod store;
 mod threads;
 mod voters;
 
 pub use driver::{Connect, Save, Stream, Voter};
 pub use election::{Election, Goal};
 pub use lease::{Clearance, Lease};
-pub use mesh::{follow_peers, follow_peers_on};
+pub use mesh::{Clock, Mesh, publish};
 pub use quorum::Quorum;
+pub use reconnect::follow_peers;
 pub use record::{Node, Phase, Record, Version};
 pub use register::{Members, Message, Register, TICK};
 pub use report::{Health, Position, Report, Reports};
 pub use standbys::{Confirmation, STANDBYS_MAX};
+pub use store::Store;
 pub use threads::Threads;

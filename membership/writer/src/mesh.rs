@@ -1,65 +1,183 @@
-//! One connection to each peer, for the voters and for the stores' statuses.
+//! Connects a [`Store`] to this node's voter, and to the same store on the other nodes.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+use std::{fmt, io};
 
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
-use crate::register::TICK;
+use crate::{Record, Store, Stream, Voter, follow_peers, frame};
 
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// The time, which a simulation replaces.
+pub type Clock = Box<dyn Fn() -> Instant + Send + Sync>;
 
-/// Keeps `follow` running for each of the `expected` peers, which it asks for once a tick. `follow`
-/// returns whether it had been connected, in which case it is restarted without a delay. Never returns.
-pub async fn follow_peers<F>(expected: impl FnMut() -> Vec<String>, follow: impl Fn(String) -> F)
-where
-    F: Future<Output = bool> + Send + 'static,
-{
-    run(None, expected, follow).await;
+/// A store's view, shared between tasks. Every update runs the state machine.
+pub struct Mesh<S: Store> {
+    view: watch::Sender<S>,
+    /// Projections of the view, which notify only when they change.
+    status: watch::Sender<S::Status>,
+    proposal: watch::Sender<Option<Record>>,
+    /// The other nodes, and whether each has left.
+    members: watch::Sender<BTreeMap<String, bool>>,
+    clock: Clock,
+    on_update: Box<dyn Fn(&S) + Send + Sync>,
 }
 
-/// Like [`follow_peers`], without a timer. Call `changed.notify_one()` when `expected` may have changed.
-pub async fn follow_peers_on<F>(
-    changed: &Notify,
-    expected: impl FnMut() -> Vec<String>,
-    follow: impl Fn(String) -> F,
-) where
-    F: Future<Output = bool> + Send + 'static,
-{
-    run(Some(changed), expected, follow).await;
-}
+impl<S: Store> Mesh<S> {
+    /// `on_update` publishes the store's own projections. It runs while the view is locked.
+    pub fn new(view: S, clock: Clock, on_update: impl Fn(&S) + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            view: watch::Sender::new(view),
+            status: watch::Sender::default(),
+            proposal: watch::Sender::default(),
+            members: watch::Sender::default(),
+            clock,
+            on_update: Box::new(on_update),
+        })
+    }
 
-async fn run<F>(
-    changed: Option<&Notify>,
-    mut expected: impl FnMut() -> Vec<String>,
-    follow: impl Fn(String) -> F,
-) where
-    F: Future<Output = bool> + Send + 'static,
-{
-    let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
-    loop {
-        while let Some(Ok(peer)) = tasks.try_join_next() {
-            followed.remove(&peer);
-        }
-        for peer in expected() {
-            if followed.insert(peer.clone()) {
-                let following = follow(peer.clone());
-                tasks.spawn(async move {
-                    if !following.await {
-                        sleep(RECONNECT_DELAY).await;
-                    }
-                    peer
-                });
+    /// The clock's time.
+    pub fn now(&self) -> Instant {
+        (self.clock)()
+    }
+
+    /// Locks the view for reading.
+    pub fn view(&self) -> watch::Ref<'_, S> {
+        self.view.borrow()
+    }
+
+    /// Notifies of every update.
+    pub fn subscribe(&self) -> watch::Receiver<S> {
+        self.view.subscribe()
+    }
+
+    /// The change to the record that this node wants.
+    pub fn proposal(&self) -> Option<Record> {
+        self.proposal.borrow().clone()
+    }
+
+    /// Changes the view, and runs the state machine.
+    pub fn update<T>(&self, change: impl FnOnce(&mut S) -> T) -> T {
+        let mut result = None;
+        self.view.send_modify(|view| {
+            result = Some(change(view));
+            let proposal = view.settle(self.now());
+            (self.on_update)(view);
+            publish(&self.status, view.own_status());
+            publish(&self.proposal, &proposal);
+        });
+        result.expect("send_modify calls its argument")
+    }
+
+    /// For a frequent change from which nothing follows: it neither runs the state machine nor wakes a task.
+    pub fn update_silently(&self, change: impl FnOnce(&mut S)) {
+        self.view.send_if_modified(|view| {
+            change(view);
+            false
+        });
+    }
+
+    /// Waits until the view meets the condition.
+    pub async fn until(&self, condition: impl FnMut(&S) -> bool) {
+        // It fails only without a sender, and `self` holds one.
+        let _ = self.view.subscribe().wait_for(condition).await;
+    }
+
+    /// Sets the other nodes, and whether each has left.
+    pub fn set_members(&self, members: &BTreeMap<String, bool>) {
+        publish(&self.members, members);
+    }
+
+    /// Passes the voter's state to the store, and the store's proposals to the voter. Never returns.
+    pub async fn follow_voter(&self, voter: &Voter, on_quorum: impl Fn()) {
+        let (mut quorum, mut proposal) = (voter.quorum(), self.proposal.subscribe());
+        quorum.mark_changed();
+        proposal.mark_changed();
+        loop {
+            tokio::select! {
+                Ok(()) = quorum.changed() => {
+                    let current = quorum.borrow_and_update().clone();
+                    self.update(|view| view.set_quorum(current));
+                    on_quorum();
+                }
+                _ = proposal.changed() => voter.propose(self.proposal()),
             }
         }
-        match changed {
-            Some(changed) => tokio::select! {
-                () = changed.notified() => {}
-                Some(ended) = tasks.join_next() => drop(ended.map(|peer| followed.remove(&peer))),
-            },
-            None => sleep(TICK).await,
+    }
+
+    /// Keeps `follow` running for each member that has not left. It must connect to that peer's
+    /// [`Mesh::send_statuses`], and call [`Mesh::receive_statuses`]. Never returns.
+    pub async fn follow_peers<F>(self: &Arc<Self>, follow: impl Fn(String) -> F)
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let staying = |members: &BTreeMap<String, bool>| {
+            let staying = members.iter().filter(|(_, has_left)| !**has_left);
+            staying.map(|(peer, _)| peer.clone()).collect()
+        };
+        let follow_and_forget = |peer: String| {
+            let (this, following) = (self.clone(), follow(peer.clone()));
+            async move {
+                if let Err(error) = following.await {
+                    let store = std::any::type_name::<S>();
+                    tracing::debug!(%error, peer, store, "no status from a peer");
+                }
+                this.update(|view| view.peers_mut().remove(&peer));
+            }
+        };
+        follow_peers(self.members.subscribe(), staying, follow_and_forget).await;
+    }
+
+    /// Stores a peer's statuses for as long as it is a member. `on_status` sees the view after each.
+    ///
+    /// # Errors
+    /// If the connection fails, or the peer is silent.
+    pub async fn receive_statuses(
+        &self,
+        peer: &str,
+        mut stream: impl Stream,
+        mut on_status: impl FnMut(&S),
+    ) -> io::Result<()> {
+        while self.members.borrow().contains_key(peer) {
+            let status = timeout(S::SILENCE_MAX, frame::read(&mut stream)).await??;
+            self.update(|view| view.peers_mut().insert(peer.to_owned(), status));
+            on_status(&self.view());
+        }
+        Ok(())
+    }
+
+    /// Sends this node's status until the connection fails. After each, `next_is_due` gets it and the
+    /// changes since, and must return well within [`Store::SILENCE_MAX`].
+    ///
+    /// # Errors
+    /// The failure of the connection.
+    pub async fn send_statuses<F: Future>(
+        &self,
+        stream: &mut impl Stream,
+        next_is_due: impl Fn(S::Status, watch::Receiver<S::Status>) -> F,
+    ) -> io::Result<()> {
+        let mut statuses = self.status.subscribe();
+        loop {
+            let status = statuses.borrow_and_update().clone();
+            timeout(S::SILENCE_MAX, frame::write(stream, &status)).await??;
+            next_is_due(status, statuses.clone()).await;
         }
     }
+}
+
+impl<S: Store> fmt::Debug for Mesh<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mesh").finish_non_exhaustive()
+    }
+}
+
+/// Sends the value if it differs from the last one, and returns whether it did.
+pub fn publish<T: Clone + PartialEq>(channel: &watch::Sender<T>, value: &T) -> bool {
+    let is_new = *channel.borrow() != *value;
+    if is_new {
+        channel.send_replace(value.clone());
+    }
+    is_new
 }

@@ -1,14 +1,13 @@
 //! The connections to the other nodes: one for calls, and one for each directory's feed, in each direction.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -16,7 +15,7 @@ use crate::calls::{self, CALLS_MAX, Call, Request};
 use crate::hold::Outcome;
 use crate::tree::Tree;
 use crate::wire::{Blocking, Hello};
-use crate::{Directories, Stream, codec, follower, source};
+use crate::{Directories, Members, Stream, codec, follower, source};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -59,8 +58,7 @@ impl Directories {
         let failing = async {
             // Gossip may report a member after its first connection.
             for is_live in [true, false] {
-                let state =
-                    |members: &crate::Members| members.get(&peer).is_some_and(|it| it.is_live);
+                let state = |members: &Members| members.get(&peer).is_some_and(|it| it.is_live);
                 let _ = members.wait_for(|members| state(members) == is_live).await;
             }
         };
@@ -82,33 +80,30 @@ impl Directories {
 
     /// Keeps connections to the live members.
     pub(crate) async fn connect_members(&self) {
+        let live = |members: &Members| {
+            let live = members.iter().filter(|(_, member)| member.is_live);
+            live.map(|(node, _)| node.clone()).collect()
+        };
+        let follow = |node| self.clone().follow(node);
+        basic_writer::follow_peers(self.0.members.subscribe(), live, follow).await;
+    }
+
+    /// Returns once the member is no longer live at its address.
+    async fn follow(self, node: String) {
         let mut members = self.0.members.subscribe();
-        let mut tasks = JoinSet::new();
-        let mut running: HashMap<(String, SocketAddr), AbortHandle> = HashMap::new();
-        loop {
-            let current = members.borrow_and_update().clone();
-            running.retain(|(node, address), task| {
-                let stays =
-                    (current.get(node)).is_some_and(|it| it.is_live && it.address == *address);
-                if !stays {
-                    task.abort();
-                    self.0.links.send_modify(|links| drop(links.remove(node)));
-                }
-                stays
-            });
-            while tasks.try_join_next().is_some() {}
-            for (node, member) in current.into_iter().filter(|(_, member)| member.is_live) {
-                let (this, address) = (self.clone(), member.address);
-                running.entry((node.clone(), address)).or_insert_with(|| {
-                    tasks.spawn(async move {
-                        let trees = this.0.trees.iter();
-                        let feeds = trees.map(|tree| this.keep_following(tree, &node, address));
-                        tokio::join!(this.keep_calling(&node, address), join_all(feeds));
-                    })
-                });
-            }
-            let _ = members.changed().await;
+        let live_address = |members: &Members| {
+            let live = members.get(&node).filter(|member| member.is_live);
+            live.map(|member| member.address)
+        };
+        let Some(address) = live_address(&members.borrow()) else {
+            return;
+        };
+        let feeds = (self.0.trees.iter()).map(|tree| self.keep_following(tree, &node, address));
+        tokio::select! {
+            _ = join(self.keep_calling(&node, address), join_all(feeds)) => {}
+            _ = members.wait_for(|members| live_address(members) != Some(address)) => {}
         }
+        self.0.links.send_modify(|links| drop(links.remove(&node)));
     }
 
     async fn keep_calling(&self, node: &str, address: SocketAddr) {

@@ -9,13 +9,14 @@ use async_trait::async_trait;
 use basic_sql::{
     Code, Difference, Error, Failover, Outcome, Plan, Report, Restored, State, Verification,
 };
+use basic_writer::frame::read;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::engine::{self, Contents};
 use crate::history::Log;
-use crate::peers::{Purpose, read};
+use crate::peers::Purpose;
 use crate::status::Role;
 use crate::view::{Adoption, Goal, Route, Shutdown, Startup, View};
 use crate::{Config, Primary, Result, TICK, pages};

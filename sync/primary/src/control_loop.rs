@@ -21,9 +21,9 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Replicated data behind the writer's state machine: a server, or a set of SQLite files. It reports
-/// its position and health by storing samples in the view.
-pub(crate) trait Store: Send {
+/// Brings a server, or a set of SQLite files, to the view's goal. It reports its position and health
+/// by storing samples in the view.
+pub(crate) trait Reconcile: Send {
     /// Follows a source, or is promoted. Dropping it fences the store. It is called again if it returns.
     fn pursue(&mut self, goal: &Goal) -> impl Future<Output = Result<()>> + Send;
     /// Takes the database out of use.
@@ -32,7 +32,7 @@ pub(crate) trait Store: Send {
 
 impl Primary {
     /// Returns once the database has stopped for good.
-    pub(crate) async fn reconcile(self, mut target: impl Store) {
+    pub(crate) async fn reconcile(self, mut target: impl Reconcile) {
         let (mut backoff, mut failed_at) = (BACKOFF_MIN, Instant::now());
         loop {
             let (goal, term) = self.update(|view| {

@@ -18,7 +18,6 @@ use crate::status::Former;
 
 const MEMBERSHIP_FILE: &str = "basic-agent.json";
 const FORMAT: u32 = 1;
-const SAVED: &str = ".saved-";
 /// Begins the name of a directory that the agent has made for PostgreSQL's log on another disk.
 pub(crate) const OWN_LOG: &str = "basic-agent-wal-";
 /// How long the log that a rewind has undone is kept.
@@ -277,7 +276,10 @@ impl Directory {
     pub(crate) fn replace(&self, copy: &Self, previous: Previous) -> Result<()> {
         let time = timestamp();
         let moved = match previous {
-            Previous::Unique => self.sibling(&format!("{SAVED}{time}")),
+            Previous::Unique => Self {
+                path: crate::saved::path(&self.path),
+                owner: self.owner,
+            },
             Previous::Unacknowledged => self.diverged(),
             Previous::WithoutTables => self.sibling(&format!(".empty-{time}")),
             Previous::Redundant => copy.parent().child("previous"),
@@ -327,18 +329,7 @@ impl Directory {
 
     /// The directories that copies have replaced, oldest first.
     pub(crate) fn saved(&self) -> Vec<String> {
-        let prefix = self.sibling(SAVED).path.display().to_string();
-        let entries = self
-            .path
-            .parent()
-            .and_then(|parent| fs::read_dir(parent).ok());
-        let paths = entries.into_iter().flatten().flatten();
-        let mut paths: Vec<_> = paths
-            .map(|entry| entry.path().display().to_string())
-            .collect();
-        paths.retain(|path| path.starts_with(&prefix));
-        paths.sort();
-        paths
+        crate::saved::copies([self.path.clone()])
     }
 
     pub(crate) fn is_full(&self) -> bool {

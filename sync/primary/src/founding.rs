@@ -102,6 +102,8 @@ mod tests {
 
     use basic_writer::{Node, Quorum};
 
+    use basic_writer::Store as _;
+
     use super::*;
     use crate::Config;
     use crate::directory::Member;

@@ -6,7 +6,7 @@
 //!
 //! From the inside out:
 //! - `history`: positions in the engine's log, and whose log continues whose. No IO.
-//! - `directory`, `tool`, `engine`: the data directory, and all that differs between the engines.
+//! - `directory`, `saved`, `tool`, `engine`: the data directory, its saved copies, and all that differs between the engines.
 //! - `status`, `view`, `founding`, `report`: what this node knows about all nodes, and what follows from it. No IO.
 //! - `control_loop`: the loop that follows the view's goal.
 //! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
@@ -44,6 +44,7 @@ pub mod redis;
 mod relay;
 mod replication;
 mod report;
+mod saved;
 mod server;
 mod socket_login;
 mod status;
@@ -57,8 +58,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Membership};
-use basic_writer::{Threads, Voter};
+use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Member, Membership};
+use basic_writer::{Mesh, Threads, Voter, publish};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
@@ -70,7 +71,6 @@ pub use pages::Permit;
 pub use rebuild::Rebuild;
 pub use server::{Launch, Launcher};
 
-use self::status::Status;
 use self::view::{Access, View};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
@@ -150,10 +150,8 @@ struct Shared {
     store: Arc<pages::Store>,
     /// A response waits for a capture of the SQLite files.
     capture_wanted: Notify,
-    members_changed: Notify,
-    view: watch::Sender<View>,
+    mesh: Arc<Mesh<View>>,
     /// Projections of the view, which notify only when they change.
-    status: watch::Sender<Status>,
     access: watch::Sender<Access>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
     /// Counts what this node's server has sent to clients.
@@ -169,18 +167,26 @@ impl Primary {
     pub fn new(config: Config, voter: Voter, connect: Connect, launcher: Launcher) -> Self {
         let config = Arc::new(config);
         let quorum = voter.quorum().borrow().clone();
+        let access = watch::Sender::default();
+        let serving = watch::Sender::new(Some(BTreeSet::new()));
+        let on_update = {
+            let (access, serving) = (access.clone(), serving.clone());
+            move |view: &View| {
+                publish(&access, &view.access());
+                publish(&serving, &Some(view.serving()));
+            }
+        };
+        let view = View::new(config.clone(), quorum, Instant::now());
         Self(Arc::new(Shared {
-            view: watch::Sender::new(View::new(config.clone(), quorum, Instant::now())),
+            mesh: Mesh::new(view, Box::new(Instant::now), on_update),
             store: Arc::new(pages::Store::new(config.clone())),
             capture_wanted: Notify::new(),
-            members_changed: Notify::new(),
             config,
             connect,
             launcher,
             voter,
-            status: watch::Sender::default(),
-            access: watch::Sender::default(),
-            serving: watch::Sender::new(Some(BTreeSet::new())),
+            access,
+            serving,
             traffic: AtomicU64::new(0),
             threads: Threads::new("database-relay", relay::thread_count()),
             confirmations: cancellation::Confirmations::default(),
@@ -212,8 +218,9 @@ impl Primary {
         let has_server = self.0.config.has_server();
         tokio::select! {
             _ = reconciler.join_next() => {}
-            () = self.follow_voter() => {}
-            () = self.follow_peers() => {}
+            () = self.0.mesh.follow_voter(&self.0.voter, || {}) => {}
+            () = self.0.mesh.follow_peers(|peer| self.clone().follow(peer)) => {}
+            () = self.pass_deadlines() => {}
             () = self.probe(), if has_server => {}
             () = self.relay(), if has_server => {}
         }
@@ -257,8 +264,9 @@ impl Primary {
 
     /// Updates what is known about the cluster. Only `others` and `accepting` matter.
     pub fn set_membership(&self, membership: Membership) {
+        let members = has_left(&membership.others);
         self.update(|view| view.membership = membership);
-        self.0.members_changed.notify_one();
+        self.0.mesh.set_members(&members);
     }
 
     /// Sets or clears the reason to suspect a cluster that this node has not reached.
@@ -266,54 +274,28 @@ impl Primary {
         self.update(|view| view.isolation = reason);
     }
 
-    async fn follow_voter(&self) {
-        let mut quorum = self.0.voter.quorum();
-        loop {
-            let current = quorum.borrow_and_update().clone();
-            self.update(|view| view.quorum = current);
-            tokio::select! {
-                Ok(()) = quorum.changed() => {}
-                () = self.until_update_is_due() => {}
-            }
-        }
-    }
-
     /// Every update lets the deadlines pass. While a server responds, its probe makes one each tick.
-    async fn until_update_is_due(&self) {
-        let mut view = self.0.view.subscribe();
+    async fn pass_deadlines(&self) {
+        let mut view = self.0.mesh.subscribe();
         loop {
             let is_probed = self.0.config.has_server() && view.borrow().local.sample.is_some();
             let limit = if is_probed { TICK * 3 / 2 } else { TICK };
             if timeout(limit, view.changed()).await.is_err() {
-                return;
+                self.update(|_| {});
             }
         }
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
-        let mut result = None;
-        self.0.view.send_modify(|view| {
-            let proposal = view.election.proposal().cloned();
-            result = Some(change(view));
-            view.was_member |= view.local.member.is_some();
-            view.settle(Instant::now());
-            publish(&self.0.status, view.own.clone());
-            publish(&self.0.access, view.access());
-            publish(&self.0.serving, Some(view.serving()));
-            if view.election.proposal() != proposal.as_ref() {
-                self.0.voter.propose(view.election.proposal().cloned());
-            }
-        });
-        result.expect("send_modify calls its argument")
+        self.0.mesh.update(change)
     }
 
     fn view(&self) -> watch::Ref<'_, View> {
-        self.0.view.borrow()
+        self.0.mesh.view()
     }
 
     async fn until(&self, condition: impl FnMut(&View) -> bool) {
-        // It fails only without a sender, and `self` holds one.
-        let _ = self.0.view.subscribe().wait_for(condition).await;
+        self.0.mesh.until(condition).await;
     }
 
     /// Waits until `condition` has held without a break for `time`.
@@ -347,8 +329,7 @@ impl fmt::Debug for Primary {
     }
 }
 
-fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
-    if *channel.borrow() != value {
-        channel.send_replace(value);
-    }
+fn has_left(members: &BTreeMap<String, Member>) -> BTreeMap<String, bool> {
+    let members = members.iter();
+    members.map(|(node, it)| (node.clone(), it.left)).collect()
 }

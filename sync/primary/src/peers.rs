@@ -1,5 +1,5 @@
-//! Connections between agents. Each begins with a request and its response, as a big-endian 32-bit
-//! length and JSON. What follows depends on the request.
+//! Connections between agents. Each begins with a request and its response, as frames.
+//! What follows depends on the request.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
+use basic_writer::frame::{read, write};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -28,7 +27,6 @@ use crate::history::Log;
 use crate::relay::{self, accept_for, forward};
 use crate::{Primary, Result, replication};
 
-const FRAME_MAX: u32 = 16 << 20;
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// A peer that is silent for this long counts as disconnected.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
@@ -170,41 +168,17 @@ impl Primary {
         }
     }
 
-    pub(crate) async fn follow_peers(&self) {
-        let expected = || self.view().expected().cloned().collect();
-        let follow = |peer: String| {
-            let this = self.clone();
-            async move {
-                if let Err(error) = this.receive_statuses(&peer).await {
-                    debug!(%error, peer, "no database status from a peer");
-                }
-                this.update(|view| view.peers.remove(&peer));
-                false
-            }
-        };
-        basic_writer::follow_peers_on(&self.0.members_changed, expected, follow).await;
-    }
-
-    async fn receive_statuses(&self, peer: &str) -> io::Result<()> {
-        let mut stream = self
-            .open(peer, Purpose::Watch)
-            .await
-            .map_err(io::Error::other)?;
-        while self.view().membership.others.contains_key(peer) {
-            let status = timeout(SILENCE_MAX, read(&mut stream)).await??;
-            self.update(|view| view.peers.insert(peer.to_owned(), status));
-        }
-        Ok(())
+    /// Receives a peer's statuses.
+    pub(crate) async fn follow(self, peer: String) -> io::Result<()> {
+        let stream = self.open(&peer, Purpose::Watch).await;
+        let stream = stream.map_err(io::Error::other)?;
+        self.0.mesh.receive_statuses(&peer, stream, |_| {}).await
     }
 
     async fn send_statuses(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
-        let mut statuses = self.0.status.subscribe();
         write(&mut stream, &Ok::<(), Error>(())).await?;
-        loop {
-            let status = statuses.borrow_and_update().clone();
-            timeout(SILENCE_MAX, write(&mut stream, &status)).await??;
-            let _ = timeout(HEARTBEAT_INTERVAL, self.news(peer, status, &mut statuses)).await;
-        }
+        let next_is_due = |sent, later| timeout(HEARTBEAT_INTERVAL, self.news(peer, sent, later));
+        self.0.mesh.send_statuses(&mut stream, next_is_due).await
     }
 
     async fn respond(
@@ -308,24 +282,4 @@ pub(crate) async fn connect_local(port: u16) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
-}
-
-pub(crate) async fn write(stream: &mut Box<dyn Stream>, value: &impl Serialize) -> io::Result<()> {
-    let json = serde_json::to_vec(value)?;
-    let length = u32::try_from(json.len()).map_err(io::Error::other)?;
-    stream
-        .write_all(&[&length.to_be_bytes()[..], &json].concat())
-        .await?;
-    stream.flush().await
-}
-
-/// Reads nothing beyond the frame, because raw bytes may follow.
-pub(crate) async fn read<T: DeserializeOwned>(stream: &mut Box<dyn Stream>) -> io::Result<T> {
-    let length = stream.read_u32().await?;
-    if length > FRAME_MAX {
-        return Err(io::Error::other("a message is too large"));
-    }
-    let mut json = vec![0; length as usize];
-    stream.read_exact(&mut json).await?;
-    Ok(serde_json::from_slice(&json)?)
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
+use basic_writer::frame::write;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -25,7 +26,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::guard::Guard;
-use crate::peers::{Purpose, connect_local, write};
+use crate::peers::{Purpose, connect_local};
 use crate::view::{Access, Route};
 use crate::{Primary, Result, TICK, socket_login};
 

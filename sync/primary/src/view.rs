@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error, Failover, Membership, State};
-use basic_writer::{Confirmation, Election, Health, Node, Phase, Quorum, Record, Reports, Version};
+use basic_writer::{
+    Confirmation, Election, Health, Node, Phase, Quorum, Record, Reports, Store, Version,
+};
 
 use crate::Config;
 use crate::directory::Member;
@@ -205,6 +207,67 @@ impl Local {
     }
 }
 
+impl Store for View {
+    type Position = Position;
+    type Status = Status;
+    const SILENCE_MAX: Duration = crate::peers::SILENCE_MAX;
+
+    fn own_status(&self) -> &Status {
+        &self.own
+    }
+
+    fn peers_mut(&mut self) -> &mut BTreeMap<String, Status> {
+        &mut self.peers
+    }
+
+    fn set_quorum(&mut self, quorum: Quorum) {
+        self.quorum = quorum;
+    }
+
+    fn election(&mut self) -> Option<(&mut Election<Position>, &Quorum)> {
+        Some((&mut self.election, &self.quorum))
+    }
+
+    fn observe(&mut self, now: Instant) -> Reports<Position> {
+        self.was_member |= self.local.member.is_some();
+        let version = self.record().map(|record| record.version);
+        if !version
+            .zip(self.term)
+            .is_some_and(|(version, term)| version.same_term(&term))
+        {
+            (self.term, self.term_started, self.held) = (version, now, None);
+            self.requests.end_term();
+        }
+        self.own = self.describe();
+        self.collect_reports()
+    }
+
+    fn act(&mut self, _: Instant, reports: Reports<Position>) -> Option<Record> {
+        self.reports = reports;
+        if let Some(record) = &self.quorum.record {
+            self.requests.acknowledge(|position| {
+                self.election
+                    .is_durable(record, &self.reports, Some(position))
+            });
+        }
+        self.own = self.describe();
+        if let Some(record) = self.record() {
+            let is_durable = (self.election).is_durable(record, &self.reports, self.held.as_ref());
+            let is_placed = self.own.state == State::Ready && record.has_placed(&self.quorum.node);
+            self.held.take_if(|_| is_durable);
+            if matches!(self.route(), Route::Open(_)) {
+                let reached = if is_placed {
+                    Startup::Placed
+                } else {
+                    Startup::Routed
+                };
+                self.startup = self.startup.max(reached);
+            }
+        }
+        self.election.proposal().cloned()
+    }
+}
+
 impl View {
     pub(crate) fn new(config: Arc<Config>, quorum: Quorum, now: Instant) -> Self {
         Self {
@@ -257,42 +320,6 @@ impl View {
         others
             .filter(|(_, member)| !member.left)
             .map(|(node, _)| node)
-    }
-
-    /// Runs the election, and derives this node's status.
-    pub(crate) fn settle(&mut self, now: Instant) {
-        let version = self.record().map(|record| record.version);
-        if !version
-            .zip(self.term)
-            .is_some_and(|(version, term)| version.same_term(&term))
-        {
-            (self.term, self.term_started, self.held) = (version, now, None);
-            self.requests.end_term();
-        }
-        self.own = self.describe();
-        self.reports = self.collect_reports();
-        self.election.step(now, &self.quorum, &self.reports);
-        if let Some(record) = &self.quorum.record {
-            self.requests.acknowledge(|position| {
-                self.election
-                    .is_durable(record, &self.reports, Some(position))
-            });
-        }
-        self.own = self.describe();
-        let Some(record) = self.record() else {
-            return;
-        };
-        let is_durable = (self.election).is_durable(record, &self.reports, self.held.as_ref());
-        let is_placed = self.own.state == State::Ready && record.has_placed(&self.quorum.node);
-        self.held.take_if(|_| is_durable);
-        if matches!(self.route(), Route::Open(_)) {
-            let reached = if is_placed {
-                Startup::Placed
-            } else {
-                Startup::Routed
-            };
-            self.startup = self.startup.max(reached);
-        }
     }
 
     pub(crate) fn goal(&self) -> Goal {

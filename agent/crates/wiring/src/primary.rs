@@ -10,7 +10,7 @@ use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
 use basic_membership::{Cluster, Member};
 use basic_primary::{Launcher, Primary};
-use basic_sql::{Membership, Stream};
+use basic_sql::Membership;
 use basic_writer::Voter;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -69,15 +69,7 @@ pub fn open(
     launcher: Launcher,
 ) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
     let needs_app = application.run_on == RunOn::Writer;
-    let caller = rpc.clone();
-    let connect: basic_sql::Connect = Box::new(move |node, address| {
-        let rpc = caller.clone();
-        Box::pin(async move {
-            let stream = rpc.open(&node, address, METHOD).await?;
-            stream.allow_unread_data()?;
-            Ok(Box::new(stream) as Box<dyn Stream>)
-        })
-    });
+    let connect = stores::connect(rpc.clone(), METHOD);
     let settings = settings_for(config, application, cluster.identity().id.as_str())?;
     let primary = Primary::new(settings, voter, connect, launcher);
     let seed = isolation::unmet_seed(config, cluster);

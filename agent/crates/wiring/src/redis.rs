@@ -13,7 +13,6 @@ use basic_agent_control::rpc::Rpc;
 use basic_membership::Cluster;
 use basic_primary::Launcher;
 use basic_primary::redis::{self, Redis};
-use basic_sql::Stream;
 use basic_writer::Voter;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use tokio::sync::Notify;
@@ -77,14 +76,7 @@ impl RedisNode {
         ballot.disks.push(own.data_dir.clone());
         let (voter, voting) = ballot.open(&cluster, &rpc)?;
         let incoming = rpc.accept(METHOD);
-        let connect: basic_sql::Connect = Box::new(move |node, address| {
-            let rpc = rpc.clone();
-            Box::pin(async move {
-                let stream = rpc.open(&node, address, METHOD).await?;
-                stream.allow_unread_data()?;
-                Ok(Box::new(stream) as Box<dyn Stream>)
-            })
-        });
+        let connect = stores::connect(rpc, METHOD);
         let settings = settings(own, cluster.identity().id.as_str());
         let redis = Redis::new(settings, voter.clone(), connect, launcher);
         (node.redis, node.voter) = (Some(redis.clone()), Arc::new(voter.clone().into()));

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::{Incoming, PeerStream};
 use basic_membership::Cluster;
+use basic_sql::{Connect, Stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -21,6 +23,18 @@ pub(crate) async fn follow_members(cluster: &Cluster, mut apply: impl FnMut()) {
             return std::future::pending().await;
         }
     }
+}
+
+/// Opens connections whose reader may pause for long, as that of a relayed client does.
+pub(crate) fn connect(rpc: Rpc, method: &'static str) -> Connect {
+    Box::new(move |node, address| {
+        let rpc = rpc.clone();
+        Box::pin(async move {
+            let stream = rpc.open(&node, address, method).await?;
+            stream.allow_unread_data()?;
+            Ok(Box::new(stream) as Box<dyn Stream>)
+        })
+    })
 }
 
 /// Serves each connection in a task, which ends when this is dropped.

@@ -1,7 +1,6 @@
 //! A standby's SQLite file. Pages are appended to its WAL under SQLite's exclusive lock, so the file
 //! is a whole database after any crash, and also for a program that looks at it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown};
@@ -16,6 +15,7 @@ use super::digest::Digest;
 use super::sibling;
 use super::source::{connect, value};
 use super::wal::Appender;
+use crate::saved;
 
 /// The log is checkpointed at this length, as SQLite's own default does.
 const FRAMES_MAX: u32 = 1000;
@@ -195,7 +195,7 @@ impl Copy {
     }
 
     fn save_stray_write(&mut self) -> io::Result<()> {
-        if saved_copies([self.path.clone()]).len() >= SAVED_MAX {
+        if saved::copies([self.path.clone()]).len() >= SAVED_MAX {
             return Err(io::Error::other(format!(
                 "another program has written to it on this standby, and it has {SAVED_MAX} saved copies already; stop that program, and delete them"
             )));
@@ -342,7 +342,7 @@ pub(super) fn create(path: &Path) -> io::Result<()> {
 
 /// Keeps a whole copy of a database beside it, if it has any content.
 pub(super) fn save(path: &Path) -> io::Result<Option<PathBuf>> {
-    save_as(path, saved_path(&resolved(path)))
+    save_as(path, saved::path(&resolved(path)))
 }
 
 /// Keeps a whole copy of the database `name` in the directory `trash`, and evicts the oldest others beyond its limits.
@@ -377,13 +377,6 @@ pub(super) fn save_in_trash(path: &Path, name: &str, trash: &Path) -> io::Result
     save_as(path, trash.join(name)).map(drop)
 }
 
-pub(super) fn saved_path(path: &Path) -> PathBuf {
-    sibling(
-        path,
-        &format!("{}{}", super::SAVED, crate::directory::timestamp()),
-    )
-}
-
 fn save_as(path: &Path, saved: PathBuf) -> io::Result<Option<PathBuf>> {
     let path = resolved(path);
     if Fingerprint::of(&path).inode().is_none() {
@@ -397,32 +390,6 @@ fn save_as(path: &Path, saved: PathBuf) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(Some(saved))
-}
-
-/// The saved copies of these databases. Each directory is read once.
-pub(super) fn saved_copies(paths: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
-    let mut directories = BTreeMap::<_, BTreeSet<_>>::new();
-    for path in paths {
-        if let Some((directory, name)) = path.parent().zip(path.file_name()) {
-            let names = directories.entry(directory.to_owned()).or_default();
-            names.insert(name.to_string_lossy().into_owned());
-        }
-    }
-    let mut saved = Vec::new();
-    for (directory, names) in directories {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
-            let original = name
-                .strip_suffix('Z')
-                .and_then(|it| it.rsplit_once(super::SAVED));
-            if original.is_some_and(|(original, _)| names.contains(original)) {
-                saved.push(entry.path().display().to_string());
-            }
-        }
-    }
-    saved.sort();
-    saved
 }
 
 fn resolved(path: &Path) -> PathBuf {

@@ -122,12 +122,11 @@ impl Primary {
             self.admit().await?;
             let mut admitted = None;
             // The count matters only once a handover begins, which closes the route.
-            self.0.view.send_if_modified(|view| {
+            self.0.mesh.update_silently(|view| {
                 if let Route::Open(writer) = view.route() {
                     view.requests.in_flight += 1;
                     admitted = Some((writer, Instant::now()));
                 }
-                false
             });
             if let Some((writer, admitted)) = admitted {
                 return Ok(Permit {
@@ -145,7 +144,7 @@ impl Primary {
         &self,
         peer: &str,
         mut sent: Status,
-        statuses: &mut watch::Receiver<Status>,
+        mut statuses: watch::Receiver<Status>,
     ) {
         while statuses.changed().await.is_ok() {
             let is_bystander = self.holds_responses()
@@ -231,10 +230,9 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut is_draining = false;
-        self.primary.0.view.send_if_modified(|view| {
+        self.primary.0.mesh.update_silently(|view| {
             view.requests.in_flight -= 1;
             is_draining = view.successor().is_some();
-            false
         });
         if is_draining {
             self.primary.update(|_| {});

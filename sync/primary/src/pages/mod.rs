@@ -43,17 +43,14 @@ pub(crate) use hold::Requests;
 pub(crate) use reconciler::{Reconciler, forget};
 pub(crate) use store::Store;
 
-use crate::{Result, relay};
-
-/// Between a file's name and the time, in the name of its saved copy.
-const SAVED: &str = ".saved-";
+use crate::{Result, relay, saved};
 
 /// The start of the name of a file that is being received. The replicated directories ignore it.
 const INCOMING: &str = ".basic-agent-incoming-pages-";
 
 /// Whether a SQLite file in the app's directories is the agent's, and so stays local.
 pub(crate) fn is_own_file(name: &str) -> bool {
-    name.contains(INCOMING) || name.contains(SAVED) && name.ends_with('Z')
+    name.contains(INCOMING) || saved::original_name(name).is_some()
 }
 
 /// Sends pages to a standby until the connection ends.

@@ -43,7 +43,7 @@ pub(crate) struct Reconciler {
     state: Option<Remembered>,
 }
 
-impl control_loop::Store for Reconciler {
+impl control_loop::Reconcile for Reconciler {
     async fn pursue(&mut self, goal: &Goal) -> Result<()> {
         if self.primary.view().local.promoted.is_some() {
             // This node's position counts again once the app can no longer change it.
@@ -194,7 +194,8 @@ impl Reconciler {
 
     fn maintenance(&self) {
         let names = self.store.names();
-        let saved = copy::saved_copies(names.iter().filter_map(|name| self.store.path(name).ok()));
+        let saved =
+            crate::saved::copies(names.iter().filter_map(|name| self.store.path(name).ok()));
         let parent =
             |path: std::path::PathBuf| Directory::unchecked(path.parent()?).is_full().then_some(());
         let is_full = self

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::{MAINTENANCE_INTERVAL, Reconciler, Server, delete, listen, stage};
 use crate::Result;
-use crate::control_loop::{Store as _, different_data};
+use crate::control_loop::{Reconcile as _, different_data};
 use crate::directory::{Directory, Member, Previous};
 use crate::engine::{Contents, Engine, Observation, Source};
 use crate::history::{Lineage, Log};

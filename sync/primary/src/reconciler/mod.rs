@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use crate::control_loop::Store;
+use crate::control_loop::Reconcile;
 use crate::directory::{Directory, Member};
 use crate::engine::{self, Engine, Session, Start};
 use crate::probe::Backlog;
@@ -46,7 +46,7 @@ struct Server {
     as_standby: bool,
 }
 
-impl Store for Reconciler {
+impl Reconcile for Reconciler {
     async fn pursue(&mut self, goal: &Goal) -> Result<()> {
         // A server that has had clients is never trusted to have stopped committing for them.
         let is_spent = self.primary.view().local.promoted.is_some();

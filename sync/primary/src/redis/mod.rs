@@ -36,17 +36,16 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use basic_sql::{Connect, Failover, Member, Report};
-use basic_writer::Voter;
+use basic_writer::{Mesh, Voter, publish};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
-use self::status::Status;
-use self::view::{Access, Observation, View};
+use self::view::{Access, Goal, Observation, View};
 use crate::relay::REMOTE_CLIENTS_MAX;
 use crate::view::Shutdown;
-use crate::{Launcher, TICK, publish};
+use crate::{Launcher, TICK, has_left};
 
 /// The settings of one node.
 #[derive(Clone, Default)]
@@ -81,14 +80,13 @@ struct Shared {
     connect: Connect,
     launcher: Launcher,
     voter: Voter,
-    view: watch::Sender<View>,
+    mesh: Arc<Mesh<View>>,
     /// Projections of the view, which notify only when they change.
-    status: watch::Sender<Status>,
     access: watch::Sender<Access>,
     released: watch::Sender<u64>,
     /// Numbers the observations as they begin.
     observations: AtomicU64,
-    observation_wanted: Notify,
+    observation_wanted: Arc<Notify>,
     remote_clients: Semaphore,
 }
 
@@ -96,17 +94,30 @@ impl Redis {
     /// `voter` is that of Redis's own record, and `connect` must lead to the peer's [`Redis::serve`].
     pub fn new(config: Config, voter: Voter, connect: Connect, launcher: Launcher) -> Self {
         let quorum = voter.quorum().borrow().clone();
+        let (access, released) = (watch::Sender::default(), watch::Sender::default());
+        let observation_wanted = Arc::new(Notify::new());
+        let on_update = {
+            let (access, released) = (access.clone(), released.clone());
+            let (goal, wanted) = (watch::Sender::new(Goal::Wait), observation_wanted.clone());
+            move |view: &View| {
+                publish(&access, &view.access());
+                publish(&released, &view.released);
+                if publish(&goal, &view.goal()) {
+                    wanted.notify_one();
+                }
+            }
+        };
+        let view = View::new(quorum, Instant::now());
         Self(Arc::new(Shared {
-            view: watch::Sender::new(View::new(quorum, Instant::now())),
+            mesh: Mesh::new(view, Box::new(Instant::now), on_update),
             config,
             connect,
             launcher,
             voter,
-            status: watch::Sender::default(),
-            access: watch::Sender::default(),
-            released: watch::Sender::default(),
+            access,
+            released,
             observations: AtomicU64::new(0),
-            observation_wanted: Notify::new(),
+            observation_wanted,
             remote_clients: Semaphore::new(REMOTE_CLIENTS_MAX),
         }))
     }
@@ -117,15 +128,18 @@ impl Redis {
         reconciler.spawn(self.clone().reconcile());
         tokio::select! {
             _ = reconciler.join_next() => {}
-            () = self.follow_voters(cluster) => {}
-            () = self.follow_peers() => {}
+            () = self.0.mesh.follow_voter(&self.0.voter, || {}) => {}
+            () = self.0.mesh.follow_peers(|peer| self.clone().follow(peer)) => {}
+            () = self.follow_cluster(cluster) => {}
             () = self.relay() => {}
         }
     }
 
     /// Updates the other nodes that are not witnesses, and whether this one is drained.
     pub fn set_members(&self, others: BTreeMap<String, Member>, is_drained: bool) {
+        let members = has_left(&others);
         self.update(|view| (view.others, view.is_drained) = (others, is_drained));
+        self.0.mesh.set_members(&members);
     }
 
     /// Call it once the other members have been discovered.
@@ -156,57 +170,37 @@ impl Redis {
         self.view().report()
     }
 
-    async fn follow_voters(&self, cluster: Option<Voter>) {
-        let (mut quorum, cluster) = (self.0.voter.quorum(), cluster.as_ref().map(Voter::quorum));
+    /// Reads the cluster's writer record each tick, which also lets the deadlines pass.
+    async fn follow_cluster(&self, voter: Option<Voter>) {
+        let cluster = voter.as_ref().map(Voter::quorum);
         loop {
-            let current = quorum.borrow_and_update().clone();
             let record = (cluster.as_ref()).and_then(|it| it.borrow().record_in_use().cloned());
-            self.update(|view| {
-                view.quorum = current;
-                view.follow_cluster(record, Instant::now());
-            });
-            let _ = timeout(TICK, quorum.changed()).await;
+            self.update(|view| view.follow_cluster(record, Instant::now()));
+            sleep(TICK).await;
         }
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
-        let mut result = None;
-        self.0.view.send_modify(|view| {
-            let (proposal, goal) = (view.proposal.clone(), view.goal());
-            result = Some(change(view));
-            view.settle(Instant::now());
-            publish(&self.0.status, view.own.clone());
-            publish(&self.0.access, view.access());
-            publish(&self.0.released, view.released);
-            if view.proposal != proposal {
-                self.0.voter.propose(view.proposal.clone());
-            }
-            if view.goal() != goal {
-                self.0.observation_wanted.notify_one();
-            }
-        });
-        result.expect("send_modify calls its argument")
+        self.0.mesh.update(change)
     }
 
     fn observe(&self, number: u64, seen: &Observation) {
         let mut is_confirmed = false;
-        self.0.view.send_if_modified(|view| {
+        self.0.mesh.update_silently(|view| {
             is_confirmed = view.confirm_again(number, seen);
-            publish(&self.0.released, view.released);
-            false
+            publish(&self.0.released, &view.released);
         });
         if !is_confirmed {
-            self.update(|view| view.observe(number, seen.clone()));
+            self.update(|view| view.add_observation(number, seen.clone()));
         }
     }
 
     fn view(&self) -> watch::Ref<'_, View> {
-        self.0.view.borrow()
+        self.0.mesh.view()
     }
 
     async fn until(&self, condition: impl FnMut(&View) -> bool) {
-        // The wait fails only without a sender, and `self` holds one.
-        let _ = self.0.view.subscribe().wait_for(condition).await;
+        self.0.mesh.until(condition).await;
     }
 
     /// Like [`Redis::until`], without waking for every write.

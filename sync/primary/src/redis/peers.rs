@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use basic_sql::Stream;
 use basic_writer::Version;
+use basic_writer::frame::{read, write};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::position::Position;
 use super::status::Status;
-use super::view::is_same_term;
+use super::view::{View, is_same_term};
 use super::{Redis, server};
 use crate::TICK;
-use crate::peers::{HEARTBEAT_INTERVAL, SILENCE_MAX, read, write};
+use crate::peers::{HEARTBEAT_INTERVAL, SILENCE_MAX};
 use crate::relay::{BUFFER_BYTES, forward, join};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -55,25 +57,6 @@ impl Redis {
             }
         };
         timeout(SILENCE_MAX, opening).await?
-    }
-
-    pub(super) async fn follow_peers(&self) {
-        let expected = || {
-            let view = self.view();
-            let staying = view.others.iter().filter(|(_, member)| !member.left);
-            staying.map(|(node, _)| node.clone()).collect()
-        };
-        let follow = |peer: String| {
-            let this = self.clone();
-            async move {
-                if let Err(error) = this.receive_statuses(&peer).await {
-                    debug!(%error, peer, "no Redis status from a peer");
-                }
-                this.update(|view| view.peers.remove(&peer));
-                false
-            }
-        };
-        basic_writer::follow_peers(expected, follow).await;
     }
 
     /// Tunnels the server's replication connection to its source. Without a source, the connection waits in the
@@ -123,32 +106,29 @@ impl Redis {
         }
     }
 
-    async fn receive_statuses(&self, peer: &str) -> io::Result<()> {
-        let mut stream = self.open(peer, &Request::Watch).await?;
-        while self.view().others.contains_key(peer) {
-            let status = timeout(SILENCE_MAX, read(&mut stream)).await??;
-            self.update(|view| view.peers.insert(peer.to_owned(), status));
-            if self.view().is_behind() {
+    /// Receives a peer's statuses.
+    pub(super) async fn follow(self, peer: String) -> io::Result<()> {
+        let stream = self.open(&peer, &Request::Watch).await?;
+        let on_status = |view: &View| {
+            if view.is_behind() {
                 self.0.observation_wanted.notify_one();
             }
-        }
-        Ok(())
+        };
+        self.0.mesh.receive_statuses(&peer, stream, on_status).await
     }
 
     async fn send_statuses(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
-        let mut statuses = self.0.status.subscribe();
         write(&mut stream, &true).await?;
-        loop {
-            let status: Status = statuses.borrow_and_update().clone();
-            timeout(SILENCE_MAX, write(&mut stream, &status)).await??;
+        let next_is_due = |sent: Status, mut later: watch::Receiver<Status>| async move {
             // Replies wait only for what a standby reports to the writer.
-            if status.is_streaming && status.source.as_deref() != Some(peer) {
+            if sent.is_streaming && sent.source.as_deref() != Some(peer) {
                 sleep(TICK / 2).await;
-            } else if status.is_leading {
+            } else if sent.is_leading {
                 sleep(WRITER_STATUS_DELAY).await;
             }
-            let _ = timeout(HEARTBEAT_INTERVAL, statuses.changed()).await;
-        }
+            let _ = timeout(HEARTBEAT_INTERVAL, later.changed()).await;
+        };
+        self.0.mesh.send_statuses(&mut stream, next_is_due).await
     }
 
     async fn respond(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {

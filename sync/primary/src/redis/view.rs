@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use basic_sql::{Error, Member};
-use basic_writer::{Election, Phase, Quorum, Record, Reports, Version};
+use basic_writer::{Election, Phase, Quorum, Record, Reports, Store, Version};
 
 use super::position::{Extent, Mark, Position};
 use super::status::Status;
@@ -78,7 +78,7 @@ pub(super) struct Access {
 pub(super) struct View {
     pub(super) quorum: Quorum,
     pub(super) election: Election<Position>,
-    pub(super) proposal: Option<Record>,
+    proposal: Option<Record>,
     /// The first version of the record's term that this node has seen.
     pub(super) term: Option<Version>,
     pub(super) others: BTreeMap<String, Member>,
@@ -103,6 +103,58 @@ pub(super) struct View {
     overrides_until: Instant,
     defers_until: Instant,
     drains_until: Instant,
+}
+
+impl Store for View {
+    type Position = Position;
+    type Status = Status;
+    const SILENCE_MAX: Duration = crate::peers::SILENCE_MAX;
+
+    fn own_status(&self) -> &Status {
+        &self.own
+    }
+
+    fn peers_mut(&mut self) -> &mut BTreeMap<String, Status> {
+        &mut self.peers
+    }
+
+    fn set_quorum(&mut self, quorum: Quorum) {
+        self.quorum = quorum;
+    }
+
+    fn election(&mut self) -> Option<(&mut Election<Position>, &Quorum)> {
+        Some((&mut self.election, &self.quorum))
+    }
+
+    fn observe(&mut self, now: Instant) -> Reports<Position> {
+        let version = self.record().map(|record| record.version);
+        if !is_same_term(version, self.term) {
+            self.term = version;
+            self.held.clear();
+        }
+        let is_stale = |seen: &mut Observation| now >= seen.at + OBSERVATION_AGE_MAX;
+        self.local.observation.take_if(is_stale);
+        if self.record().is_none_or(|it| it.successor().is_none()) {
+            self.drains_until = now + DRAIN_TIME;
+        }
+        self.advance_position();
+        self.own = self.describe(now);
+        self.reports()
+    }
+
+    fn act(&mut self, now: Instant, reports: Reports<Position>) -> Option<Record> {
+        self.appoint(now, &reports);
+        let is_deferring = self.defers(now);
+        self.proposal = self.election.proposal().filter(|_| !is_deferring).cloned();
+        while let Some((record, (number, position))) = self.record().zip(self.held.front())
+            && self.election.is_durable(record, &reports, Some(position))
+        {
+            self.released = *number;
+            self.confirmed = self.held.pop_front().map(|(_, position)| position);
+        }
+        self.own = self.describe(now);
+        self.proposal.clone()
+    }
 }
 
 impl View {
@@ -154,7 +206,7 @@ impl View {
     }
 
     /// Takes the numbered observation, and holds the replies that were read before it.
-    pub(super) fn observe(&mut self, number: u64, observation: Observation) {
+    pub(super) fn add_observation(&mut self, number: u64, observation: Observation) {
         if let Some(term) = self.local.promoted.filter(|_| self.is_leading()) {
             self.local.position = Position::at(term, observation.mark.offset);
             let is_full = self.held.len() >= HELD_MAX;
@@ -185,34 +237,6 @@ impl View {
             (local.position, local.synced) = (Position::at(term, offset), self.term);
             (local.promoted, local.promoted_at) = (Some(term), offset);
         }
-    }
-
-    /// Runs the election, and derives this node's status.
-    pub(super) fn settle(&mut self, now: Instant) {
-        let version = self.record().map(|record| record.version);
-        if !is_same_term(version, self.term) {
-            self.term = version;
-            self.held.clear();
-        }
-        let is_stale = |seen: &mut Observation| now >= seen.at + OBSERVATION_AGE_MAX;
-        self.local.observation.take_if(is_stale);
-        if self.record().is_none_or(|it| it.successor().is_none()) {
-            self.drains_until = now + DRAIN_TIME;
-        }
-        self.advance_position();
-        self.own = self.describe(now);
-        let reports = self.reports();
-        self.election.step(now, &self.quorum, &reports);
-        self.appoint(now, &reports);
-        let is_deferring = self.defers(now);
-        self.proposal = self.election.proposal().filter(|_| !is_deferring).cloned();
-        while let Some((record, (number, position))) = self.record().zip(self.held.front())
-            && self.election.is_durable(record, &reports, Some(position))
-        {
-            self.released = *number;
-            self.confirmed = self.held.pop_front().map(|(_, position)| position);
-        }
-        self.own = self.describe(now);
     }
 
     pub(super) fn goal(&self) -> Goal {

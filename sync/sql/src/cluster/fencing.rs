@@ -97,11 +97,11 @@ impl View {
         (quorum.record_in_use()).filter(|_| !is_among_old || quorum.has_majority())
     }
 
-    /// Runs the election, and mirrors its result in the claim that the rest of the view reads.
-    pub(super) fn fence(&mut self, now: Instant) {
+    /// Mirrors the record in the claim that the rest of the view reads, and reports the nodes.
+    pub(super) fn enter_term(&mut self) -> Reports<Vector> {
         self.own.stale = self.isolation.is_some();
         let Some(quorum) = self.fencing.quorum.clone() else {
-            return;
+            return Reports::new();
         };
         let record = quorum.record.as_ref().filter(|_| self.record().is_some());
         let required = self.config.require_majority;
@@ -118,11 +118,15 @@ impl View {
             self.adopt(Some(Claim::new(record.version.term, &record.writer.name)));
             self.note_requests((record.phase == Phase::Open).then(|| record.writer.name.clone()));
         }
-        let reports = record
-            .map(|record| self.reports(record))
-            .unwrap_or_default();
-        self.fencing.election.step(now, &quorum, &reports);
-        match record {
+        (record.map(|record| self.reports(record))).unwrap_or_default()
+    }
+
+    /// Acts on the election's last step.
+    pub(super) fn follow_election(&mut self, now: Instant) {
+        let Some(quorum) = self.fencing.quorum.clone() else {
+            return;
+        };
+        match quorum.record.as_ref().filter(|_| self.record().is_some()) {
             Some(record) => self.follow_record(record, &quorum, now),
             None => self.found_record(&quorum, now),
         }

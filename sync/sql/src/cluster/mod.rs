@@ -32,13 +32,13 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_writer::{Record, Voter};
+use basic_writer::{Clock, Mesh, Voter, publish};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tempfile::SpooledTempFile;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 pub use admin::{LostValues, Verification};
@@ -65,7 +65,7 @@ const JOBS_MAX: usize = 16;
 const READERS_MAX: usize = 4;
 /// A database that takes longer for a trivial query leaves rotation.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often deadlines and the set of peers are checked.
+/// How often deadlines are checked.
 const TICK: Duration = Duration::from_millis(100);
 
 /// A private, authenticated connection to another agent.
@@ -79,9 +79,6 @@ pub type Connect = Box<
     dyn Fn(String, SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
 >;
 
-/// The time, which a simulation replaces.
-type Clock = Box<dyn Fn() -> Instant + Send + Sync>;
-
 /// Database replication on one node. Clones share it.
 #[derive(Clone)]
 pub struct Database(Arc<Shared>);
@@ -90,15 +87,10 @@ struct Shared {
     config: Arc<Config>,
     connect: Connect,
     primary: OnceLock<Arc<dyn Primary>>,
-    clock: Clock,
-    view: watch::Sender<View>,
-    /// Projections of the view, which notify only when they change.
-    status: watch::Sender<Status>,
+    mesh: Arc<Mesh<View>>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
-    proposal: watch::Sender<Option<Record>>,
     jobs: mpsc::SyncSender<Job>,
-    worker: OnceLock<Thread>,
-    members_changed: Notify,
+    worker: Arc<OnceLock<Thread>>,
     stopped: AtomicBool,
     capture_requests: AtomicU64,
     pending_responses: AtomicU64,
@@ -125,18 +117,27 @@ impl Database {
     fn with_clock(config: Config, connect: Connect, clock: Clock) -> (Self, mpsc::Receiver<Job>) {
         let config = Arc::new(config);
         let (jobs, queue) = mpsc::sync_channel(JOBS_MAX);
+        let (serving, worker) = (watch::Sender::default(), Arc::<OnceLock<Thread>>::default());
+        let on_update = {
+            let (serving, worker) = (serving.clone(), worker.clone());
+            move |view: &View| {
+                publish(&serving, &view.serving());
+                if let Some(worker) = worker.get()
+                    && view.fencing.election.preparing().is_some()
+                {
+                    worker.unpark();
+                }
+            }
+        };
+        let view = View::new(config.clone(), Membership::default());
         let database = Self(Arc::new(Shared {
-            view: watch::Sender::new(View::new(config.clone(), Membership::default())),
+            mesh: Mesh::new(view, clock, on_update),
             config,
             connect,
             primary: OnceLock::new(),
-            clock,
-            status: watch::Sender::default(),
-            serving: watch::Sender::default(),
-            proposal: watch::Sender::default(),
+            serving,
             jobs,
-            worker: OnceLock::new(),
-            members_changed: Notify::new(),
+            worker,
             stopped: AtomicBool::new(false),
             capture_requests: AtomicU64::new(0),
             pending_responses: AtomicU64::new(0),
@@ -152,21 +153,7 @@ impl Database {
 
     /// Takes part in the writer record, until it is dropped. Poll it before the replicating task.
     pub async fn follow_voter(&self, voter: &Voter) {
-        let (mut quorum, mut proposal) = (voter.quorum(), self.0.proposal.subscribe());
-        quorum.mark_changed();
-        loop {
-            tokio::select! {
-                Ok(()) = quorum.changed() => {
-                    let quorum = quorum.borrow_and_update().clone();
-                    self.update(|view| view.fencing.quorum = Some(quorum.into()));
-                    self.wake_worker();
-                }
-                _ = proposal.changed() => {
-                    let proposal = proposal.borrow_and_update().clone();
-                    voter.propose(proposal);
-                }
-            }
-        }
+        self.0.mesh.follow_voter(voter, || self.wake_worker()).await;
     }
 
     /// Notes that this node was the writer when its agent last stopped. Call it before the first round.
@@ -206,8 +193,10 @@ impl Database {
 
     /// Updates what is known about the cluster.
     pub fn set_membership(&self, membership: Membership) {
+        let others = membership.others.iter();
+        let members = others.map(|(node, it)| (node.clone(), it.left)).collect();
         self.update(|view| view.membership = membership);
-        self.0.members_changed.notify_one();
+        self.0.mesh.set_members(&members);
     }
 
     /// The nodes whose application may be sent requests; `None` means all.
@@ -217,7 +206,7 @@ impl Database {
 
     /// What the agent should store for the cluster, if this node is the writer.
     pub fn remembered(&self) -> Option<Remembered> {
-        let own = self.0.status.borrow();
+        let own = &self.view().own;
         Some(Remembered {
             claim: own.claim.clone().filter(|_| own.open)?,
             lineage: own.lineage?,
@@ -238,38 +227,19 @@ impl Database {
     }
 
     fn now(&self) -> Instant {
-        (self.0.clock)()
+        self.0.mesh.now()
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
-        let mut result = None;
-        self.0.view.send_modify(|view| {
-            result = Some(change(view));
-            view.settle(self.now());
-            let serving = view
-                .nodes()
-                .map(|(node, _)| node)
-                .filter(|node| view.is_serving(node));
-            publish(
-                &self.0.serving,
-                &view.own.claim.as_ref().map(|_| serving.cloned().collect()),
-            );
-            publish(&self.0.status, &view.own);
-            publish(&self.0.proposal, &view.fencing.election.proposal().cloned());
-            if view.fencing.election.preparing().is_some() {
-                self.wake_worker();
-            }
-        });
-        result.expect("send_modify calls its argument")
+        self.0.mesh.update(change)
     }
 
     fn view(&self) -> watch::Ref<'_, View> {
-        self.0.view.borrow()
+        self.0.mesh.view()
     }
 
     async fn until(&self, condition: impl FnMut(&View) -> bool) {
-        // It fails only without a sender, and `self` holds one.
-        let _ = self.0.view.subscribe().wait_for(condition).await;
+        self.0.mesh.until(condition).await;
     }
 
     fn wake_worker(&self) {
@@ -327,6 +297,13 @@ impl Database {
         .await
     }
 
+    async fn pass_deadlines(&self) {
+        loop {
+            self.update(|_| {});
+            sleep(TICK).await;
+        }
+    }
+
     /// The worker's statements have no timeout, as some take minutes. This notices a frozen server.
     async fn watch_for_stalls(&self) {
         let mut idle = None;
@@ -372,7 +349,8 @@ impl Running {
         }
         tokio::select! {
             _ = ended => {}
-            () = database.follow_peers() => {}
+            () = database.0.mesh.follow_peers(|node| database.clone().follow(node)) => {}
+            () = database.pass_deadlines(), if !database.0.config.shared => {}
             () = database.watch_for_stalls() => {}
         }
     }
@@ -389,12 +367,6 @@ impl Drop for Running {
 impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Database").field(&self.0.config.url).finish()
-    }
-}
-
-fn publish<T: Clone + PartialEq>(channel: &watch::Sender<T>, value: &T) {
-    if *channel.borrow() != *value {
-        channel.send_replace(value.clone());
     }
 }
 

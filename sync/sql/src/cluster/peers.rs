@@ -1,15 +1,17 @@
 //! Connections to and from other agents.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_writer::frame;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::hold::Flushes;
-use super::view::Status;
+use super::view::{Status, View};
 use super::wire::{Connection, Request, broken};
 use super::{Database, Stream};
 use crate::error::{Code, Error, Result};
@@ -20,7 +22,6 @@ use crate::vector::Vector;
 const HEARTBEAT: Duration = Duration::from_millis(250);
 /// With topology `primary` and no sinks, the status says nothing about any data.
 const HEARTBEAT_UNUSED: Duration = Duration::from_millis(750);
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_CONNECTIONS_MAX: usize = 8;
 
 /// The state of requests to one peer. It lives as long as the peer's status stream.
@@ -40,16 +41,15 @@ impl Database {
     async fn serve_request(&self, connection: &mut Connection) -> Result<()> {
         let response = match connection.receive().await {
             Ok(Request::Watch) => {
-                let mut changes = self.0.status.subscribe();
-                loop {
-                    let status = changes.borrow_and_update().clone();
-                    connection.send(&status).await?;
+                let next_is_due = |_, mut changes: watch::Receiver<Status>| async move {
                     let interval = match self.captures_nothing() {
                         true => HEARTBEAT_UNUSED,
                         false => HEARTBEAT,
                     };
                     let _ = timeout(interval, changes.changed()).await;
-                }
+                };
+                let sending = self.0.mesh.send_statuses(&mut connection.0, next_is_due);
+                return sending.await.map_err(broken);
             }
             Ok(Request::Pull(base)) => match self.export(base).await {
                 Ok(delta) => return connection.send_file(delta).await,
@@ -65,58 +65,23 @@ impl Database {
         connection.send(&response).await
     }
 
-    /// Keeps one status stream open to every member, and lets the view's deadlines pass.
-    pub(super) async fn follow_peers(&self) {
-        let expected = || {
-            self.update(|view| {
-                let others = view.membership.others.iter();
-                let expected = others.filter(|(_, member)| !member.left);
-                expected.map(|(node, _)| node.clone()).collect()
-            })
-        };
-        let follow = |node: String| {
-            let this = self.clone();
-            async move {
-                if let Err(error) = this.follow(&node).await {
-                    tracing::debug!(%error, node, "no database status from a peer");
-                }
-                let was_connected = this.0.clients.lock().remove(&node).is_some();
-                this.update(|view| view.peers.remove(&node));
-                was_connected && !this.0.config.shared
-            }
-        };
-        match self.0.config.shared {
-            // Its view has no deadlines.
-            true => basic_writer::follow_peers_on(&self.0.members_changed, expected, follow).await,
-            false => basic_writer::follow_peers(expected, follow).await,
-        }
-    }
-
-    async fn follow(&self, node: &str) -> Result<()> {
-        let mut connection = self.connect(node).await?;
-        connection.send(&Request::Watch).await?;
-        self.0
-            .clients
-            .lock()
-            .insert(node.to_owned(), Arc::default());
-        while self.view().membership.others.contains_key(node) {
-            let status: Status = timeout(HEARTBEAT_TIMEOUT, connection.receive())
-                .await
-                .map_err(|_| unreachable(node))??;
-            let ahead = self.update(|view| {
-                let ahead = !view.own.vector.covers(&status.vector)
-                    || view
-                        .peers
-                        .get(node)
-                        .is_none_or(|known| known.term != status.term);
-                view.peers.insert(node.to_owned(), status);
-                ahead
-            });
-            if ahead {
+    /// Receives a peer's statuses, and wakes the worker when there may be something to pull.
+    pub(super) async fn follow(self, node: String) -> io::Result<()> {
+        let mut stream = self.connect(&node).await.map_err(io::Error::other)?.0;
+        frame::write(&mut stream, &Request::Watch).await?;
+        self.0.clients.lock().insert(node.clone(), Arc::default());
+        let mut term = None;
+        let on_status = |view: &View| {
+            if let Some(peer) = view.peers.get(&node)
+                && (term.replace(peer.term) != Some(peer.term)
+                    || !view.own.vector.covers(&peer.vector))
+            {
                 self.wake_worker();
             }
-        }
-        Ok(())
+        };
+        let outcome = self.0.mesh.receive_statuses(&node, stream, on_status).await;
+        self.0.clients.lock().remove(&node);
+        outcome
     }
 
     pub(super) fn client(&self, node: &str) -> Result<Arc<Client>> {

@@ -217,9 +217,7 @@ impl World {
         for (from, _, message) in self.in_flight.extract_if(.., |(_, to, _)| *to == at) {
             agent.register.receive(NAMES[from], message, now);
         }
-        agent
-            .register
-            .propose(agent.database.0.proposal.borrow().clone());
+        agent.register.propose(agent.database.0.mesh.proposal());
         if tick {
             agent.register.tick(now);
         }

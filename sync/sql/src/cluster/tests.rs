@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use basic_writer::Store as _;
+
 use super::bootstrap::Course;
 use super::view::{Member, Membership, Remembered, State, View};
 use crate::Config;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_writer::{Quorum, Record, Reports, Store};
 use serde::{Deserialize, Serialize};
 
 use super::fencing::{Fencing, Vote};
@@ -216,6 +217,60 @@ impl Status {
     }
 }
 
+impl Store for View {
+    type Position = Vector;
+    type Status = Status;
+    const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+    fn own_status(&self) -> &Status {
+        &self.own
+    }
+
+    fn peers_mut(&mut self) -> &mut BTreeMap<String, Status> {
+        &mut self.peers
+    }
+
+    fn set_quorum(&mut self, quorum: Quorum) {
+        self.fencing.quorum = Some(quorum.into());
+    }
+
+    fn election(&mut self) -> Option<(&mut basic_writer::Election<Vector>, &Quorum)> {
+        let quorum = self.fencing.quorum.as_deref();
+        Some(&mut self.fencing.election).zip(quorum.filter(|_| !self.config.shared))
+    }
+
+    fn observe(&mut self, now: Instant) -> Reports<Vector> {
+        (self.own.healthy, self.own.accepting) =
+            (self.membership.healthy, self.membership.accepting);
+        self.own.connected = self.peers.keys().cloned().collect();
+        if self.config.shared {
+            return Reports::new();
+        }
+        self.own.writing = self.config.url.dialect.is_embedded()
+            && self.in_flight.values().any(|count| *count > 0);
+        if self
+            .uncaptured
+            .take_if(|ticket| *ticket <= self.captured)
+            .is_some()
+        {
+            self.note_lagging(&self.own.vector.clone(), now);
+        }
+        self.enter_term()
+    }
+
+    fn act(&mut self, now: Instant, _: Reports<Vector>) -> Option<Record> {
+        if self.config.shared {
+            return None;
+        }
+        self.follow_election(now);
+        if self.record().is_none() {
+            self.elect(now);
+        }
+        self.update_lags(now);
+        self.fencing.election.proposal().cloned()
+    }
+}
+
 impl View {
     pub(super) fn new(config: Arc<Config>, membership: Membership) -> Self {
         let (own, peers, election, in_flight, lags) = Default::default();
@@ -240,27 +295,8 @@ impl View {
         }
     }
 
-    /// Derives everything that depends on the rest. Runs after every change.
-    pub(super) fn settle(&mut self, now: Instant) {
-        (self.own.healthy, self.own.accepting) =
-            (self.membership.healthy, self.membership.accepting);
-        self.own.connected = self.peers.keys().cloned().collect();
-        if self.config.shared {
-            return;
-        }
-        self.own.writing = self.config.url.dialect.is_embedded()
-            && self.in_flight.values().any(|count| *count > 0);
-        if self
-            .uncaptured
-            .take_if(|ticket| *ticket <= self.captured)
-            .is_some()
-        {
-            self.note_lagging(&self.own.vector.clone(), now);
-        }
-        self.fence(now);
-        if self.record().is_none() {
-            self.elect(now);
-        }
+    /// Returns to rotation the nodes that have caught up.
+    fn update_lags(&mut self, now: Instant) {
         let is_writer = self.is_writer();
         self.lags.retain(|node, lag| {
             let Some(peer) = self.peers.get(node) else {
@@ -303,6 +339,13 @@ impl View {
         self.nodes()
             .filter_map(|(_, status)| status.lineage)
             .max_by_key(Lineage::rank)
+    }
+
+    /// The nodes whose application may be sent requests; `None` means all.
+    pub(super) fn serving(&self) -> Option<BTreeSet<String>> {
+        let nodes = self.nodes().map(|(node, _)| node);
+        let serving = nodes.filter(|node| self.is_serving(node));
+        self.own.claim.as_ref().map(|_| serving.cloned().collect())
     }
 
     /// Whether a node's application may be sent requests.

@@ -1,11 +1,11 @@
-//! The peer protocol. A message is a big-endian 32-bit length and that many bytes of JSON.
+//! The peer protocol. Messages are those of [`frame`].
 //!
 //! A connection carries one [`Request`] at a time. The response is `{"Ok": ...}` or `{"Err": ...}`,
 //! and an unknown request gets an error, so later versions can add requests and fields.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use basic_writer::Version;
+use basic_writer::{Version, frame};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
@@ -15,7 +15,6 @@ use super::Stream;
 use crate::error::{Code, Error, Result};
 use crate::vector::Vector;
 
-const MESSAGE_BYTES_MAX: u32 = 32 << 20;
 const CHUNK_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -44,7 +43,7 @@ pub(super) enum Request {
     Revert,
 }
 
-pub(super) struct Connection(BufStream<Box<dyn Stream>>);
+pub(super) struct Connection(pub(super) BufStream<Box<dyn Stream>>);
 
 pub(super) fn broken(error: io::Error) -> Error {
     Error::new(
@@ -59,24 +58,18 @@ impl Connection {
     }
 
     pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
-        self.write(message).await?;
-        self.0.flush().await.map_err(broken)
+        frame::write(&mut self.0, message).await.map_err(broken)
     }
 
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
-        let length = self.0.read_u32().await.map_err(broken)?;
-        if length > MESSAGE_BYTES_MAX {
-            return Err(broken(io::ErrorKind::InvalidData.into()));
-        }
-        let mut bytes = vec![0; length as usize];
-        self.0.read_exact(&mut bytes).await.map_err(broken)?;
-        Ok(serde_json::from_slice(&bytes)?)
+        let json = frame::read_json(&mut self.0).await.map_err(broken)?;
+        Ok(serde_json::from_slice(&json)?)
     }
 
     /// The file was just written, so reading it does not wait for the disk.
     pub(super) async fn send_file(&mut self, mut file: SpooledTempFile) -> Result<()> {
-        self.write(&Ok::<_, Error>(file.seek(SeekFrom::End(0))?))
-            .await?;
+        let size = frame::encode(&Ok::<_, Error>(file.seek(SeekFrom::End(0))?))?;
+        self.0.write_all(&size).await.map_err(broken)?;
         file.rewind()?;
         let mut chunk = Vec::new();
         while (&mut file).take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
@@ -97,14 +90,5 @@ impl Connection {
             file.write_all(&chunk)?;
         }
         Ok(())
-    }
-
-    async fn write(&mut self, message: &impl Serialize) -> Result<()> {
-        let bytes = serde_json::to_vec(message)?;
-        self.0
-            .write_u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX))
-            .await
-            .map_err(broken)?;
-        self.0.write_all(&bytes).await.map_err(broken)
     }
 }
