@@ -15,12 +15,12 @@ pub(crate) fn path(original: &Path) -> PathBuf {
     path.into()
 }
 
-/// The name of the original, if `name` is that of a saved copy.
-pub(crate) fn original_name(name: &str) -> Option<&str> {
-    Some(name.strip_suffix('Z')?.rsplit_once(INFIX)?.0)
+/// Whether this is the very name of a saved copy, and not that of its WAL, or of one that an operator has renamed.
+pub(crate) fn is_copy(name: &str) -> bool {
+    name.contains(INFIX) && name.ends_with('Z')
 }
 
-/// The saved copies of these paths, with those of each oldest first. Each directory is read once.
+/// Whatever is named like a saved copy of these paths, sorted. Each directory is read once.
 pub(crate) fn copies(originals: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
     let mut directories = BTreeMap::<_, BTreeSet<_>>::new();
     for path in originals {
@@ -33,7 +33,8 @@ pub(crate) fn copies(originals: impl IntoIterator<Item = PathBuf>) -> Vec<String
     for (directory, names) in directories {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            if original_name(&name.to_string_lossy()).is_some_and(|it| names.contains(it)) {
+            let name = name.to_string_lossy();
+            if (name.rsplit_once(INFIX)).is_some_and(|(original, _)| names.contains(original)) {
                 saved.push(entry.path().display().to_string());
             }
         }

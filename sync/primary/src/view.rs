@@ -571,3 +571,49 @@ impl View {
         peers.chain([(self.config.node.clone(), own)]).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Lineage;
+
+    /// A writer that is promoted, while the record does not say so yet.
+    fn promoted_writer(now: Instant) -> View {
+        let mut quorum = Quorum::default();
+        quorum.node = Node::new("a", 1);
+        quorum.voters.insert(quorum.node.clone());
+        quorum.connected.insert(quorum.node.clone());
+        let mut view = View::new(Arc::new(Config::new("a", None, "/".into())), quorum, now);
+        view.found(now);
+        view.quorum.record = view.settle(now);
+        view.settle(now);
+        view.local.member = Some(Member::new(1, Lineage::default()));
+        view.local.stamp.fence = view.term;
+        let observation = Observation {
+            received: Some(Log::default()),
+            ..Observation::default()
+        };
+        let stamp = view.local.stamp.clone();
+        view.local.sample = Some(Sample { stamp, observation });
+        view.settle(now);
+        view.local.promoted = view.election.preparing();
+        view.election.prepared(view.local.promoted.unwrap());
+        view
+    }
+
+    #[test]
+    fn a_busy_peer_keeps_the_server_open_only_during_this_writers_handover() {
+        let now = Instant::now();
+        let mut view = promoted_writer(now);
+        view.peers.entry("b".to_owned()).or_default().busy = true;
+        view.settle(now);
+        assert!(view.own.is_leading());
+        assert_eq!(view.access().database_route, Route::Pending);
+
+        let successor = Node::new("b", 2);
+        view.quorum.record.as_mut().unwrap().phase = Phase::Draining { successor };
+        view.settle(now);
+        assert_eq!(view.access().route, Route::Pending);
+        assert_eq!(view.access().database_route, Route::Open("a".to_owned()));
+    }
+}

@@ -195,7 +195,7 @@ impl Copy {
     }
 
     fn save_stray_write(&mut self) -> io::Result<()> {
-        if saved::copies([self.path.clone()]).len() >= SAVED_MAX {
+        if saved_copies([self.path.clone()]).len() >= SAVED_MAX {
             return Err(io::Error::other(format!(
                 "another program has written to it on this standby, and it has {SAVED_MAX} saved copies already; stop that program, and delete them"
             )));
@@ -390,6 +390,13 @@ fn save_as(path: &Path, saved: PathBuf) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(Some(saved))
+}
+
+/// The saved copies of these databases.
+pub(super) fn saved_copies(paths: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
+    let mut copies = saved::copies(paths);
+    copies.retain(|path| saved::is_copy(path));
+    copies
 }
 
 fn resolved(path: &Path) -> PathBuf {

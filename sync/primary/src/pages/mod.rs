@@ -50,7 +50,7 @@ const INCOMING: &str = ".basic-agent-incoming-pages-";
 
 /// Whether a SQLite file in the app's directories is the agent's, and so stays local.
 pub(crate) fn is_own_file(name: &str) -> bool {
-    name.contains(INCOMING) || saved::original_name(name).is_some()
+    name.contains(INCOMING) || saved::is_copy(name)
 }
 
 /// Sends pages to a standby until the connection ends.

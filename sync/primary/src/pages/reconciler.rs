@@ -194,8 +194,7 @@ impl Reconciler {
 
     fn maintenance(&self) {
         let names = self.store.names();
-        let saved =
-            crate::saved::copies(names.iter().filter_map(|name| self.store.path(name).ok()));
+        let saved = copy::saved_copies(names.iter().filter_map(|name| self.store.path(name).ok()));
         let parent =
             |path: std::path::PathBuf| Directory::unchecked(path.parent()?).is_full().then_some(());
         let is_full = self

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::copy::saved_copies;
 use super::source::{Source, value};
 use super::store::Store;
 use super::transfer;
 use crate::Config;
-use crate::saved;
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE t (id INTEGER PRIMARY KEY, body BLOB)";
 const DIGEST: &str =
@@ -136,7 +136,7 @@ fn a_standby_follows_random_work_through_checkpoints_and_vacuum() {
                 "seed {seed}"
             );
         }
-        assert_eq!(saved::copies([second]), [""; 0], "a read is no write");
+        assert_eq!(saved_copies([second]), [""; 0], "a read is no write");
     }
 }
 
@@ -190,7 +190,7 @@ fn a_write_on_a_standby_is_saved_and_undone() {
         .execute_batch("INSERT INTO t VALUES (7, 'stray')")
         .unwrap();
     replicate(&writer, &standby, || false);
-    let [saved] = &saved::copies([second.clone()])[..] else {
+    let [saved] = &saved_copies([second.clone()])[..] else {
         panic!("there must be one saved copy");
     };
     let body = value::<String>(&Connection::open(saved).unwrap(), "SELECT body FROM t");

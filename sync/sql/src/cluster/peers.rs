@@ -139,9 +139,13 @@ impl Database {
             idle.truncate(IDLE_CONNECTIONS_MAX);
             Ok(response)
         };
+        let is_lost = |view: &View| {
+            let has_reconnected = !self.client(node).is_ok_and(|it| Arc::ptr_eq(&it, &client));
+            has_reconnected || view.peers.get(node).is_none_or(|peer| peer.stalled)
+        };
         tokio::select! {
             biased;
-            () = self.until(|view| view.peers.get(node).is_none_or(|peer| peer.stalled)) => Err(unreachable(node)),
+            () = self.until(is_lost) => Err(unreachable(node)),
             response = exchange => response,
         }
     }
