@@ -322,6 +322,8 @@ def test_a_writer_that_restarts_empty_waits_while_failover_is_paused(bare):
 
 
 def test_a_stale_server_does_not_replace_the_last_writer(bare):
+    # By default Redis postpones writing its log during a sync, so a killed server can lose writes.
+    add_redis(bare, "--appendfsync", "always", password="secret")
     bare.start()
     ledger, (first, *others) = Ledger(), roles(bare)
     first.kill()
