@@ -114,6 +114,30 @@ def test_acknowledged_writes_survive_faults(managed, engine, seed):
     managed[0].cli("database verify")
 
 
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_writer_that_hangs_in_its_binary_log_is_replaced(managed, directory):
+    """The stuck commit is in the writer's position, so its standbys seem to lag."""
+    managed.start(*SCHEMA)
+    managed.wait_redundant()
+    writer, *others = managed.roles()
+    history, calls = History(1, timeout=6), "fsync,fdatasync"
+    hang = ["strace", "-f", "-qq", f"--trace={calls}", f"--inject={calls}:delay_enter=300s"]
+    log = max(writer.data_dir.glob("basic-agent-log.0*"))
+    targets = {
+        "server": [f"--attach={writer.server().pid}", f"--trace-path={log}"],
+        "agent": [f"--attach={writer.agent.child.pid}"],
+    }
+    with history.clients(managed.clients()), ExitStack() as tracers:
+        for name, options in targets.items():
+            tracer = Process(directory / f"strace-{name}.log")
+            tracer.start(*hang, *options)
+            tracers.callback(tracer.kill)
+        wait(lambda: others[0].status()["writer"] in [host.name for host in others])
+        history.wait_acknowledged(managed.clients(others))
+    managed.wait_redundant()
+    managed.check(history)
+
+
 def test_a_cancelled_commit_is_not_acknowledged(managed, engine):
     managed.start(*ITEMS)
     writer, other, _ = managed.roles()

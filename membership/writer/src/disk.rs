@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A busy disk can take seconds for one sync, and a change of writer would not help it.
 pub(crate) const STALL_MIN: Duration = Duration::from_secs(6);
+/// After this long, the disk may be about to stall.
+pub(crate) const SLOW_MIN: Duration = Duration::from_secs(2);
 
 /// When the oldest sync began that has not succeeded.
 type Pending = Mutex<Option<Instant>>;
@@ -31,15 +33,15 @@ impl DiskProbe {
         Ok(Self { directory, pending })
     }
 
-    /// The disk cannot count as stalled any sooner.
-    pub(crate) fn time_to_stall(&self) -> Duration {
+    /// For how long the disk has completed no sync.
+    pub(crate) fn delay(&self) -> Duration {
         let since = *self.pending.lock().unwrap_or_else(PoisonError::into_inner);
-        since.map_or(STALL_MIN, |since| STALL_MIN.saturating_sub(since.elapsed()))
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// A message, if the disk is stalled.
     pub(crate) fn stall(&self) -> Option<String> {
-        self.time_to_stall().is_zero().then(|| {
+        (self.delay() >= STALL_MIN).then(|| {
             let directory = self.directory.display();
             format!("the disk of {directory} has completed no sync for {STALL_MIN:?}")
         })

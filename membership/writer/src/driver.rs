@@ -17,7 +17,7 @@ use tokio::sync::{mpsc as channel, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use crate::disk::{DiskProbe, STALL_MIN};
+use crate::disk::{DiskProbe, SLOW_MIN};
 use crate::log::json;
 use crate::quorum::Quorum;
 use crate::reconnect::follow_peers;
@@ -150,12 +150,16 @@ impl Voter {
         };
         let probes = tokio::task::spawn_blocking(start).await.unwrap_or_default();
         loop {
-            let earliest = probes.values().map(DiskProbe::time_to_stall).min();
-            sleep(earliest.unwrap_or(STALL_MIN).max(2 * TICK)).await;
+            let delay = probes.values().map(DiskProbe::delay).max();
+            let delay = delay.unwrap_or_default();
             let stall = probes.values().find_map(DiskProbe::stall);
-            if self.quorum.borrow().stall != stall {
-                self.quorum.send_modify(|quorum| quorum.stall = stall);
-            }
+            let may_stall = delay >= SLOW_MIN && stall.is_none();
+            self.quorum.send_if_modified(|quorum| {
+                let is_new = quorum.stall != stall || quorum.may_stall != may_stall;
+                (quorum.stall, quorum.may_stall) = (stall, may_stall);
+                is_new
+            });
+            sleep(SLOW_MIN.saturating_sub(delay).max(2 * TICK)).await;
         }
     }
 
@@ -281,6 +285,7 @@ fn run(
         quorum.send_if_modified(|known| {
             let mut current = register.quorum();
             (current.stall, current.is_paused) = (known.stall.clone(), known.is_paused);
+            current.may_stall = known.may_stall;
             std::mem::replace(known, current) != *known
         });
         if let Some(heard) = register.heard(now) {

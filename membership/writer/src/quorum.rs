@@ -28,6 +28,8 @@ pub struct Quorum {
     pub failure: Option<String>,
     /// Which of its disks completes no syncs.
     pub stall: Option<String>,
+    /// A sync has taken seconds, but not yet long enough for `stall`.
+    pub(crate) may_stall: bool,
     /// An operator has paused automatic failover.
     pub is_paused: bool,
     /// All nodes are stopping together, so the record stays as it is.

@@ -251,6 +251,7 @@ impl Register {
             removed: self.members.removed.clone(),
             failure: self.failure.clone(),
             stall: None,
+            may_stall: false,
             is_paused: false,
             is_frozen: self.is_frozen,
         }

@@ -144,12 +144,12 @@ impl<P: Position> Standbys<P> {
                 // This node is the one that is isolated.
                 progress.since = now;
             }
-            let limit = if ready.is_some() {
-                LAG_MAX
-            } else {
-                ABSENCE_MAX
+            let is_late = match ready {
+                // A writer whose disk hangs cannot send its last commit. Without standbys it could not be replaced.
+                Some(_) => now >= progress.since + LAG_MAX && !inputs.quorum.may_stall,
+                None => now >= progress.since + ABSENCE_MAX,
             };
-            if report.is_some_and(|report| report.leaving) || now >= progress.since + limit {
+            if report.is_some_and(|report| report.leaving) || is_late {
                 progress.keeps_up = false;
             } else if record.standbys.contains(&node) {
                 kept.push(node);
@@ -226,5 +226,43 @@ mod tests {
         );
         assert_eq!(step(5, 1, &required).0, None, "writes 1 to 4 did not wait");
         assert_eq!(step(9, 5, &required).0, Some(set));
+    }
+
+    #[test]
+    fn a_writer_whose_disk_may_hang_keeps_a_standby_that_lacks_its_last_commit() {
+        let (writer, standby) = (Node::new("w", 1), Node::new("s", 2));
+        let version = Version::founded(None, &writer, 1);
+        let mut quorum = Quorum::default();
+        quorum.voters.insert(writer.clone());
+        quorum.connected.insert(writer.clone());
+        let record = Record {
+            version,
+            writer,
+            standbys: BTreeSet::from([standby]),
+            phase: Phase::Open,
+        };
+        let report = |id, length| Report {
+            id: Some(id),
+            version: Some(version),
+            health: Health::Ready,
+            position: Some(End { term: 1, length }),
+            ..Report::default()
+        };
+        let reports = Reports::from([("w".into(), report(1, 2)), ("s".into(), report(2, 1))]);
+        let (mut standbys, began) = (Standbys::new(), Instant::now());
+        let mut step = |elapsed, may_stall| {
+            quorum.may_stall = may_stall;
+            let inputs = Inputs {
+                now: began + elapsed,
+                quorum: &quorum,
+                record: &record,
+                reports: &reports,
+                own: &reports["w"],
+            };
+            standbys.step(&inputs, false)
+        };
+        assert_eq!(step(Duration::ZERO, false), None);
+        assert_eq!(step(LAG_MAX, true), None);
+        assert_eq!(step(LAG_MAX, false), Some(BTreeSet::new()));
     }
 }
