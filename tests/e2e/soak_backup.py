@@ -34,8 +34,8 @@ MIB = 1 << 20
 
 
 @pytest.fixture(scope="module")
-def storage(root):
-    with closing(SeaweedFS(root / "seaweedfs")) as storage:
+def storage(root, request):
+    with closing(SeaweedFS(root / f"seaweedfs-{request.module.__name__}")) as storage:
         yield storage
 
 
@@ -558,7 +558,8 @@ def test_the_continuous_backup_reports_faults_of_the_storage(primary, lone, site
 
     def check(fault, text):
         site.proxy.fault = lambda *_: fault
-        assert "the continuous backup to" in wait_status(lone, text)
+        # A warning about the retention may name the fault first.
+        wait(lambda: text in wait_status(lone, "the continuous backup to"))
         write(lone, f"INSERT INTO items (name, amount) VALUES ('item {next(numbers)}', 1)")
         site.proxy.fault = lambda *_: None
         wait(lambda: "continuous backup to" not in lone.cli("status", code=None))
