@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// Programs that pass requests on to an app, unless they have loaded one of [`APP_MODULES`].
+/// Programs that pass requests on to an app, unless they have loaded one of `APP_MODULES`.
 pub const WEB_SERVERS: &[&str] = &[
     "apache2",
     "caddy",
