@@ -377,8 +377,7 @@ def test_a_removal_ends_the_wait_for_a_node_that_gossip_has_not_seen(agents):
     wait(first.cli, "remove", second.name)
     # Without its roster, this node knows only from the replicas that the third has rejoined.
     first.agent.kill()
-    (roster,) = first.data.rglob("roster*")
-    roster.unlink()
+    (first.data / "roster.json").unlink()
     first.start()
     wait(lambda: third.name in failover()["waiting_for"])
     holds(lambda: third.name in failover()["waiting_for"], 2)
