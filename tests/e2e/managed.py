@@ -163,7 +163,12 @@ class ManagedHosts(Hosts):
         self.wait_redundant(self[:nodes])
 
     def wait_rows(self, query, expected, nodes=None):
-        super().wait_rows(query, expected, [host.own() for host in nodes or self])
+        def arrived(host):
+            # A server that restarts meanwhile listens on another port.
+            assert sorted(host.own().db.sql(query)) == sorted(expected), host.name
+
+        for host in nodes or self:
+            wait(arrived, host)
 
     def wait_dump(self, expected, hosts=None):
         def arrived(host):
