@@ -214,6 +214,10 @@ mod tests {
     use super::*;
 
     fn evaluated(status: u16, headers: &[(&'static str, &'static str)]) -> Check {
+        evaluated_at("/health", status, headers)
+    }
+
+    fn evaluated_at(path: &str, status: u16, headers: &[(&'static str, &'static str)]) -> Check {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.insert(*name, HeaderValue::from_static(value));
@@ -225,10 +229,16 @@ mod tests {
         };
         evaluate(
             NAME,
-            "http://127.0.0.1:8080/health",
+            &format!("http://127.0.0.1:8080{path}"),
             &response,
             Duration::ZERO,
         )
+    }
+
+    #[test]
+    fn a_chosen_health_path_may_return_a_page() {
+        let check = evaluated_at("/admin/login/", 200, &[("content-type", "text/html")]);
+        assert_eq!(check.verdict, Verdict::Ok, "{check:?}");
     }
 
     #[test]
