@@ -59,6 +59,9 @@ pub(super) struct Entry {
     pub(super) time: u64,
     /// The receiver has the row.
     pub(super) live: bool,
+    /// The row's creation was sent and not confirmed, so the receiver may have it although `live` is false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
     retained: Fields,
     /// A hash of each field, sorted.
     hashes: Vec<u32>,
@@ -114,6 +117,7 @@ impl Transition {
         let Self { before, after, .. } = self;
         let mut entry = after.clone();
         entry.revision.clear();
+        entry.unconfirmed = before.unconfirmed;
         entry
             .hashes
             .retain(|hash| before.hashes.binary_search(hash).is_ok());
@@ -122,6 +126,19 @@ impl Transition {
             entry.retained.clone_from(&before.retained);
         }
         entry
+    }
+
+    /// If the event creates a row, notes that in `before` and returns it.
+    pub(super) fn begin_creation(&mut self) -> Option<&Entry> {
+        let (before, after) = (&mut self.before, &self.after);
+        // An event with an error is never sent.
+        if before.live || !after.live || self.event.error.is_some() {
+            return None;
+        }
+        before.key.clone_from(&after.key);
+        before.locator.clone_from(&after.locator);
+        before.unconfirmed = true;
+        Some(before)
     }
 
     /// Gives the event a new task id, so that a receiver does not discard it as a repeat.
@@ -142,7 +159,8 @@ impl Transition {
 impl Sink {
     /// Whether the filter hides this key from the receiver.
     pub(super) fn excludes(&self, change: &Transition) -> bool {
-        self.settings.mapping.filter.is_some() && !change.before.live && !change.after.live
+        let may_be_known = change.before.live || change.before.unconfirmed;
+        self.settings.mapping.filter.is_some() && !may_be_known && !change.after.live
     }
 
     pub(super) fn transition(&self, change: Change, before: Entry) -> Transition {
@@ -225,6 +243,7 @@ impl Sink {
             version: change.version,
             time: change.time,
             live,
+            unconfirmed: false,
             retained,
             hashes,
         };

@@ -1,4 +1,4 @@
-//! Row settings that are changed, and reverted before the change is complete.
+//! Row settings that change while rows are in flight.
 
 use super::*;
 
@@ -53,6 +53,37 @@ async fn a_creation_in_flight_is_undone_when_the_filter_returns() {
     let owner = world.start("n1", "");
     let _in_flight = world.expect("created", "a").await;
     owner.stop().await;
+
+    let _owner = world.start("n1", NO_ADMINS);
+    world.accept("deleted", "a").await;
+}
+
+#[tokio::test]
+async fn a_new_filter_deletes_a_row_whose_creation_was_in_flight() {
+    let mut world = World::new().await;
+    world.put("a", json!({ "role": "admin" })).await;
+    let owner = world.start("n1", "");
+    let _in_flight = world.expect("created", "a").await;
+    owner.stop().await;
+    // The receiver has never heard of this row, and must not learn its key.
+    world.put("b", json!({ "role": "admin" })).await;
+
+    let owner = world.start("n1", NO_ADMINS);
+    let _in_flight = world.expect("deleted", "a").await;
+    owner.stop().await;
+    let _owner = world.start("n1", NO_ADMINS);
+    world.accept("deleted", "a").await;
+    world.assert_idle().await;
+}
+
+#[tokio::test]
+async fn a_row_in_flight_is_deleted_when_it_no_longer_passes_the_filter() {
+    let mut world = World::new().await;
+    world.put("a", json!({ "role": "user" })).await;
+    let owner = world.start("n1", NO_ADMINS);
+    let _in_flight = world.expect("created", "a").await;
+    owner.stop().await;
+    world.put("a", json!({ "role": "admin" })).await;
 
     let _owner = world.start("n1", NO_ADMINS);
     world.accept("deleted", "a").await;
