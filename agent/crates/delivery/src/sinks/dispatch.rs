@@ -206,6 +206,15 @@ impl<'a> Dispatcher<'a> {
         if deliveries.is_empty() {
             return Ok(());
         }
+        // An event with an error is never sent.
+        for delivery in deliveries.iter().filter(|each| each.event.error.is_none()) {
+            if let Some((before, after)) = &delivery.entries
+                && !before.live
+                && after.live
+            {
+                sink.begin_creation(after);
+            }
+        }
         sink.store.progress.send_modify(|progress| {
             (progress.busy_since, progress.blocked) = (progress.busy_since.or(Some(now())), None);
         });
@@ -245,8 +254,11 @@ impl<'a> Dispatcher<'a> {
         let (store, id) = (&self.sink.store, &delivery.id);
         service_task::finish(store, &delivery.job, attempts, Ending::Confirmed)?;
         self.remove(id);
-        if let Some((_, after)) = &delivery.entries {
+        if let Some((before, after)) = &delivery.entries {
             self.sink.remember(after);
+            if !before.live {
+                self.sink.end_creation(&after.key);
+            }
         }
         // A failed task holds old data, so it must not be retried after this.
         let related = self

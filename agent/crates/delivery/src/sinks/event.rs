@@ -59,10 +59,10 @@ pub(super) struct Entry {
     pub(super) time: u64,
     /// The receiver has the row.
     pub(super) live: bool,
-    /// The row's creation was sent and not confirmed, so the receiver may have it although `live` is false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    unconfirmed: bool,
-    retained: Fields,
+    pub(super) retained: Fields,
+    /// The retained fields of a creation that was sent and not confirmed. They have a record of their own.
+    #[serde(skip)]
+    pub(super) unconfirmed: Option<Fields>,
     /// A hash of each field, sorted.
     hashes: Vec<u32>,
 }
@@ -117,7 +117,6 @@ impl Transition {
         let Self { before, after, .. } = self;
         let mut entry = after.clone();
         entry.revision.clear();
-        entry.unconfirmed = before.unconfirmed;
         entry
             .hashes
             .retain(|hash| before.hashes.binary_search(hash).is_ok());
@@ -126,19 +125,6 @@ impl Transition {
             entry.retained.clone_from(&before.retained);
         }
         entry
-    }
-
-    /// If the event creates a row, notes that in `before` and returns it.
-    pub(super) fn begin_creation(&mut self) -> Option<&Entry> {
-        let (before, after) = (&mut self.before, &self.after);
-        // An event with an error is never sent.
-        if before.live || !after.live || self.event.error.is_some() {
-            return None;
-        }
-        before.key.clone_from(&after.key);
-        before.locator.clone_from(&after.locator);
-        before.unconfirmed = true;
-        Some(before)
     }
 
     /// Gives the event a new task id, so that a receiver does not discard it as a repeat.
@@ -159,7 +145,7 @@ impl Transition {
 impl Sink {
     /// Whether the filter hides this key from the receiver.
     pub(super) fn excludes(&self, change: &Transition) -> bool {
-        let may_be_known = change.before.live || change.before.unconfirmed;
+        let may_be_known = change.before.live || change.before.unconfirmed.is_some();
         self.settings.mapping.filter.is_some() && !may_be_known && !change.after.live
     }
 
@@ -171,15 +157,13 @@ impl Sink {
         };
         let key_fields = project(mapping, change.key_fields);
         let (live, data) = visible.unwrap_or_else(|| {
-            (
-                false,
-                before
-                    .retained
-                    .clone()
-                    .into_iter()
-                    .chain(key_fields.clone())
-                    .collect(),
-            )
+            let mut data = before
+                .unconfirmed
+                .as_ref()
+                .unwrap_or(&before.retained)
+                .clone();
+            data.extend(key_fields.clone());
+            (false, data)
         });
 
         let (mut hashes, mut changes, mut retained) = (Vec::new(), Fields::new(), Fields::new());
@@ -243,8 +227,8 @@ impl Sink {
             version: change.version,
             time: change.time,
             live,
-            unconfirmed: false,
             retained,
+            unconfirmed: None,
             hashes,
         };
         Transition {

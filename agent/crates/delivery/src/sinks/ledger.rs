@@ -11,7 +11,10 @@ const KEY_BYTES_MAX: usize = 200;
 impl Sink {
     /// What delivering this change would do.
     pub(super) fn plan(&self, change: Change) -> Result<Transition> {
-        let before = self.entry(&change.key)?.unwrap_or_default();
+        let mut before = self.entry(&change.key)?.unwrap_or_default();
+        if !before.live {
+            before.unconfirmed = self.store.get(LEDGER, &self.creation_id(&change.key))?;
+        }
         Ok(self.transition(change, before))
     }
 
@@ -30,6 +33,16 @@ impl Sink {
             .put_expiring(LEDGER, &self.ledger_id(&entry.key), entry, !entry.live);
     }
 
+    /// Notes that the receiver may have this row from now on, so that a filter does not hide its deletion.
+    pub(super) fn begin_creation(&self, entry: &Entry) {
+        let id = self.creation_id(&entry.key);
+        self.store.put_expiring(LEDGER, &id, &entry.retained, true);
+    }
+
+    pub(super) fn end_creation(&self, key: &str) {
+        self.store.delete(LEDGER, &self.creation_id(key));
+    }
+
     pub(super) fn entries(
         &self,
         after: &mut Option<String>,
@@ -39,6 +52,11 @@ impl Sink {
 
     fn entry(&self, key: &str) -> Result<Option<Entry>> {
         Ok(self.store.get(LEDGER, &self.ledger_id(key))?)
+    }
+
+    /// Apart from the key's entry, which another owner may have confirmed meanwhile.
+    fn creation_id(&self, key: &str) -> String {
+        format!("sent-{}", self.ledger_id(key))
     }
 
     fn ledger_id(&self, key: &str) -> String {

@@ -97,9 +97,8 @@ pub(super) async fn run(sink: Sink, tombstone_age: Duration, stop: oneshot::Rece
         _ = running => false,
         signal = stop => signal.is_ok(),
     };
-    // After a partition, this node may have overwritten what the other side's owner sent or recorded.
-    let end = sink.store.progress.borrow().clone();
-    if hands_over && (end.counts.success > start.counts.success || end.busy_since.is_some()) {
+    // After a partition, this node may have overwritten what the other side's owner sent.
+    if hands_over && sink.store.progress.borrow().counts.success > start.counts.success {
         sink.store.put(
             JOBS,
             &format!("rewind-{}", now()),
@@ -298,9 +297,6 @@ impl Worker<'_> {
                     Purpose::Backfill(nonce) => change.resend(nonce, true),
                     _ if change.is_handled() => continue,
                     _ => {}
-                }
-                if let Some(entry) = change.begin_creation() {
-                    sink.remember(entry);
                 }
                 if let Some(nonce) = remap {
                     change.renew(nonce);

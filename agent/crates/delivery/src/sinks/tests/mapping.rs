@@ -61,7 +61,9 @@ async fn a_creation_in_flight_is_undone_when_the_filter_returns() {
 #[tokio::test]
 async fn a_new_filter_deletes_a_row_whose_creation_was_in_flight() {
     let mut world = World::new().await;
-    world.put("a", json!({ "role": "admin" })).await;
+    world
+        .put("a", json!({ "role": "admin", "status": "new" }))
+        .await;
     let owner = world.start("n1", "");
     let _in_flight = world.expect("created", "a").await;
     owner.stop().await;
@@ -72,7 +74,8 @@ async fn a_new_filter_deletes_a_row_whose_creation_was_in_flight() {
     let _in_flight = world.expect("deleted", "a").await;
     owner.stop().await;
     let _owner = world.start("n1", NO_ADMINS);
-    world.accept("deleted", "a").await;
+    assert_eq!(world.accept("deleted", "a").await["data"]["status"], "new");
+    world.put("a", json!({ "role": "admin" })).await;
     world.assert_idle().await;
 }
 
