@@ -154,6 +154,36 @@ def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):
         receiver.wait_keys([eve["user_id"]])
 
 
+@pytest.mark.engines("mariadb", "postgres")
+@pytest.mark.parametrize("first_pass", [False, True])
+def test_recreating_a_table_deletes_the_rows_of_an_interrupted_pass(cluster, first_pass):
+    node, insert = cluster[0], "INSERT INTO users (username) VALUES ('ann'), ('bob')"
+
+    def lose_one_response(call):
+        receiver.apply([call.json])
+        return 503 if call.json["username"] == "bob" else 200
+
+    with Receiver() as receiver:
+        receiver.script = lose_one_response
+        cluster.configure("sinks.user-service", url=receiver.url, retry_interval="20ms")
+        # Without another table that keeps its rows, the drop would count as a wipe.
+        node.db.sql(PERMISSIONS, "INSERT INTO user_permissions VALUES (1, 'read')")
+        if first_pass:
+            cluster.start(USERS, insert, nodes=1)
+        else:
+            cluster.start(USERS, nodes=1)
+            wait_sink(node, state="active")
+            node.db.sql(insert)
+        receiver.wait_keys(node.db.column("SELECT id FROM users"))
+        wait_sink(node, state="circuit-open", success=1)
+        node.agent.kill()
+        # With another key, the old rows leave no tombstones.
+        node.db.sql("DROP TABLE users", "CREATE TABLE users (username VARCHAR(40) PRIMARY KEY)")
+        receiver.script = lambda call: 200
+        node.start()
+        receiver.wait_keys([])
+
+
 def test_cluster_script_starts_the_services(directory):
     def script(*arguments, code=0):
         return run(SCRIPTS / "cluster", *arguments, "--dir", directory, code=code)

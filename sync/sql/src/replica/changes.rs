@@ -21,6 +21,17 @@ pub struct TableCursor {
     pub(crate) vector: Vector,
 }
 
+impl TableCursor {
+    /// A cursor before every row. Unlike the default cursor, it notices a later rebuild of the table.
+    #[must_use]
+    pub fn rewound(&self) -> Self {
+        Self {
+            vector: Vector::default(),
+            ..self.clone()
+        }
+    }
+}
+
 /// The latest state of one key.
 #[derive(Debug)]
 pub struct RowChange {

@@ -62,6 +62,12 @@ impl Delivery {
             entries: Some((before, after)),
         }
     }
+
+    /// The entry of the row that this delivery creates. An event with an error is never sent.
+    fn creation(&self) -> Option<&Entry> {
+        let (before, after) = self.entries.as_ref()?;
+        (self.event.error.is_none() && !before.live && after.live).then_some(after)
+    }
 }
 
 impl<'a> Dispatcher<'a> {
@@ -206,14 +212,13 @@ impl<'a> Dispatcher<'a> {
         if deliveries.is_empty() {
             return Ok(());
         }
-        // An event with an error is never sent.
-        for delivery in deliveries.iter().filter(|each| each.event.error.is_none()) {
-            if let Some((before, after)) = &delivery.entries
-                && !before.live
-                && after.live
-            {
-                sink.begin_creation(after);
-            }
+        let creations: Vec<_> = deliveries.iter().filter_map(Delivery::creation).collect();
+        for entry in &creations {
+            sink.begin_creation(entry);
+        }
+        if !creations.is_empty() && sink.settings.mapping.filter.is_some() {
+            // Write ahead: after a crash, the filter may exclude the row before it is sent again.
+            sink.store.flush().await?;
         }
         sink.store.progress.send_modify(|progress| {
             (progress.busy_since, progress.blocked) = (progress.busy_since.or(Some(now())), None);

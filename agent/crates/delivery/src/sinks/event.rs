@@ -85,6 +85,14 @@ impl Event {
 }
 
 impl Entry {
+    /// Enough to delete the row.
+    pub(super) fn without_hashes(&self) -> Self {
+        Self {
+            hashes: Vec::new(),
+            ..self.clone()
+        }
+    }
+
     /// The deletion of a key whose tombstone is gone.
     pub(super) fn deletion(&self) -> Change {
         Change {

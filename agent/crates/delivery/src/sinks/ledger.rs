@@ -13,7 +13,7 @@ impl Sink {
     pub(super) fn plan(&self, change: Change) -> Result<Transition> {
         let mut before = self.entry(&change.key)?.unwrap_or_default();
         if !before.live {
-            before.unconfirmed = self.store.get(LEDGER, &self.creation_id(&change.key))?;
+            before.unconfirmed = self.creation(&change.key)?.map(|sent| sent.retained);
         }
         Ok(self.transition(change, before))
     }
@@ -22,7 +22,11 @@ impl Sink {
     /// the key.
     pub(super) async fn plan_key(&self, key: &str, locator: &str) -> Result<Option<Transition>> {
         let change = match self.source.get(locator).await? {
-            None => self.entry(key)?.map(|entry| entry.deletion()),
+            None => {
+                let known = self.entry(key)?.into_iter().chain(self.creation(key)?);
+                let newest = known.max_by_key(|entry| entry.version);
+                newest.map(|entry| entry.deletion())
+            }
             found => found,
         };
         change.map(|change| self.plan(change)).transpose()
@@ -33,25 +37,28 @@ impl Sink {
             .put_expiring(LEDGER, &self.ledger_id(&entry.key), entry, !entry.live);
     }
 
-    /// Notes that the receiver may have this row from now on, so that a filter does not hide its deletion.
+    /// Notes that the receiver may have this row from now on, so that it is deleted there if a filter excludes it or it
+    /// vanishes from the source. The note stays until a delivery of the key is confirmed.
     pub(super) fn begin_creation(&self, entry: &Entry) {
         let id = self.creation_id(&entry.key);
-        self.store.put_expiring(LEDGER, &id, &entry.retained, true);
+        self.store.put(LEDGER, &id, &entry.without_hashes());
     }
 
     pub(super) fn end_creation(&self, key: &str) {
         self.store.delete(LEDGER, &self.creation_id(key));
     }
 
-    pub(super) fn entries(
-        &self,
-        after: &mut Option<String>,
-    ) -> Result<Option<Vec<(String, Entry)>>> {
-        Ok(self.store.page(LEDGER, &self.ledger_id(""), after)?)
+    /// The id prefixes of the ledger's entries and of the unconfirmed creations.
+    pub(super) fn ledger_prefixes(&self) -> [String; 2] {
+        [self.ledger_id(""), self.creation_id("")]
     }
 
     fn entry(&self, key: &str) -> Result<Option<Entry>> {
         Ok(self.store.get(LEDGER, &self.ledger_id(key))?)
+    }
+
+    fn creation(&self, key: &str) -> Result<Option<Entry>> {
+        Ok(self.store.get(LEDGER, &self.creation_id(key))?)
     }
 
     /// Apart from the key's entry, which another owner may have confirmed meanwhile.

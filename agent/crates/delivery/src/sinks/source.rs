@@ -123,6 +123,14 @@ impl Source {
         })
     }
 
+    /// The cursor from which to repeat a first pass, so that a rebuild in between is noticed.
+    pub(super) fn rewound(&self, pass: &Pass) -> Value {
+        match (&self.reader, TableCursor::deserialize(&pass.cursor)) {
+            (Reader::Table(_), Ok(cursor)) => json!(cursor.rewound()),
+            _ => Value::Null,
+        }
+    }
+
     pub(super) async fn page(&self, pass: &mut Pass) -> Result<Option<Vec<Change>>> {
         tokio::task::yield_now().await;
         Ok(match &mut pass.pages {

@@ -14,8 +14,9 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::dispatch::{Delivery, Dispatcher};
+use super::event::Entry;
 use super::source::{DELETED, Pass};
-use super::store::{JOBS, Job, Progress, REMAP, Work};
+use super::store::{JOBS, Job, LEDGER, Progress, REMAP, Work};
 use super::{Result, Sink, digest, micros, now};
 
 /// Deliveries made within about this interval before a crash are repeated.
@@ -70,7 +71,7 @@ pub(super) async fn run(sink: Sink, tombstone_age: Duration, stop: oneshot::Rece
         cursor: start.cursor.clone(),
         purpose: match start.cursor_time {
             0 if !sink.settings.backfill => Purpose::Skip,
-            _ if start.cursor.is_null() => Purpose::Deliver,
+            0 => Purpose::Deliver,
             _ => Purpose::TakeOver,
         },
         next_pass: 0,
@@ -246,12 +247,18 @@ impl Worker<'_> {
             // If this pass is interrupted, later changes must not count as existing rows.
             (self.cursor, self.purpose) = (pass.cursor.clone(), Purpose::Deliver);
             save(&self.cursor);
+        } else if self.cursor.is_null() {
+            self.cursor = sink.source.rewound(&pass);
+            let progress = &sink.store.progress;
+            progress.send_modify(|progress| progress.cursor.clone_from(&self.cursor));
         }
         let found = self.scan(&mut pass, purpose).await?;
         let expired = std::mem::take(&mut self.backlog.lock().expired);
         let was_behind = now().saturating_sub(since) > micros(LAG_SAFE.min(self.tombstone_age / 2));
         if pass.rebuilt || was_behind || expired.len() >= EXPIRED_MAX {
-            self.sweep(pass.rebuilt).await?;
+            for prefix in sink.ledger_prefixes() {
+                self.sweep(&prefix, pass.rebuilt).await?;
+            }
         }
         let mut deliveries = Vec::new();
         for key in expired {
@@ -318,11 +325,11 @@ impl Worker<'_> {
         Ok(found)
     }
 
-    /// Sends the deletion of every key that the receiver has and the source lacks.
-    async fn sweep(&mut self, rebuilt: bool) -> Result<()> {
+    /// Sends the deletion of every key in this part of the ledger that the receiver may have and the source lacks.
+    async fn sweep(&mut self, prefix: &str, rebuilt: bool) -> Result<()> {
         let (sink, mut after) = (self.sink, None);
         sink.store.flush().await?;
-        while let Some(page) = sink.entries(&mut after)? {
+        while let Some(page) = sink.store.page::<Entry>(LEDGER, prefix, &mut after)? {
             let mut deliveries = Vec::new();
             for (_, entry) in page {
                 // A recent row without a tombstone was not deleted: it has yet to reach this node.
@@ -335,7 +342,7 @@ impl Worker<'_> {
                     None => is_old.then(|| entry.deletion()),
                     Some(change) => Some(change).filter(|change| change.version[1] == DELETED),
                 };
-                let change = deletion.map(|deletion| sink.transition(deletion, entry));
+                let change = deletion.map(|deletion| sink.plan(deletion)).transpose()?;
                 deliveries.extend(
                     change
                         .filter(|change| !change.is_handled() && !change.is_stale())
