@@ -23,6 +23,8 @@ const JOBS_PER_ROUND: usize = 100;
 /// The backoff for retrying a dead letter with a transient cause.
 const REDELIVERY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(2), Duration::from_secs(3600));
+/// How often a job checks whether its row has reached this node.
+const PREMATURE_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(super) struct Delivery {
     event: Event,
@@ -32,6 +34,14 @@ pub(super) struct Delivery {
     job: Job,
     /// The ledger entries before and after a change.
     entries: Option<(Entry, Entry)>,
+}
+
+/// What a due job turns out to be.
+enum Loaded {
+    Ready(Box<Delivery>),
+    Obsolete,
+    /// The job must wait for its row, because the cursor has already passed it.
+    Premature,
 }
 
 pub(super) struct Dispatcher<'a> {
@@ -63,10 +73,10 @@ impl Delivery {
         }
     }
 
-    /// The entry of the row that this delivery creates. An event with an error is never sent.
+    /// The entry of the row that this delivery creates.
     fn creation(&self) -> Option<&Entry> {
         let (before, after) = self.entries.as_ref()?;
-        (self.event.error.is_none() && !before.live && after.live).then_some(after)
+        (!before.live && after.live).then_some(after)
     }
 }
 
@@ -146,8 +156,12 @@ impl<'a> Dispatcher<'a> {
         let mut deliveries = Vec::new();
         for (id, job) in due {
             match self.load(id.clone(), job).await? {
-                Some(delivery) => deliveries.push(delivery),
-                None => self.remove(&id),
+                Loaded::Ready(delivery) => deliveries.push(*delivery),
+                Loaded::Obsolete => self.remove(&id),
+                Loaded::Premature => {
+                    let due = Some(now + micros(PREMATURE_BACKOFF));
+                    self.jobs.entry(id).and_modify(|job| job.due = due);
+                }
             }
         }
         self.dispatch(deliveries).await
@@ -171,15 +185,18 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// A job holds no row, so a retry sends the current state and cannot overwrite newer data.
-    async fn load(&self, id: String, job: Job) -> Result<Option<Delivery>> {
+    async fn load(&self, id: String, job: Job) -> Result<Loaded> {
         let sink = self.sink;
-        Ok(match job.work.clone() {
+        let delivery = match job.work.clone() {
             Work::Key {
                 key,
                 locator,
                 repair,
             } => {
                 let change = sink.plan_key(&key, &locator).await?;
+                if repair.is_none() && change.as_ref().is_some_and(Transition::is_premature) {
+                    return Ok(Loaded::Premature);
+                }
                 change
                     .filter(|change| {
                         repair.is_some() || !(change.is_stale() || sink.excludes(change))
@@ -203,7 +220,8 @@ impl<'a> Dispatcher<'a> {
                 entries: None,
             }),
             Work::Rewind(_) | Work::Remap(_) | Work::Backfill(_) => None,
-        })
+        };
+        Ok(delivery.map_or(Loaded::Obsolete, |delivery| Loaded::Ready(delivery.into())))
     }
 
     async fn dispatch(&mut self, deliveries: Vec<Delivery>) -> Result<()> {
@@ -211,14 +229,6 @@ impl<'a> Dispatcher<'a> {
         sink.store.flush_if_full().await?;
         if deliveries.is_empty() {
             return Ok(());
-        }
-        let creations: Vec<_> = deliveries.iter().filter_map(Delivery::creation).collect();
-        for entry in &creations {
-            sink.begin_creation(entry);
-        }
-        if !creations.is_empty() && sink.settings.mapping.filter.is_some() {
-            // Write ahead: after a crash, the filter may exclude the row before it is sent again.
-            sink.store.flush().await?;
         }
         sink.store.progress.send_modify(|progress| {
             (progress.busy_since, progress.blocked) = (progress.busy_since.or(Some(now())), None);
@@ -259,11 +269,9 @@ impl<'a> Dispatcher<'a> {
         let (store, id) = (&self.sink.store, &delivery.id);
         service_task::finish(store, &delivery.job, attempts, Ending::Confirmed)?;
         self.remove(id);
-        if let Some((before, after)) = &delivery.entries {
+        if let Some((_, after)) = &delivery.entries {
             self.sink.remember(after);
-            if !before.live {
-                self.sink.end_creation(&after.key);
-            }
+            self.sink.end_creation(&after.key);
         }
         // A failed task holds old data, so it must not be retried after this.
         let related = self
@@ -320,6 +328,10 @@ impl<'a> Dispatcher<'a> {
         store.put(JOBS, id, &job);
         self.jobs.insert(id.clone(), job);
         if let Some((mut entry, after)) = delivery.entries.clone() {
+            // A retry of this deletion may have only the entry to take its version from.
+            if !entry.live && !after.live {
+                entry.version = after.version;
+            }
             (entry.key, entry.locator, entry.revision) = (after.key, after.locator, after.revision);
             self.sink.remember(&entry);
         }
@@ -338,6 +350,11 @@ async fn transmit<'a>(
     } else {
         sink.renderer.single(events[0])
     };
+    if request.is_ok() {
+        for entry in group.iter().filter_map(|delivery| delivery.creation()) {
+            sink.begin_creation(entry);
+        }
+    }
     let outcome = match request {
         Ok(request) if group[0].job.letter.is_some() => sink.target.deliver_once(&request).await,
         Ok(request) => sink.target.deliver(&request).await,

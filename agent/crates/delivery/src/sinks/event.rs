@@ -60,9 +60,9 @@ pub(super) struct Entry {
     /// The receiver has the row.
     pub(super) live: bool,
     pub(super) retained: Fields,
-    /// The retained fields of a creation that was sent and not confirmed. They have a record of their own.
+    /// A creation that was sent and not confirmed. It has a record of its own.
     #[serde(skip)]
-    pub(super) unconfirmed: Option<Fields>,
+    pub(super) unconfirmed: Option<Box<Entry>>,
     /// A hash of each field, sorted.
     hashes: Vec<u32>,
 }
@@ -116,7 +116,18 @@ impl Transition {
 
     /// Whether a newer state has been delivered, which this node has yet to receive.
     pub(super) fn is_stale(&self) -> bool {
-        self.before.live && self.before.version > self.after.version
+        (self.before.live && self.before.version > self.after.version) || self.is_premature()
+    }
+
+    /// Whether this would delete an unconfirmed creation that is newer than what this node has.
+    pub(super) fn is_premature(&self) -> bool {
+        let sent = self.before.unconfirmed.as_ref();
+        !self.after.live && sent.is_some_and(|sent| sent.version > self.after.version)
+    }
+
+    /// Whether the receiver may have the row.
+    pub(super) fn may_be_known(&self) -> bool {
+        self.before.live || self.before.unconfirmed.is_some()
     }
 
     /// A ledger entry for a receiver that may have either state. It matches no revision, so the key is sent again
@@ -153,8 +164,7 @@ impl Transition {
 impl Sink {
     /// Whether the filter hides this key from the receiver.
     pub(super) fn excludes(&self, change: &Transition) -> bool {
-        let may_be_known = change.before.live || change.before.unconfirmed.is_some();
-        self.settings.mapping.filter.is_some() && !may_be_known && !change.after.live
+        self.settings.mapping.filter.is_some() && !change.may_be_known() && !change.after.live
     }
 
     pub(super) fn transition(&self, change: Change, before: Entry) -> Transition {
@@ -165,11 +175,8 @@ impl Sink {
         };
         let key_fields = project(mapping, change.key_fields);
         let (live, data) = visible.unwrap_or_else(|| {
-            let mut data = before
-                .unconfirmed
-                .as_ref()
-                .unwrap_or(&before.retained)
-                .clone();
+            let last_sent = before.unconfirmed.as_deref().unwrap_or(&before);
+            let mut data = last_sent.retained.clone();
             data.extend(key_fields.clone());
             (false, data)
         });

@@ -13,7 +13,7 @@ impl Sink {
     pub(super) fn plan(&self, change: Change) -> Result<Transition> {
         let mut before = self.entry(&change.key)?.unwrap_or_default();
         if !before.live {
-            before.unconfirmed = self.creation(&change.key)?.map(|sent| sent.retained);
+            before.unconfirmed = self.store.get(LEDGER, &self.creation_id(&change.key))?;
         }
         Ok(self.transition(change, before))
     }
@@ -22,11 +22,7 @@ impl Sink {
     /// the key.
     pub(super) async fn plan_key(&self, key: &str, locator: &str) -> Result<Option<Transition>> {
         let change = match self.source.get(locator).await? {
-            None => {
-                let known = self.entry(key)?.into_iter().chain(self.creation(key)?);
-                let newest = known.max_by_key(|entry| entry.version);
-                newest.map(|entry| entry.deletion())
-            }
+            None => self.entry(key)?.map(|entry| entry.deletion()),
             found => found,
         };
         change.map(|change| self.plan(change)).transpose()
@@ -55,10 +51,6 @@ impl Sink {
 
     fn entry(&self, key: &str) -> Result<Option<Entry>> {
         Ok(self.store.get(LEDGER, &self.ledger_id(key))?)
-    }
-
-    fn creation(&self, key: &str) -> Result<Option<Entry>> {
-        Ok(self.store.get(LEDGER, &self.creation_id(key))?)
     }
 
     /// Apart from the key's entry, which another owner may have confirmed meanwhile.

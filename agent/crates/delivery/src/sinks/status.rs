@@ -62,7 +62,7 @@ impl Sinks {
             _ if owner.as_ref() != Some(&progress.node) => SinkState::Starting,
             1..FAILURE_THRESHOLD if progress.busy_since.is_some() => SinkState::Retrying,
             FAILURE_THRESHOLD.. if progress.busy_since.is_some() => SinkState::CircuitOpen,
-            _ if progress.cursor_time == 0 && progress.busy_since.is_none() => SinkState::Starting,
+            _ if progress.cursor.is_null() && progress.busy_since.is_none() => SinkState::Starting,
             _ => SinkState::Active,
         };
         Ok(SinkStatus {

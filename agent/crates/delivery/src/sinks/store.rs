@@ -54,6 +54,8 @@ const PAGE: usize = 500;
 pub(super) struct Progress {
     pub(super) node: String,
     pub(super) cursor: Value,
+    /// While `cursor` is null: the cursor from which to repeat an interrupted first pass.
+    pub(super) first_pass: Value,
     /// When the cursor was current, and the settings that it is valid for.
     pub(super) cursor_time: u64,
     pub(super) source: String,

@@ -68,10 +68,13 @@ pub(super) async fn run(sink: Sink, tombstone_age: Duration, stop: oneshot::Rece
         sink: &sink,
         dispatcher: Dispatcher::new(&sink),
         backlog: &backlog,
-        cursor: start.cursor.clone(),
+        cursor: match &start.cursor {
+            Value::Null => start.first_pass.clone(),
+            cursor => cursor.clone(),
+        },
         purpose: match start.cursor_time {
             0 if !sink.settings.backfill => Purpose::Skip,
-            0 => Purpose::Deliver,
+            _ if start.cursor.is_null() => Purpose::Deliver,
             _ => Purpose::TakeOver,
         },
         next_pass: 0,
@@ -121,6 +124,7 @@ impl Sink {
         );
         if saved.source != source {
             (saved.cursor, saved.cursor_time) = (Value::Null, 0);
+            saved.first_pass = Value::Null;
             // These name rows of the former source.
             for (id, job) in self.store.jobs()? {
                 if matches!(job.work, Work::Key { .. } | Work::Rewind(_)) {
@@ -250,7 +254,7 @@ impl Worker<'_> {
         } else if self.cursor.is_null() {
             self.cursor = sink.source.rewound(&pass);
             let progress = &sink.store.progress;
-            progress.send_modify(|progress| progress.cursor.clone_from(&self.cursor));
+            progress.send_modify(|progress| progress.first_pass.clone_from(&self.cursor));
         }
         let found = self.scan(&mut pass, purpose).await?;
         let expired = std::mem::take(&mut self.backlog.lock().expired);
@@ -265,7 +269,7 @@ impl Worker<'_> {
             let change = sink.plan_key(&key, &key).await?;
             deliveries.extend(
                 change
-                    .filter(|change| change.before.live && !change.is_handled())
+                    .filter(|change| change.may_be_known() && !change.is_handled())
                     .map(|change| Delivery::of_change(sink, change)),
             );
         }
@@ -290,14 +294,15 @@ impl Worker<'_> {
             found |= !page.is_empty();
             for change in page {
                 let mut change = sink.plan(change)?;
-                let may_be_known =
+                let may_be_unrecorded =
                     purpose == Purpose::TakeOver && change.after.version[1] == DELETED;
-                if (sink.excludes(&change) && !may_be_known) || (change.is_stale() && !may_regress)
+                if (sink.excludes(&change) && !may_be_unrecorded)
+                    || (change.is_stale() && !may_regress)
                 {
                     continue;
                 }
                 match purpose {
-                    Purpose::Skip => {
+                    Purpose::Skip if !change.may_be_known() => {
                         sink.remember(&change.after);
                         continue;
                     }

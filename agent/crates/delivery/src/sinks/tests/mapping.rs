@@ -93,20 +93,6 @@ async fn a_row_in_flight_is_deleted_when_it_no_longer_passes_the_filter() {
 }
 
 #[tokio::test]
-async fn a_row_in_flight_is_deleted_when_it_stops_passing_the_filter_after_a_crash() {
-    let mut world = World::new().await;
-    world.put("a", json!({ "role": "user" })).await;
-    let owner = world.start("n1", NO_ADMINS);
-    let _in_flight = world.expect("created", "a").await;
-    owner.worker.abort();
-    assert!(owner.worker.await.unwrap_err().is_cancelled());
-    world.put("a", json!({ "role": "admin" })).await;
-
-    let _owner = world.start("n1", NO_ADMINS);
-    world.accept("deleted", "a").await;
-}
-
-#[tokio::test]
 async fn reverting_the_mapping_during_the_first_pass_repeats_no_task_id() {
     let mut world = World::new().await;
     world.put("a", json!({ "role": "admin" })).await;

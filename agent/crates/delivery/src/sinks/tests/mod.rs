@@ -6,6 +6,7 @@ mod dead_letters;
 mod handover;
 mod mapping;
 mod ordering;
+mod unconfirmed;
 
 use std::sync::Arc;
 use std::time::Duration;
