@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use basic_tests::harness::http::Client;
 use serde_json::{Value, json};
 
 use crate::syncs::kill_at;
-use crate::world::{World, small_disk, sync_faults};
+use crate::world::{LIMIT, World, small_disk, sync_faults};
 
 /// Enough documents that an empty node installs a snapshot, in a dozen transactions or more.
 const DOCUMENTS: u64 = 200 * BATCH;
@@ -78,7 +79,9 @@ async fn has_it_all(world: &World) -> u64 {
     let taken_in = ended.await;
     world.wait_converged(&[1, 2]).await;
     let url = format!("{}/v1/sync/verify?deep=true", world.api(2));
-    let report = world.client.post_json(&url, &json!({})).await.unwrap();
+    // It reads every document, which takes seconds.
+    let client = Client::with_timeout(LIMIT);
+    let report = client.post_json(&url, &json!({})).await.unwrap();
     let report = report.json();
     assert_eq!(report["differing"], 0, "{report}");
     let nodes = report["nodes"].as_array().unwrap().iter();
