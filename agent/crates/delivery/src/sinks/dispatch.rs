@@ -25,6 +25,8 @@ const REDELIVERY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(2), Duration::from_secs(3600));
 /// How often a job checks whether its row has reached this node.
 const PREMATURE_BACKOFF: Duration = Duration::from_secs(1);
+const PREMATURE_CAUSE: &str =
+    "the sink's owner lacks the state that was sent, and waits up to a day for it";
 
 pub(super) struct Delivery {
     event: Event,
@@ -158,13 +160,24 @@ impl<'a> Dispatcher<'a> {
             match self.load(id.clone(), job).await? {
                 Loaded::Ready(delivery) => deliveries.push(*delivery),
                 Loaded::Obsolete => self.remove(&id),
-                Loaded::Premature => {
-                    let due = Some(now + micros(PREMATURE_BACKOFF));
-                    self.jobs.entry(id).and_modify(|job| job.due = due);
-                }
+                Loaded::Premature => self.postpone(&id),
             }
         }
         self.dispatch(deliveries).await
+    }
+
+    /// Only the cause is stored, once. The new due time stays in memory.
+    fn postpone(&mut self, id: &str) {
+        let Some(job) = self.jobs.get_mut(id) else {
+            return;
+        };
+        job.due = Some(now() + micros(PREMATURE_BACKOFF));
+        if let Some(letter) = &mut job.letter
+            && letter.error != PREMATURE_CAUSE
+        {
+            PREMATURE_CAUSE.clone_into(&mut letter.error);
+            self.sink.store.put(JOBS, id, job);
+        }
     }
 
     pub(super) fn check_capacity(&mut self) -> Result<()> {

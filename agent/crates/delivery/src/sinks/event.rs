@@ -1,17 +1,21 @@
 //! Turns a change and its key's ledger entry into an event: filter, secrets, field and role maps. No IO.
 
+use std::time::Duration;
+
 use basic_agent_config::sink::SinkMapping;
 use basic_agent_control::spans;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::source::{Change, DELETED};
-use super::{Fields, Sink, digest, now, rfc3339};
+use super::{Fields, Sink, digest, micros, now, rfc3339};
 use crate::sync_tasks::timestamp;
 
 /// Bounds on a ledger entry: the size of a retained value, and the number of field hashes.
 const RETAINED_BYTES_MAX: usize = 1024;
 const HASHES_MAX: usize = 1000;
+/// A row that has not reached this node after this long counts as lost.
+const LAG_MAX: Duration = Duration::from_secs(86_400);
 
 /// The event sent to a receiver. The serialized fields are the template variables.
 #[derive(Default, Serialize)]
@@ -122,7 +126,8 @@ impl Transition {
     /// Whether this would delete an unconfirmed creation that is newer than what this node has.
     pub(super) fn is_premature(&self) -> bool {
         let sent = self.before.unconfirmed.as_ref();
-        !self.after.live && sent.is_some_and(|sent| sent.version > self.after.version)
+        let awaited = sent.filter(|sent| now().saturating_sub(sent.time) < micros(LAG_MAX));
+        !self.after.live && awaited.is_some_and(|sent| sent.version > self.after.version)
     }
 
     /// Whether the receiver may have the row.

@@ -270,6 +270,7 @@ impl Worker<'_> {
             deliveries.extend(
                 change
                     .filter(|change| change.may_be_known() && !change.is_handled())
+                    .filter(|change| !change.is_premature())
                     .map(|change| Delivery::of_change(sink, change)),
             );
         }
@@ -299,6 +300,9 @@ impl Worker<'_> {
                 if (sink.excludes(&change) && !may_be_unrecorded)
                     || (change.is_stale() && !may_regress)
                 {
+                    continue;
+                }
+                if change.is_premature() && !pass.rebuilt {
                     continue;
                 }
                 match purpose {

@@ -1,5 +1,6 @@
 //! Creations that were sent, and that the receiver has not confirmed.
 
+use super::super::micros;
 use super::super::store::LEDGER;
 use super::*;
 
@@ -56,35 +57,51 @@ async fn a_delivery_after_a_remap_removes_the_record() {
     world.wait("the record is removed", is_removed).await;
 }
 
-#[tokio::test]
-async fn an_owner_that_lacks_the_sent_version_keeps_the_job_and_deletes_nothing() {
+/// Leaves a dead letter, due now, for a creation of the admin `a` that is newer than the replica's
+/// state. The row was written at `time`.
+async fn with_lagging_replica(time: u64) -> World {
     let mut world = World::new().await;
-    interrupt_creation(&mut world, "").await;
-    // The former owner had a newer state of `a`, and left a job for it.
+    world.put("a", json!({ "role": "admin" })).await;
+    let owner = world.start("n1", "");
+    world.expect("created", "a").await.respond(302);
+    let has_cursor = |store: &Store| store.load_progress("n1").unwrap().cursor_time > 0;
+    world
+        .wait("the cursor has passed the row", has_cursor)
+        .await;
+    owner.stop().await;
+
     let store = world.store();
     let (id, mut sent) = creations(&store).remove(0);
     sent["version"][1] = json!(1);
+    sent["time"] = json!(time);
     store.put(LEDGER, &id, &sent);
-    let job = Job::new(Work::Key {
-        key: "a".to_owned(),
-        locator: "a".to_owned(),
-        repair: None,
-    });
-    store.put(JOBS, &Job::subject("user", "a"), &job);
+    let (id, mut job) = store.jobs().unwrap().pop_first().unwrap();
+    job.due = Some(0);
+    store.put(JOBS, &id, &job);
     store.flush().await.unwrap();
+    world
+}
 
+#[tokio::test]
+async fn a_lagging_owner_keeps_the_dead_letter_and_deletes_nothing_even_in_a_backfill() {
+    let mut world = with_lagging_replica(now()).await;
+    world.backfill().await;
     let _owner = world.start("n2", NO_ADMINS);
-    world.assert_idle().await;
-    let is_kept = |store: &Store| {
-        store
-            .jobs()
-            .unwrap()
-            .into_keys()
-            .eq([Job::subject("user", "a")])
+    let is_waiting = |store: &Store| {
+        let jobs: Vec<_> = store.jobs().unwrap().into_values().collect();
+        matches!(&jobs[..], [Job { letter: Some(letter), .. }] if letter.error.contains("waits"))
     };
-    world.wait("only the key's job is left", is_kept).await;
+    world.wait("only the letter is left", is_waiting).await;
     world.put("a", json!({ "role": "user" })).await;
     world.accept("created", "a").await;
+    world.wait_no_jobs().await;
+}
+
+#[tokio::test]
+async fn a_state_that_has_not_arrived_after_a_day_is_deleted() {
+    let mut world = with_lagging_replica(now() - micros(Duration::from_secs(86_401))).await;
+    let _owner = world.start("n2", NO_ADMINS);
+    world.accept("deleted", "a").await;
     world.wait_no_jobs().await;
 }
 
