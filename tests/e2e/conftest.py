@@ -9,32 +9,16 @@ from pathlib import Path
 
 import pytest
 
-pytest.register_assert_rewrite(
-    "applications",
-    "authority",
-    "caches",
-    "dashboard",
-    "differential",
-    "django_app",
-    "engines",
-    "history",
-    "hosts",
-    "managed",
-    "nodes",
-    "recipes",
-    "shops",
-    "stores",
-    "support",
-)
+pytest.register_assert_rewrite("apps", "harness")
 
-import engines  # noqa: E402
-from authority import Authority  # noqa: E402
-from hosts import Hosts  # noqa: E402
-from machines import Machine  # noqa: E402
-from managed import ManagedHosts  # noqa: E402
-from namespaces import Namespace  # noqa: E402
-from nodes import AGENT, Cluster  # noqa: E402
-from support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
+from harness import engines  # noqa: E402
+from harness.hosts import Hosts  # noqa: E402
+from harness.machines import Machine  # noqa: E402
+from harness.managed import ManagedHosts  # noqa: E402
+from harness.namespaces import Namespace  # noqa: E402
+from harness.nodes import AGENT, Cluster  # noqa: E402
+from harness.servers.authority import Authority  # noqa: E402
+from harness.support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 
 ENGINES = os.environ["DATABASE_ENGINES"].split(",")
 TIME_ZONES = ("+00:00", "+08:00", "-03:30")

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// agents returns clients for two nodes of the cluster that tests/e2e/test_services.py starts.
+// agents returns clients for two nodes of the cluster that tests/e2e/delivery/test_services.py starts.
 func agents(t *testing.T) (*Client, *Client) {
 	urls := strings.Fields(os.Getenv("AGENT_URLS"))
 	if len(urls) < 2 {

@@ -1,0 +1,97 @@
+"""Continuous backup, and the restore to a time. See also soak_backup.py and soak_continuous.py."""
+
+import shutil
+import tempfile
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from harness.nodes import ITEMS
+from harness.support import wait
+from harness.writer_app import WriterHost, writer_hosts
+
+
+@pytest.fixture
+def primary(engine, directory, request):
+    if engine == "sqlite":
+        with writer_hosts(directory) as hosts:
+            yield hosts
+    else:
+        yield request.getfixturevalue("managed")
+
+
+def restorable_moment(node):
+    """Returns a second after this call, once it can be restored."""
+    moment = datetime.fromtimestamp(int(time.time()) + 3, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+    def first_stored():
+        span = node.get("/v1/backups").json()["restorable"][-1]
+        return span["until"] >= moment and max(moment, span["from"])
+
+    return wait(first_stored)
+
+
+def write(host, statement):
+    (host.each if isinstance(host, WriterHost) else host.db.sql)(statement)
+
+
+def restored(host, moment):
+    """The text of the database's dump or file at that time."""
+    with tempfile.TemporaryDirectory(dir=host.config.parent) as target:
+        host.cli("restore --at", moment, "--to", target)
+        return next(Path(target).glob("database.*")).read_bytes().decode(errors="replace")
+
+
+def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):
+    store, target = directory / "backups", directory / "then"
+    primary.configure("backup", dir=str(store), continuous=True)
+    uploads = {host: host.config.with_name("uploads") for host in primary}
+    for host, path in uploads.items():
+        path.mkdir()
+        host.settings["app"]["directories"] = {"uploads": str(path)}
+    primary.start(*ITEMS)
+
+    def change(host, statement, text):
+        write(host, statement)
+        (uploads[host] / "note").write_text(text)
+        return restorable_moment(host)
+
+    old = primary.roles()[0]
+    restorable_moment(old)
+    first = change(old, "INSERT INTO items (name, amount) VALUES ('plum', 3)", "first")
+    old.kill()
+    new = primary.roles()[0]
+    restorable_moment(new)
+    second = change(new, "INSERT INTO items (name, amount) VALUES ('quince', 4)", "second")
+    (uploads[new] / "newer").write_text("newer")
+    change(new, "DROP TABLE items", "wrong")
+    assert "newest restorable moment" in new.cli("status", code=None)
+    assert "restore --at: any second from" in new.cli("backup list")
+
+    new.cli("restore --at", first, "--to", target)
+    dump = next(target.glob("database.*")).read_bytes()
+    assert b"plum" in dump and b"quince" not in dump
+    assert (target / "directories/uploads/note").read_text() == "first"
+
+    assert "--yes" in new.cli("restore --at", second, code=1)
+    assert "zone" in new.cli("restore --yes --at", second[:-1], code=2)
+    assert "outside" in new.cli("restore --yes --at 2001-01-01T00:00:00Z", code=1)
+    broken = shutil.copytree(store, directory / "broken")
+    pieces = list(broken.glob("continuous/log/*/0000000001-*"))
+    for piece in pieces:
+        piece.write_bytes(piece.read_bytes()[:-1])
+    assert "is corrupt" in new.cli("restore --yes --at", second, broken, code=1)
+    for piece in pieces:
+        piece.unlink()
+    assert "is missing" in new.cli("restore --yes --at", second, broken, code=1)
+    assert (uploads[new] / "note").read_text() == "wrong"
+
+    new.cli("restore --yes --at", second)
+    query = "SELECT name FROM items ORDER BY name"
+    rows = new.db.sql(query)
+    assert [name for (name,) in rows] == ["apple", "pear", "plum", "quince"]
+    for host in primary.without(old):
+        wait(lambda at: (uploads[at] / "note").read_text() == "second", host)
+        wait(lambda at: not (uploads[at] / "newer").exists(), host)

@@ -1,0 +1,147 @@
+"""What a restore of the primary topology keeps, and what `status` says about the data's safety."""
+
+import re
+from contextlib import closing
+from itertools import count
+
+import pytest
+
+from harness.engines import SERVERS
+from harness.managed import ERRORS, dump
+from harness.nodes import ITEMS
+from harness.support import repeating, wait
+
+POSTGRES = [
+    "CREATE ROLE readers",
+    """CREATE ROLE "it's; ""me" LOGIN BYPASSRLS CONNECTION LIMIT 3 PASSWORD 'p' IN ROLE readers""",
+    "CREATE ROLE former LOGIN PASSWORD 'p' VALID UNTIL '2020-01-01'",
+    "ALTER ROLE former SET search_path = store, 'a b'",
+    "ALTER ROLE former IN DATABASE app SET work_mem = '7MB'",
+    "ALTER DATABASE app OWNER TO readers",
+    "ALTER DATABASE app SET timezone = 'Asia/Tokyo'",
+    "REVOKE CONNECT ON DATABASE app FROM PUBLIC",
+    "COMMENT ON DATABASE app IS 'a;\n\\connect b'",
+    "GRANT SELECT ON items TO readers",
+]
+MYSQL = [
+    "CREATE ROLE readers",
+    "GRANT SELECT (name) ON app.items TO readers",
+    "CREATE USER `it's; me`@'%' IDENTIFIED BY 'p' WITH MAX_USER_CONNECTIONS 3 ACCOUNT LOCK",
+    "GRANT readers TO `it's; me`@'%'",
+    "CREATE USER former@'%' IDENTIFIED BY 'p' PASSWORD EXPIRE",
+    "GRANT SELECT, INSERT ON app.items TO former@'%'",
+    "CREATE DEFINER = former@'%' VIEW names AS SELECT name FROM items",
+]
+# These are in the way when tables are set aside.
+DEPENDENT = [
+    "CREATE TABLE orders (ref INT PRIMARY KEY)",
+    "CREATE TABLE parts (ref INT, FOREIGN KEY (ref) REFERENCES orders (ref))",
+    "CREATE VIEW totals AS SELECT COUNT(*) AS n FROM orders",
+]
+
+
+def definitions(db):
+    if db.engine == "postgres":
+        queries = [
+            """SELECT to_jsonb(r) - 'oid' FROM pg_authid r
+                WHERE oid >= 16384 AND rolname <> 'basic_agent_standby' ORDER BY rolname""",
+            "SELECT roleid::regrole::text, member::regrole::text FROM pg_auth_members ORDER BY 1",
+            "SELECT setrole::regrole::text, setconfig FROM pg_db_role_setting ORDER BY 1, 2",
+            """SELECT datdba::regrole::text, datlocprovider,
+                ARRAY(SELECT unnest(datacl)::text ORDER BY 1),
+                shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = 'app'""",
+            "SELECT 'apple' < 'Banana'",
+        ]
+    else:
+        users = ["`it's; me`@'%'", "former@'%'"]
+        queries = [f"SHOW GRANTS FOR {name}" for name in [*users, "readers"]]
+        queries += [f"SHOW CREATE USER {name}" for name in users]
+    with db.session() as execute:
+        if db.engine == "mysql":
+            execute("SET print_identified_with_as_hex = ON")
+        return [execute(query) for query in queries]
+
+
+@pytest.mark.engines(*SERVERS)
+def test_a_new_cluster_gets_the_accounts_and_the_databases_settings(managed, engine):
+    old, *new = managed
+    with old.by_hand() as db:
+        icu = "TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
+        db.sql(f"CREATE DATABASE app {icu if engine == 'postgres' else ''}", database=None)
+        db.sql(*ITEMS, *(POSTGRES if engine == "postgres" else MYSQL))
+    managed.start(nodes=1)
+    backup, before = managed.directory / "last.backup", (definitions(old.db), dump(old.db))
+    old.cli("backup --output", backup)
+    old.kill()
+    new[0].settings["peer"]["seeds"] = []
+    new[0].create()
+    for number, host in enumerate(new, 1):
+        host.start()
+        managed.wait_redundant(new[:number])
+    said = new[1].cli("restore --all", backup, code=None)
+    assert "accounts created" in said and "not restored" not in said, said
+    managed.wait_dump(before[1], new)
+    for host in new:
+        assert definitions(host.own().db) == before[0]
+
+    # A rollback does not revive a password.
+    change = "PASSWORD 'q'" if engine == "postgres" else "IDENTIFIED BY 'q'"
+    new[0].db.sql(f"ALTER USER former {change}")
+    changed = definitions(new[0].db)
+    said = new[0].cli("restore --as-new --delete-newer", backup, code=None)
+    assert re.search("not restored: the password and privileges of .former", said), said
+    assert definitions(new[0].db) == changed
+
+
+@pytest.mark.engines(*SERVERS)
+def test_each_commit_during_a_rollback_is_in_the_result_or_the_saved_copy(managed, engine):
+    host, backup = managed[0], managed.directory / "noon.backup"
+    trigger = "CREATE TRIGGER noted BEFORE INSERT ON orders FOR EACH ROW SET @noted = 1"
+    managed.start(*DEPENDENT, *([] if engine == "postgres" else [trigger]), nodes=1)
+    host.cli("backup --output", backup)
+    numbers, committed = count(), set()
+
+    def sell():
+        try:
+            with closing(host.db.connect()) as connection:
+                for _ in range(20):
+                    number = next(numbers)
+                    connection.cursor().execute(f"INSERT INTO orders VALUES ({number})")
+                    committed.add(number)
+        except ERRORS:
+            return False
+
+    with repeating(sell, sell) as progress:
+        progress()
+        assert host.cli("restore", backup).startswith("THE DATABASE WAS NOT RESTORED")
+        host.cli("restore --as-new --delete-newer", backup)
+        progress()
+    result = set(host.db.column("SELECT ref FROM orders"))
+    [saved] = host.data.glob("database/before-restore-*")
+    if engine == "postgres":
+        assert host.db.column("SELECT datname FROM pg_database WHERE oid >= 16384") == ["app"]
+        host.db.sql("DROP VIEW totals", "DROP TABLE parts, orders")
+    with host.network:
+        host.db.load(saved)
+    replaced = set(host.db.column("SELECT ref FROM orders"))
+    assert replaced and not replaced & result and committed <= replaced | result
+    assert host.db.column("SELECT n FROM totals") == [len(replaced)]
+
+
+def test_status_reports_backups_that_have_stopped_with_their_node(agents, directory):
+    first, second, third = agents
+    agents.start()
+    data = "data: 2 hosts may fail, but the latest writes can be lost; no backups are scheduled\n"
+    wait(lambda: second.cli("status").startswith(data))
+    third.kill()
+    third.settings["backup"] = {"dir": str(directory / "backups")}
+    third.start()
+    wait(lambda: "old (in a directory)" in second.cli("status"))
+    third.kill()
+    wait(lambda: first.cli("remove n3"))
+    wait(lambda: "warning: scheduled backups have stopped" in second.cli("status"))
+    assert "backups have stopped, and the newest" in second.cli("status").splitlines()[0]
+    first.kill()
+    first.settings["backup"] = {"dir": str(directory / "backups")}
+    first.start()
+    wait(lambda: "have stopped" not in second.cli("status"))

@@ -1,0 +1,1 @@
+"""Clusters of real agents, and the parts of their nodes."""

@@ -1,0 +1,99 @@
+"""Containers that boot systemd from discarded overlays of this host's /etc, /usr and /var.
+
+Each has its own network, on a bridge that leads nowhere else, and its own cgroup.
+"""
+
+import os
+import shlex
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from harness.namespaces import Namespace
+from harness.support import BINARIES, Process, run, wait
+
+# systemd-nspawn takes the cgroup of PID 1 for the root, so it gets a PID namespace too.
+ENTER_CGROUP = """echo $$ >"$0/cgroup.procs"
+exec unshare --cgroup --pid --kill-child --mount-proc "$@"
+"""
+# basic.target leaves out the services that are enabled on this host. Without redirect_dir, an
+# overlay cannot rename a database's directory.
+BOOT = """
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /sys/fs/cgroup
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+mkdir -m 755 /run/machine /run/machine/home /run/machine/srv
+for tree in etc usr var; do
+    mkdir /run/machine/$tree /run/$tree /run/$tree.work
+    mount -t overlay -o lowerdir=/$tree,upperdir=/run/$tree,workdir=/run/$tree.work \
+        -o redirect_dir=on overlay /run/machine/$tree
+done
+cp -P /bin /lib* /sbin /run/machine
+rm -f /run/machine/var/lib/man-db/auto-update /run/machine/etc/systemd/system/*.target.wants/*
+exec systemd-nspawn --directory=/run/machine --register=no --keep-unit --link-journal=no \
+    --resolv-conf=off --capability=CAP_NET_ADMIN --console=pipe "$@" \
+    --boot systemd.unit=basic.target
+"""
+
+
+class Machine:
+    def __init__(self, number, directory, switch, mounts):
+        """`mounts` maps paths in the machine to this host's files, which it may only read."""
+        self.name, self.address = f"n{number}", f"10.0.0.{number}"
+        self.switch, self.network = switch, attach(switch, self.name, self.address)
+        cgroups = run("findmnt", "--types=cgroup2", "--first-only", "-no", "TARGET").strip()
+        self.cgroup = Path(tempfile.mkdtemp(prefix="basic-test-", dir=cgroups))
+        self.container = Process(directory / f"{self.name}.log")
+        mounts = {"/opt/sample-server": BINARIES / "sample-server"} | mounts
+        options = [f"--machine={self.name}"]
+        options += [f"--bind-ro={source}:{path}" for path, source in mounts.items()]
+        with self.network:
+            boot = ("sh", "-ec", BOOT, "sh", *options)
+            self.container.start("sh", "-ec", ENTER_CGROUP, self.cgroup, *boot)
+
+    def init(self):
+        """The process id of the container's systemd."""
+        pid = self.container.child.pid
+        while Path(f"/proc/{pid}/comm").read_text() != "systemd\n":
+            [pid] = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        return int(pid)
+
+    def sh(self, script, code=0):
+        """Runs a script as root."""
+        enter = ("nsenter", "--target", self.init(), "--all", "--root", "--wd")
+        clean = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "LC_ALL=C.UTF-8")
+        return run(*enter, *clean, "sh", "-ec", script, code=code)
+
+    def write(self, path, text):
+        self.sh(f"printf %s {shlex.quote(text)} | install -D -m 644 /dev/stdin {path}")
+
+    def wait_booted(self):
+        wait(self.sh, "systemctl is-active basic.target")
+
+    def destroy(self):
+        """Cuts the network first, so that nothing says goodbye."""
+        if self.container.running:
+            self.switch.ip(f"link set {self.name} down")
+            self.container.kill()
+
+    def close(self):
+        if self.container.running:
+            with suppress(Exception):
+                journal = self.sh("journalctl --no-pager", code=None)
+                self.container.log.with_suffix(".journal").write_text(journal)
+        self.destroy()
+        self.network.close()
+        for path, _, _ in os.walk(self.cgroup, topdown=False):
+            wait(os.rmdir, path)
+
+
+def attach(switch, name, address):
+    """Returns a new network namespace on the bridge."""
+    network = Namespace()
+    network.ip(
+        f"link add eth0 type veth peer name {name} netns {switch.path}",
+        f"address add {address}/24 dev eth0",
+        "link set eth0 up",
+    )
+    switch.ip(f"link set {name} master switch up")
+    return network

@@ -1,0 +1,1 @@
+"""Servers outside the cluster with which agents talk."""

@@ -1,0 +1,39 @@
+"""Replicated directories for the nodes of any cluster."""
+
+import shlex
+import sys
+from pathlib import Path
+
+from harness.support import APPS, request, wait
+
+
+def replicate(node):
+    node.files = node.config.with_name("uploads")
+    node.files.mkdir()
+    node.settings["app"]["directories"] = [str(node.files)]
+
+
+def confine(node, disk, watches=1000):
+    """Gives the agent a small disk, few inotify watches, and no right to ignore permissions.
+
+    All of that is in namespaces of its own. Returns a function for the path of its directory.
+    """
+    setup = [
+        f"mount -t tmpfs -o size={disk} tmpfs {shlex.quote(str(node.files))}",
+        f"echo {watches} >/proc/sys/user/max_inotify_watches",
+        'exec setpriv --bounding-set=-dac_override,-dac_read_search "$@"',
+    ]
+    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", " && ".join(setup), "sh"]
+    launcher = node.config.with_name("launch")
+    launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*command, str(node.binary)])} "$@"\n')
+    launcher.chmod(0o755)
+    node.binary = launcher
+    return lambda: Path(f"/proc/{node.agent.child.pid}/root{node.files}")
+
+
+def start(agents):
+    """Runs file_app.py on every node, and has the agents replicate its directory."""
+    for node in agents:
+        replicate(node)
+        node.app.start(sys.executable, APPS / "file_app.py", node.app_port, node.files)
+        wait(request, node.app_port, "/health")

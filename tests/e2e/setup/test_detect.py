@@ -1,0 +1,298 @@
+"""`init --detect` and `join --detect` without systemd, and the findings about unreplicated state.
+
+soak_detect.py has `--service`, and real applications.
+"""
+
+import os
+import signal
+import socket
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from harness import engines
+from harness.nodes import account
+from harness.shops import SECRET, Host
+from harness.support import BINARIES, Process, free_ports, request, wait
+
+NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
+NO_DATABASE = "--database=none"
+# Keeps a note in a row and a file.
+NOTES = """if self.command == "PUT":
+            write(f"uploads/{name}", os.environ["SESSION_KEY"][:3] + name)
+            db.execute("INSERT INTO notes VALUES (?)", [name])
+        elif name not in ("", "healthz"):
+            found = db.execute("SELECT * FROM notes WHERE name = ?", [name]).fetchall()
+            status, body = (200, open(f"uploads/{name}").read()) if found else (404, "")"""
+
+
+@pytest.fixture
+def host_named(directory):
+    with ExitStack() as stack:
+        yield lambda name: stack.enter_context(closing(Host(directory, name)))
+
+
+@pytest.fixture
+def host(host_named):
+    return host_named("n1")
+
+
+@pytest.fixture
+def redis(directory):
+    """The port of a Redis server."""
+    port, process = free_ports(), Process(directory / "redis.log")
+    process.start("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "")
+    wait(lambda: socket.create_connection(("127.0.0.1", port)).close())
+    yield port
+    process.kill()
+
+
+def token_in(output):
+    return output.split()[-1]
+
+
+def relative(host, paths):
+    paths = paths.values() if isinstance(paths, dict) else paths
+    return sorted(os.path.relpath(path, host.home) for path in paths)
+
+
+def test_three_servers_started_by_hand_become_one_cluster(host_named):
+    hosts = first, second, third = [host_named(name) for name in ("n1", "n2", "n3")]
+    for host in hosts:
+        host.start("db = database('shop.db')", NOTES)
+        request(host.port, f"/{host.name}", method="PUT").expect(200)
+        # A file that every installation has, and that is newest on the last.
+        (host.home / "uploads/key").write_text(host.name)
+    token = token_in(first.detect("init"))
+    assert first.app.running and first.settings()["app"]["health"] == "/healthz"
+    first.run()
+    for host in second, third:
+        (host.own / "basic-agent-data").mkdir()
+        host.detect("join", token)
+        host.run()
+    assert not any(host.app.running for host in hosts)
+    wait(lambda: len(request(first.api, "/v1/database").json()["failover"]["standbys"]) == 2)
+    request(third.proxy, "/late", method="PUT").expect(200)
+    for host in hosts:
+        wait(lambda host=host: host.findings() == [])
+        assert (host.home / "uploads/key").read_text() == "n1"
+        host.cli("config", "show")
+    saved = second.own / "basic-agent-data/before-join"
+    assert (saved / "directories/uploads/key").read_text() == "n2" and (saved / "shop.db").exists()
+
+    third.launch(sys.executable, "-m", "http.server", "--bind=127.0.0.1", third.port)
+    wait(lambda: "only the writer may run it" in str(third.findings()))
+    third.app.kill()
+
+    first.agent.kill()
+    for name in "n1", "late":
+        wait(lambda name=name: request(second.proxy, f"/{name}").text == SECRET[:3] + name)
+    request(second.proxy, "/n2").expect(404)
+
+
+@pytest.mark.engines(*engines.SERVERS)
+def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
+    hosts = first, second = host_named("n1"), host_named("n2")
+    with ExitStack() as stack:
+        for host in hosts:
+            db = engines.create(engine, host.home.with_name("db"))
+            stack.callback(db.kill)
+            db.wipe()
+            host.launch(BINARIES / "sample-server", f"--port={host.port}", f"--database={db.url}")
+            account(host.port, "register", host.name).expect(200)
+            if host is first:
+                # A URL without a user names the database, and the agent still gets its account.
+                given = [f"--database={db.url.replace('root@', '')}"] * (engine != "postgres")
+        output = first.detect("init", *given)
+        database = first.settings()["database"]
+        assert database["topology"] == "primary" and "basic_agent@" in database["url"]
+        assert Path(database["password_file"]).read_text() not in output
+        # A recipe knows the sample server.
+        assert first.settings()["app"]["run_on"] == "all"
+        first.run()
+        second.detect("join", token_in(output))
+        second.run()
+        wait(lambda: account(second.port, "login", "n1").expect(200))
+        account(second.port, "login", "n2").expect(401)
+        account(second.proxy, "register", "bob").expect(200)
+        # The writer's idle app does not wait for a handover that begins only after it has stopped.
+        first.agent.kill(signal.SIGTERM)
+        assert "still has requests" not in first.agent.log.read_text()
+        wait(lambda: account(second.proxy, "register", "eve").expect(200))
+
+
+@pytest.mark.parametrize(
+    ("installed", "setup", "database", "directories", "ignore"),
+    [
+        (["uploads/", "static/a.png", "lib/a.py", "logs/"], "", None, ["uploads"], []),
+        (["wiki/Home.md", "templates/a.html"], "", None, ["wiki"], []),
+        (["src/a.py"], "write('src/pages/a.txt')", None, ["src/pages"], []),
+        (["lib/a.py"], "write('todo.json')", None, ["."], ["/lib", "/out", "/out.*", "/server.py"]),
+        ([], "database('shop.db').close()", "shop.db", [], []),
+        ([], "a = database('a b,c/梁.db'); b = database('x/z')", "a b,c/梁.db", ["a b,c", "x"], []),
+        ([], "write('x/b'); b = open('x/b', 'r+'); fcntl.flock(b, 2)", None, ["x"], []),
+        (["a/data/", "b/data/", "a/a.py", "b/b.py"], "", None, ["a/data", "b/data"], []),
+        (
+            [],
+            "write('data/000003.log'); log = open('data/a.log', 'w')",
+            None,
+            ["data"],
+            ["/a.log", "/a.log.*"],
+        ),
+    ],
+    ids=range(9),
+)
+def test_data_is_distinguished_from_code(host, installed, setup, database, directories, ignore):
+    host.install(*installed)
+    host.start(setup)
+    host.detect("init", *[NO_DATABASE] * (not database))
+    settings = host.settings()
+    assert settings["database"].get("url") == (database and f"sqlite:{host.home / database}")
+    assert relative(host, settings["app"].get("directories", [])) == directories
+    assert settings["app"].get("ignore", []) == ignore
+    assert settings["app"]["run_on"] == "writer"
+
+
+def test_a_directory_is_found_through_a_configuration_file(host, directory):
+    store = directory / "elsewhere"
+    store.mkdir()
+    (host.home / "shop.ini").write_bytes(f"\ufeff[x]\r\nstorage_folder = {store}\r\n".encode())
+    host.start("", "status = 401", "--config=shop.ini")
+    host.detect("init", NO_DATABASE)
+    app = host.settings()["app"]
+    assert app["directories"] == [str(store)]
+    assert (app["health"], app["probe_statuses"]) == ("/", ["200-399", "401"])
+
+
+def test_a_database_that_is_opened_for_each_use_is_found_by_its_url(host):
+    file = host.home.with_name("elsewhere.db")
+    host.start(f"database('{file}').close()", "pass", f"--db=sqlite://{file}?mode=rwc")
+    host.detect("init")
+    assert host.settings()["database"]["url"] == f"sqlite:{file}"
+
+
+def test_the_app_keeps_its_umask_and_survives_an_agent_that_cannot_start(host):
+    host.start("os.umask(0o077)", "name == 'upload' and write('uploads/a')")
+    host.detect("init", NO_DATABASE)
+    with socket.create_server(("127.0.0.1", host.proxy)):
+        host.cli("run", code=1)
+    assert host.app.running
+    script = host.home / "server.py"
+    script.write_text(script.read_text().replace("os.umask(0o077)", ""))
+    host.run()
+    request(host.proxy, "/upload").expect(200)
+    assert (host.home / "uploads/a").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_write_among_code_files_is_reported(host):
+    host.install("static/site.js")
+    host.start("write('notes.json')", "name == 'upload' and write('static/uploads/a.png')")
+    host.detect("init", NO_DATABASE)
+    assert "/static" in host.settings()["app"]["ignore"]
+    host.run()
+    request(host.proxy, "/upload").expect(200)
+    assert "remove it from [app] ignore" in host.cli("doctor")
+
+
+def assert_refused(host, *words, command=("init",), **options):
+    output = host.detect(*command, code=1, **options)
+    assert all(word in output for word in words), output
+    assert os.listdir(host.own) == []
+
+
+def test_an_unknown_fact_names_its_flag(host, host_named, directory):
+    assert_refused(host, "not running", "--app URL")
+    host.start("db = database('shop.db')")
+    assert_refused(host, "shop.db", "no terminal", "--yes", confirms=False)
+    assert host.app.running
+
+    front = host_named("front")
+    (directory / "nginx.conf").write_text(f"""daemon off; master_process off; pid nginx.pid;
+        events {{}} http {{ access_log off; server {{ listen 127.0.0.1:{front.port};
+        location / {{ proxy_pass http://127.0.0.1:{host.port}; }} }} }}""")
+    front.launch("/usr/sbin/nginx", "-p", directory, "-e", "stderr", "-c", "nginx.conf")
+    assert_refused(front, "behind nginx", "--app-unit")
+    assert "not inspected" in front.detect("init", f"--database=sqlite:{host.home}/shop.db")
+
+    remote = host_named("remote")
+    url = f"postgresql+psycopg://shop:{SECRET}@127.0.0.1:{free_ports()}/shop"
+    remote.start("", "pass", f"--db={url}")
+    assert_refused(remote, "another host", "--topology shared")
+
+
+@pytest.mark.engines(*engines.SERVERS)
+@pytest.mark.one_engine
+def test_of_two_databases_the_operator_chooses_and_the_other_is_reported(host, databases, engine):
+    db = databases[engine][0]
+    db.wipe()
+    connect = f"connection = socket.create_connection(('127.0.0.1', {db.port}))"
+    # The server closes a connection that does not log in.
+    host.start("db = database('shop.db')", f"global connection; {connect}")
+    assert_refused(host, "several databases", "shop.db", str(db.port), "--database")
+    host.detect("init", f"--database=sqlite:{host.home}/shop.db")
+    host.run()
+    wait(lambda: [it["subject"] for it in host.findings()] == [f"127.0.0.1:{db.port}"])
+
+
+@needs_root
+def test_a_lack_of_permission_is_stated(host):
+    host.start("db = database('shop.db')")
+    os.chown(host.own, 65534, 65534)
+    assert_refused(host, "permission", "sudo", prefix=NOBODY)
+    host.detect("init", NO_DATABASE, prefix=NOBODY)
+    host.agent.start(*NOBODY, BINARIES / "basic-agent", "run", "--config", host.config)
+    wait(lambda: "permission" in host.inspection()["skipped"])
+    assert "not inspected" in host.cli("status")
+    assert "permission" in host.cli("doctor", prefix=NOBODY)
+    assert "shop.db" in host.cli("doctor")
+
+
+def test_join_refuses_a_members_own_app_and_files(host, host_named):
+    host.start("write('uploads/a')")
+    token = token_in(host.detect("init", NO_DATABASE))
+    other = host_named("n2")
+    assert_refused(other, "start the first node's agent", command=("join", token))
+    host.run()
+    assert_refused(other, "another node's", command=("join", token))
+    wait(request, host.port, "/")
+    other.port = host.port
+    assert_refused(other, "already runs the app", command=("join", token))
+    assert (host.home / "uploads/a").exists()
+
+
+def test_unreplicated_state_is_reported_until_it_is_dismissed(host, redis):
+    host.install("static/old.png", "uploads/", "yarn.lock", *(f"drafts/{n}" for n in range(3000)))
+    host.start(f"""
+db = database('shop.db'); database('carts.db').close(); db.execute("ATTACH 'carts.db' AS carts")
+redis = socket.create_connection(('127.0.0.1', {redis}))
+write('drafts/a'); write('README.md'); write('uploads/a')
+write('uploads/.store.lock', ''); write('logs/a')""")
+    ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
+    flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
+    data = (f"--database=sqlite:{host.home}/shop.db", f"--directory={host.home}/uploads")
+    host.cli("init", f"--app=127.0.0.1:{host.port}", *flags, *data)
+    advice = {
+        f"{host.home}/carts.db": "[database] topology",
+        f"127.0.0.1:{redis}": "one Redis server",
+        f"{host.home}/drafts": "[app] directories",
+        "locks": 'run_on = "writer"',
+    }
+    assert all(text in host.cli("doctor") for text in advice.values())
+
+    host.run()
+    findings = wait(lambda: host.inspection()["findings"] or False)
+    assert [finding["subject"] for finding in findings] == list(advice)
+    assert all(advice[finding["subject"]] in finding["next"] for finding in findings)
+    status = host.cli("status")
+    assert all(finding["fact"] in status for finding in findings)
+    assert "basic_agent_app_unreplicated 4" in request(host.api, "/metrics").text
+
+    dismiss = f'[app]\ndismiss = ["{host.home}", "127.0.0.1:{redis}", "locks"]'
+    host.config.write_text(host.config.read_text().replace("[app]", dismiss))
+    host.cli("reload")
+    status = host.cli("status")
+    assert "not replicated" not in status and "4 dismissed" in status
+    assert "not replicated" not in host.cli("doctor")
