@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import sync_playwright
 
 pytest.register_assert_rewrite("apps", "harness")
 
@@ -18,6 +19,7 @@ from harness.managed import ManagedHosts  # noqa: E402
 from harness.namespaces import Namespace  # noqa: E402
 from harness.nodes import AGENT, Cluster  # noqa: E402
 from harness.servers.authority import Authority  # noqa: E402
+from harness.steps.dashboard import Dashboard  # noqa: E402
 from harness.support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 
 ENGINES = os.environ["DATABASE_ENGINES"].split(",")
@@ -181,3 +183,20 @@ def authority(network, agents, directory):
     """A certificate authority for `agents` that is not started yet."""
     with Authority(directory, agents) as authority:
         yield authority
+
+
+@pytest.fixture(scope="module")
+def browser():
+    run(SCRIPTS / "dashboard", "install")
+    with sync_playwright() as playwright:
+        flags = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
+
+
+@pytest.fixture
+def ui(browser):
+    size = {"width": 1360, "height": 860}
+    with browser.new_context(locale="en-US", viewport=size, reduced_motion="reduce") as context:
+        dashboard = Dashboard(context.new_page())
+        yield dashboard
+    assert dashboard.unexpected_errors() == []

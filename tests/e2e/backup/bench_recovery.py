@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from backup.test_continuous import restorable_moment
+from harness.steps.backups import restorable_moment
+from harness.steps.measuring import COPY_GB, ROUNDS, SECONDS, Load
 from harness.support import repeating, run, wait
-from primary.bench_primary import COPY_GB, ROUNDS, SECONDS, Load
 
 # pgbench's tables and indexes, for each unit of its scale.
 SCALE_BYTES = 15.7e6

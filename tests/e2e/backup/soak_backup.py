@@ -19,92 +19,21 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from backup.test_backup import destroy, start_without_tables
-from backup.test_continuous import primary, restorable_moment, restored, write  # noqa: F401
-from dashboard.test_dashboard import browser, ui  # noqa: F401
 from harness.caches import add_redis
 from harness.engines import SERVERS
 from harness.managed import ERRORS, dump
 from harness.nodes import ITEMS
-from harness.servers.seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
-from harness.support import holds, repeating, request, run, wait
+from harness.servers.seaweedfs import SECRET, Proxy
+from harness.steps.backups import destroy, restorable_moment, restored, start_without_tables, write
+from harness.steps.directories import with_files
+from harness.steps.observing import wait_status
+from harness.steps.offsite import time_of
+from harness.support import MIB, holds, repeating, request, run, wait
 from harness.writer_app import APP, writer_hosts
-
-MIB = 1 << 20
-
-
-@pytest.fixture(scope="module")
-def storage(root, request):
-    with closing(SeaweedFS(root / f"seaweedfs-{request.module.__name__}")) as storage:
-        yield storage
-
-
-class Site:
-    """A prefix of its own, with its key and credentials."""
-
-    def __init__(self, storage, proxy, directory):
-        self.storage, self.proxy, self.prefix = storage, proxy, f"backups/{directory.name}"
-        self.url = f"s3://bucket/{self.prefix}"
-        self.key, self.credentials = directory / "key", directory / "credentials"
-        for file in (self.key, self.credentials):
-            file.touch(0o600)
-        self.key.write_text("k" * 32)
-        self.log_in(SECRET)
-
-    def log_in(self, secret):
-        text = f"[default]\naws_access_key_id = {ACCESS_KEY}\naws_secret_access_key = {secret}\n"
-        self.credentials.write_text(text)
-
-    def configure(self, nodes, **settings):
-        files = {"key_file": str(self.key), "credentials_file": str(self.credentials)}
-        defaults = {"url": self.url, "endpoint": self.proxy.url, "interval": "2s"}
-        nodes.configure("backup", **files | defaults | settings)
-
-    def objects(self, folder):
-        return self.storage.sizes(f"{self.prefix}/{folder}")
-
-    def backups(self):
-        """Oldest first."""
-        return sorted((key.split("/")[-1] for key in self.objects("backups")), key=time_of)
-
-    def wait_fresh(self):
-        """Returns a backup that began after this call."""
-        for _ in range(2):
-            last = max(map(time_of, self.backups()), default="")
-            name = wait(lambda at: [n for n in self.backups() if time_of(n) > at][0], last)
-        return name
-
-
-def time_of(name):
-    return name.split("-")[-1]
-
-
-@pytest.fixture
-def site(storage, directory):
-    with closing(Proxy(storage)) as proxy:
-        yield Site(storage, proxy, directory)
-
-
-def with_files(node, megabytes):
-    uploads = node.config.with_name("uploads")
-    uploads.mkdir()
-    node.settings["app"]["directories"] = {"uploads": str(uploads)}
-    for number in range(megabytes):
-        (uploads / f"m{number}").write_bytes(random.randbytes(MIB))
-    return uploads
 
 
 def contents(directory):
     return {file.name: file.read_bytes() for file in directory.iterdir() if file.is_file()}
-
-
-def wait_status(node, text):
-    def says():
-        status = node.cli("status", code=None)
-        assert text in status, status
-        return status
-
-    return wait(says)
 
 
 def put(node, key):
@@ -325,7 +254,7 @@ def test_an_unreadable_backup_stops_retention_but_no_backup(agents, site):
 
 
 @pytest.mark.one_engine
-def test_status_and_the_dashboard_follow_a_failover_and_an_outage(cluster, site, ui):  # noqa: F811
+def test_status_and_the_dashboard_follow_a_failover_and_an_outage(cluster, site, ui):
     def look(name, english, chinese):
         expect(ui.card("Is my data safe?")).to_contain_text(english)
         ui.inspect(f"{name}-en")
@@ -521,7 +450,7 @@ def test_a_restore_to_a_time_has_the_sqlite_files_of_directories(engine, directo
 
 
 @pytest.fixture
-def lone(primary, site):  # noqa: F811
+def lone(primary, site):
     """One host with a continuous backup to the site, which is not started yet."""
     with closing(Proxy(site.storage, network=primary[0].network)) as site.proxy:
         site.configure(primary, interval="1h", continuous=True)
@@ -552,7 +481,7 @@ def resident_bytes(host):
     return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) << 10
 
 
-def test_the_continuous_backup_reports_faults_of_the_storage(primary, lone, site):  # noqa: F811
+def test_the_continuous_backup_reports_faults_of_the_storage(primary, lone, site):
     primary.start(*ITEMS, nodes=1)
     first, numbers = restorable_moment(lone), count()
 
@@ -574,7 +503,7 @@ def test_the_continuous_backup_reports_faults_of_the_storage(primary, lone, site
     write(lone, "DELETE FROM items")
 
 
-def test_a_hung_storage_fills_neither_memory_nor_disk(primary, lone, site, engine):  # noqa: F811
+def test_a_hung_storage_fills_neither_memory_nor_disk(primary, lone, site, engine):
     if engine != "sqlite":
         lone.settings["database"]["log_max"] = "32MiB"
     if engine == "postgres":
@@ -611,7 +540,7 @@ def test_a_hung_storage_fills_neither_memory_nor_disk(primary, lone, site, engin
 
 
 @pytest.mark.engines("mariadb")
-def test_a_storage_that_hangs_during_a_base_copy_stops_no_write(primary, lone, site):  # noqa: F811
+def test_a_storage_that_hangs_during_a_base_copy_stops_no_write(primary, lone, site):
     # mariadb-backup holds its locks while it copies such a table.
     primary[0].create(*ITEMS, noise_table("mariadb") + " ENGINE = MyISAM")
     with lone.by_hand():
@@ -652,7 +581,7 @@ def test_a_base_copy_does_not_fill_the_disk(managed, directory):
 
 @pytest.mark.engines("sqlite")
 @pytest.mark.parametrize("lost", ["piece", "everything"])
-def test_lost_objects_are_noticed_and_replaced(primary, lone, site, lost):  # noqa: F811
+def test_lost_objects_are_noticed_and_replaced(primary, lone, site, lost):
     lone.settings["backup"]["interval"] = "5s"
     primary.start(*ITEMS, nodes=1)
     before = restorable_moment(lone)
@@ -666,7 +595,7 @@ def test_lost_objects_are_noticed_and_replaced(primary, lone, site, lost):  # no
 
 
 @pytest.mark.engines("sqlite")
-def test_retention_keeps_the_last_chain_while_no_new_one_is_stored(primary, lone, site):  # noqa: F811
+def test_retention_keeps_the_last_chain_while_no_new_one_is_stored(primary, lone, site):
     lone.settings["backup"]["retention"] = "8s"
     primary.start(*ITEMS, nodes=1)
     moment = restorable_moment(lone)
@@ -680,7 +609,7 @@ def test_retention_keeps_the_last_chain_while_no_new_one_is_stored(primary, lone
 
 @pytest.mark.engines("sqlite")
 @pytest.mark.parametrize("place", ["url", "dir"])
-def test_a_second_cluster_stores_no_log_in_the_same_place(primary, lone, site, place, directory):  # noqa: F811
+def test_a_second_cluster_stores_no_log_in_the_same_place(primary, lone, site, place, directory):
     other = primary[1]
     other.settings["peer"]["seeds"] = []
     other.db.sql("CREATE TABLE strangers (id INT)")

@@ -10,17 +10,18 @@ from itertools import count
 
 import pytest
 
-from backup.soak_backup import wait_status, with_files
-from backup.test_continuous import primary, restorable_moment, restored, write  # noqa: F401
 from harness.engines import SERVERS
 from harness.managed import ERRORS, freeze_agent, kill_host, wipe_host
 from harness.nodes import ITEMS
+from harness.steps.backups import outside, restorable_moment, restored, write
+from harness.steps.directories import with_files
+from harness.steps.observing import wait_status
 from harness.support import repeating, wait
 from harness.writer_app import BALLAST, FILL, TRUNCATE
 
 
 @pytest.fixture
-def nodes(primary, directory):  # noqa: F811
+def nodes(primary, directory):
     primary.configure("backup", dir=str(directory / "backups"), continuous=True)
     return primary
 
@@ -33,14 +34,6 @@ def add(host, name):
 
 def names(host):
     return set(host.db.column("SELECT name FROM items")) - {"apple", "pear"}
-
-
-def outside(host):
-    """A directory that the server can write to."""
-    path = host.db.directory / "outside"
-    path.mkdir()
-    shutil.chown(path, host.owner)
-    return path
 
 
 def files_in(directory):

@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from backup.soak_backup import MIB, site, storage, wait_status  # noqa: F401
-from backup.soak_continuous import outside
-from backup.test_continuous import primary, restorable_moment  # noqa: F401
-from backup.test_drill import check_standby, corrupt, drill, scratch, with_uploads
-from backup.test_restore import MYSQL, POSTGRES
 from harness.engines import SERVERS
 from harness.managed import dump
 from harness.nodes import ITEMS
+from harness.steps.accounts import MYSQL, POSTGRES
+from harness.steps.backups import outside, restorable_moment
 from harness.steps.dashboard import Dashboard
-from harness.support import SCRIPTS, run, wait
+from harness.steps.directories import with_uploads
+from harness.steps.drills import check_standby, corrupt, drill, scratch
+from harness.steps.observing import wait_status
+from harness.support import MIB, SCRIPTS, run, wait
 
 
 def processes_in(host, path):
@@ -64,7 +64,7 @@ def test_drills_are_overdue_while_their_node_is_down(agents, directory):
     wait(lambda: "overdue" not in first.cli("status", code=None))
 
 
-def test_a_drill_only_reads_the_storage_and_names_a_corrupt_object(agents, site):  # noqa: F811
+def test_a_drill_only_reads_the_storage_and_names_a_corrupt_object(agents, site):
     node = agents[0]
     (with_uploads(node) / "note").write_text("text")
     site.configure(agents, interval="1h")
@@ -154,7 +154,7 @@ def test_a_corrupt_sqlite_file_fails_the_drill(agents, directory):
 
 
 @pytest.mark.one_engine
-def test_the_dashboard_follows_the_drill(primary, directory):  # noqa: F811
+def test_the_dashboard_follows_the_drill(primary, directory):
     def look(name, english, chinese):
         expect(ui.card("Is my data safe?")).to_contain_text(re.compile(english))
         ui.inspect(f"{name}-en")

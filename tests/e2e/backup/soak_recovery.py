@@ -12,13 +12,11 @@ import pytest
 import requests
 
 from apps.applications import DATABASE_PASSWORD, Client, install_unit, start_postgres
-from backup.test_continuous import primary  # noqa: F401
-from backup.test_recover import lose_and_recover
 from harness.machines import attach
 from harness.nodes import AGENT
 from harness.servers.seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
-from harness.support import APPS, SCRIPTS, parallel, repeating, run, wait
-from setup.soak_detect import (
+from harness.steps.recovering import lose_and_recover
+from harness.steps.systemd import (
     PROXY,
     detect,
     drop_in,
@@ -30,6 +28,7 @@ from setup.soak_detect import (
     wait_well,
     wait_writer,
 )
+from harness.support import APPS, SCRIPTS, parallel, repeating, run, wait
 
 PORT, PLACE, CONFIG = 8080, "s3://bucket/shop", "/etc/basic-agent/basic-agent.toml"
 BACKUPS, DATA_DIR = "/mnt/backups", "/var/lib/basic-agent/basic-agent-data"
@@ -235,7 +234,7 @@ def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpo
 
 
 @pytest.mark.parametrize("continuous", [False, True], ids=["scheduled", "continuous"])
-def test_each_engine_recovers_from_a_directory(primary, engine, directory, continuous):  # noqa: F811
+def test_each_engine_recovers_from_a_directory(primary, engine, directory, continuous):
     lose_and_recover(primary, engine, directory, continuous)
 
 

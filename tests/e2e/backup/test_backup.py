@@ -4,7 +4,6 @@ import json
 import os
 import pty
 import re
-import shutil
 import signal
 import sqlite3
 import subprocess
@@ -17,7 +16,8 @@ import pytest
 from apps.django_app import MODELS, Admin, Project
 from harness.engines import OWN_PREFIX, SERVERS
 from harness.nodes import AGENT, ITEMS
-from harness.support import BINARIES, REPOSITORY, request, run, wait
+from harness.steps.backups import destroy, start_without_tables
+from harness.support import REPOSITORY, request, run, wait
 
 MANUAL = [REPOSITORY / f"agent/docs/{page}.md" for page in ("backup", "backup-reference")]
 UNREPLICATED = (
@@ -93,24 +93,6 @@ def with_directories(nodes):
         node.files = node.config.with_name("uploads")
         node.files.mkdir()
         node.settings["app"]["directories"] = [str(node.files)]
-
-
-def destroy(nodes):
-    """Leaves only the configuration files and the cluster secret."""
-    for node in nodes:
-        node.kill()
-        shutil.rmtree(node.data, ignore_errors=True)
-        if node.db:
-            node.db.wipe()
-        for directory in node.settings["app"].get("directories", []):
-            shutil.rmtree(directory)
-    nodes[0].settings["peer"]["seeds"] = []
-
-
-def start_without_tables(cluster):
-    """The first node, with an app that leaves the database alone."""
-    cluster[0].app.start(BINARIES / "sample-server", "--port", cluster[0].app_port)
-    cluster.start(nodes=1)
 
 
 def sqlite(path, *statements):

@@ -1,47 +1,10 @@
 """Continuous backup, and the restore to a time. See also soak_backup.py and soak_continuous.py."""
 
 import shutil
-import tempfile
-import time
-from datetime import UTC, datetime
-from pathlib import Path
-
-import pytest
 
 from harness.nodes import ITEMS
+from harness.steps.backups import restorable_moment, write
 from harness.support import wait
-from harness.writer_app import WriterHost, writer_hosts
-
-
-@pytest.fixture
-def primary(engine, directory, request):
-    if engine == "sqlite":
-        with writer_hosts(directory) as hosts:
-            yield hosts
-    else:
-        yield request.getfixturevalue("managed")
-
-
-def restorable_moment(node):
-    """Returns a second after this call, once it can be restored."""
-    moment = datetime.fromtimestamp(int(time.time()) + 3, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-
-    def first_stored():
-        span = node.get("/v1/backups").json()["restorable"][-1]
-        return span["until"] >= moment and max(moment, span["from"])
-
-    return wait(first_stored)
-
-
-def write(host, statement):
-    (host.each if isinstance(host, WriterHost) else host.db.sql)(statement)
-
-
-def restored(host, moment):
-    """The text of the database's dump or file at that time."""
-    with tempfile.TemporaryDirectory(dir=host.config.parent) as target:
-        host.cli("restore --at", moment, "--to", target)
-        return next(Path(target).glob("database.*")).read_bytes().decode(errors="replace")
 
 
 def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):

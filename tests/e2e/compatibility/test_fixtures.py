@@ -2,7 +2,6 @@
 
 import json
 import os
-import time
 from contextlib import ExitStack, closing
 
 import pytest
@@ -10,11 +9,11 @@ import pytest
 from harness.namespaces import Namespace
 from harness.servers.receivers import Receiver, put, wait_sink
 from harness.sites import Site
+from harness.steps.recorded import APPLE, assert_subset, assert_values, clock_at
 from harness.support import REPOSITORY, request, run, wait
 
 FIXTURES = REPOSITORY / "tests/fixtures/881e706"
 RECORDED = json.loads((FIXTURES / "recorded.json").read_text())
-APPLE = 2**53 + 1
 
 
 def unpack(nodes, name):
@@ -31,21 +30,6 @@ def start(node):
     node.start()
     wait(lambda: node.get("/readyz").expect(200))
     return node
-
-
-def clock_at(seconds):
-    """The environment of a program whose wall clock goes on from this Unix time."""
-    return {
-        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
-        "FAKETIME": f"{seconds - int(time.time()):+}",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-    }
-
-
-def assert_subset(recorded, current):
-    """Compares lists of objects, to which fields may have been added."""
-    for old, new in zip(recorded, current, strict=True):
-        assert old.items() <= new.items()
 
 
 def events(receiver):
@@ -149,12 +133,6 @@ def test_an_invitation_is_accepted_on_the_day_it_was_made(linked):
     _, west = linked
     west.cli("link add", RECORDED["invitation"])
     wait(lambda: west.get("/v1/data/orders/1").json() == {"total": 5})
-
-
-def assert_values(database):
-    """The row with a value of each type."""
-    (row,) = database.sql("SELECT id, price, picked, photo FROM items WHERE name = 'apple'")
-    assert [*map(str, row[:3]), bytes(row[3])] == ["1", "1.25", "2024-02-29", b"\0\xff"]
 
 
 def wait_tags(nodes, *names):

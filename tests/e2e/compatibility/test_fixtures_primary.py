@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from compatibility.test_fixtures import APPLE, assert_subset, assert_values, clock_at
 from harness.engines import Sqlite
 from harness.managed import program
+from harness.steps.recorded import APPLE, assert_subset, assert_values, clock_at
 from harness.support import REPOSITORY, run, wait, wait_no_findings
 
 pytestmark = pytest.mark.engines("sqlite", "mariadb", "postgres")

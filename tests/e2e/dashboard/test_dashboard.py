@@ -2,39 +2,21 @@
 
 import json
 import re
-import shutil
 from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
 from harness.nodes import ITEMS
 from harness.servers.receivers import Receiver, put_many, wait_sink
-from harness.steps.dashboard import Dashboard, target
-from harness.support import REPOSITORY, SCRIPTS, request, run, wait
+from harness.steps.dashboard import authors, put, start_one, target
+from harness.support import REPOSITORY, request, wait
 
 MARKUP = "<b id=injected>粗</b>"
 CRATES = ("agent/crates", "balancer/src", "sync")
 FILE = "/v1/config/web/app.yaml"
-
-
-@pytest.fixture(scope="module")
-def browser():
-    run(SCRIPTS / "dashboard", "install")
-    with sync_playwright() as playwright:
-        flags = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
-
-
-@pytest.fixture
-def ui(browser):
-    size = {"width": 1360, "height": 860}
-    with browser.new_context(locale="en-US", viewport=size, reduced_motion="reduce") as context:
-        dashboard = Dashboard(context.new_page())
-        yield dashboard
-    assert dashboard.unexpected_errors() == []
 
 
 @pytest.fixture
@@ -42,20 +24,6 @@ def serve():
     """Starts servers that are stopped after the test."""
     with ExitStack() as stack:
         yield lambda: stack.enter_context(Receiver())
-
-
-def put(node, path, body):
-    response = request(node.api, path, body, method="PUT")
-    assert response.status in (200, 201), response.text
-
-
-def authors(node):
-    return {entry["by"] for entry in node.get("/v1/audit").json()["items"]}
-
-
-def start_one(agents):
-    agents.start(nodes=1)
-    return agents[0]
 
 
 def start_with_rejecting_sink(agents, service):

@@ -4,11 +4,10 @@ import re
 
 from playwright.sync_api import expect
 
-from dashboard.test_dashboard import browser, ui  # noqa: F401
 from harness.support import wait
 
 
-def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):  # noqa: F811
+def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):
     node, standby, _ = agents
     backups = agents.directory / "backups"
     backups.mkdir()

@@ -5,8 +5,8 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from dashboard.test_dashboard import authors, browser, put, start_one, ui  # noqa: F401
 from harness.nodes import Cluster
+from harness.steps.dashboard import authors, put, start_one
 from harness.support import request, wait
 
 DOCUMENT = "/v1/data/users/ann"
@@ -22,7 +22,7 @@ def others(directory):
     nodes[0].kill()
 
 
-def test_pausing_a_switchover_and_a_forced_promotion(agents, others, ui):  # noqa: F811
+def test_pausing_a_switchover_and_a_forced_promotion(agents, others, ui):
     agents.configure("node", cluster="east")
     east, west = start_one(agents), start_one(others)
     row = ui.row("dr")

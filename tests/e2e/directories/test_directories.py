@@ -9,8 +9,7 @@ import signal
 import pytest
 
 from harness.steps import directories
-from harness.support import request, run, wait
-from proxy.test_http2_app import NGINX
+from harness.support import NGINX, request, run, wait
 
 WEBDAV = """
 daemon off; master_process off; pid nginx.pid; error_log stderr; events {}

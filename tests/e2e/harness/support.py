@@ -4,6 +4,7 @@ import http.client
 import itertools
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -25,6 +26,8 @@ _SHARE = 2000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
 _FIRST = 10_000 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 PORTS = range(_FIRST, _FIRST + _SHARE)
 _cursor = itertools.count(os.getpid() * 97)
+MIB = 1 << 20
+NGINX = shutil.which("nginx") or "/usr/sbin/nginx"
 
 
 def free_ports(count=1):

@@ -38,6 +38,7 @@ from harness.managed import (
 from harness.nodes import ITEMS
 from harness.servers.receivers import Receiver
 from harness.steps.history import SCHEMA, History
+from harness.steps.observing import wait_refusal
 from harness.support import TIMEOUT, Process, free_ports, holds, run, wait
 
 pytestmark = pytest.mark.engines(*SERVERS)
@@ -61,32 +62,6 @@ def add_ballast(db, mebibytes):
 def fingerprint(directory):
     files = (path for path in directory.rglob("*") if path.is_file())
     return {str(path): hashlib.sha256(path.read_bytes()).hexdigest() for path in files}
-
-
-def wait_refusal(host, *patterns):
-    """Waits until the agent exits with a message, or reports a problem with a next step."""
-
-    def refused():
-        if host.agent.running:
-            problems = host.replica()["problems"]
-            texts = [f"{each['message']}\n{each['next']}" for each in problems if each["next"]]
-            host.get("/readyz").expect(503)
-        else:
-            assert host.agent.child.returncode > 0
-            texts = [host.agent.tail(15)]
-        # The directory is named after the test.
-        texts = [text.replace(str(host.config.parents[1]), "") for text in texts]
-        found = [text for text in texts if all(re.search(each, text, re.I) for each in patterns)]
-        assert found, f"nothing mentions {patterns}: {texts}"
-        return found[0]
-
-    def settled():
-        # `get` fails the test if the agent exits just then.
-        with suppress(pytest.fail.Exception):
-            return refused()
-        return False
-
-    print(wait(settled))
 
 
 def assert_intact(host, names=("apple", "pear")):

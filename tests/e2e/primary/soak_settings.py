@@ -12,7 +12,7 @@ from harness import faults
 from harness.engines import SERVERS
 from harness.managed import inflict, kill_host, power_cut
 from harness.steps.history import SCHEMA, History
-from primary.soak_primary import wait_refusal
+from harness.steps.observing import wait_refusal
 
 pytestmark = pytest.mark.engines(*SERVERS)
 DRAWN = 8

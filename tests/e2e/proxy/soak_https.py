@@ -12,8 +12,7 @@ from contextlib import closing
 import pytest
 
 from harness.servers.authority import Server, presented, self_signed
-from harness.support import holds, request, run, wait, wait_no_findings
-from proxy.test_https import (
+from harness.steps.certificates import (
     DOWNLOAD,
     FINALIZE,
     NEW_ACCOUNT,
@@ -28,6 +27,7 @@ from proxy.test_https import (
     start,
     start_site,
 )
+from harness.support import holds, request, run, wait, wait_no_findings
 
 
 def problem(status, kind):

@@ -1,10 +1,7 @@
 """An HTTP/2-only nginx that sends GOAWAY after every fifth request."""
 
-import shutil
+from harness.support import NGINX, parallel, request, wait
 
-from harness.support import parallel, request, wait
-
-NGINX = shutil.which("nginx") or "/usr/sbin/nginx"
 CONFIG = """
 daemon off; pid nginx.pid; error_log stderr; events {}
 http {

@@ -7,69 +7,26 @@ import signal
 import ssl
 import threading
 import time
-from datetime import datetime
 
 from harness.servers.authority import exchange, handshake, presented, self_signed
-from harness.support import cluster_findings, request, run, wait
+from harness.steps.certificates import (
+    FINALIZE,
+    NEW_ACCOUNT,
+    NEW_ORDER,
+    SHOP,
+    WWW,
+    expiry_metric,
+    failure,
+    finding,
+    orders,
+    seconds_until,
+    served,
+    start,
+    start_site,
+)
+from harness.support import request, run, wait
 
-WWW, SHOP = "www.example.test", "shop.example.test"
 BROWSER = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
-NEW_ACCOUNT, NEW_ORDER, FINALIZE, DOWNLOAD = "/sign-me-up", "/order-plz", "/finalize", "/certZ"
-
-
-def start(nodes):
-    for node in nodes:
-        node.start()
-        wait(lambda node=node: node.get("/readyz").expect(200))
-
-
-def start_site(authority, nodes, stray=None, **pebble):
-    """The authority responds once the nodes know each other. `stray` points elsewhere."""
-    listening = threading.Event()
-    authority.fault = lambda *_: listening.wait(60)
-    authority.start(**pebble)
-    if stray:
-        authority.point(stray, "127.0.0.2")
-    start(nodes)
-    wait(lambda: all(len(it.get("/v1/members").json()["members"]) == len(nodes) for it in nodes))
-    listening.set()
-
-
-def served(authority, nodes, domain):
-    """Waits until the nodes present the same trusted certificate, and returns it."""
-
-    def agreed():
-        (certificate,) = {presented(node.proxy, domain, authority.trust) for node in nodes}
-        return certificate
-
-    return wait(agreed)
-
-
-def finding(node, code, subject, cause=""):
-    def found():
-        (one,) = [
-            each
-            for each in cluster_findings(node.api)
-            if (each["code"], each.get("subject")) == (code, subject)
-        ]
-        assert cause in one["cause"]
-        return one
-
-    return wait(found)
-
-
-def failure(node, domain, cause):
-    return finding(node, "settings-not-applied", f"certificate {domain}", cause)
-
-
-def seconds_until(node, field, name):
-    items = {each["name"]: each for each in node.get("/v1/certificates").json()["items"]}
-    return datetime.fromisoformat(items[name][field]).timestamp() - time.time()
-
-
-def expiry_metric(node, name):
-    series = f'basic_agent_certificate_expiry_timestamp_seconds{{name="{name}"}}'
-    return float(re.search(re.escape(series) + r" (\S+)", node.get("/metrics").text)[1])
 
 
 def check(node, name):
@@ -77,10 +34,6 @@ def check(node, name):
     output = node.cli("doctor --json", code=None)
     checks = json.JSONDecoder().raw_decode(output)[0]["checks"]
     return {each["name"]: each for each in checks}[name]
-
-
-def orders(node):
-    return node.agent.log.read_text().count("ordering a certificate")
 
 
 def test_one_order_serves_all_nodes_and_a_stray_domain_holds_up_no_other(agents, authority):

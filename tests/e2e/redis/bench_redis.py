@@ -21,8 +21,8 @@ import pytest
 
 from harness.caches import SERVER, BareHosts, Client, Refused, add_redis, roles
 from harness.managed import kill_host
+from harness.steps.measuring import summary
 from harness.support import TIMEOUT, Process, run, wait
-from primary.bench_primary import summary
 
 SECONDS = int(os.environ.get("BENCH_SECONDS", 2))
 CLIENTS = int(os.environ.get("BENCH_CLIENTS", 50))

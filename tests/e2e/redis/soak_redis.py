@@ -14,14 +14,13 @@ from functools import partial
 
 import pytest
 
-from dashboard.test_dashboard import browser, ui  # noqa: F401
 from harness import faults
 from harness.caches import BareHosts, Refused, add_redis, roles
 from harness.managed import kill_host, lose_power
+from harness.steps.backups import restore
 from harness.steps.history import SCHEMA
 from harness.stores import TOPOLOGIES, stack_of
 from harness.support import parallel, repeating, request, wait, wait_no_findings
-from redis.test_redis import agents, restore  # noqa: F401
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
 
@@ -481,7 +480,7 @@ def test_django_sessions_and_rq_jobs_survive_the_writers_host(bare, directory):
 
 
 @pytest.mark.parametrize("diskless", ["yes", "no"])
-def test_a_lost_node_returns_with_its_redis(agents, directory, diskless):  # noqa: F811
+def test_a_lost_node_returns_with_its_redis(agents, directory, diskless):
     node, store, key = agents[0], directory / "backups", directory / "backup.key"
     key.touch(0o600)
     key.write_text("k" * 32)
@@ -510,7 +509,7 @@ def test_a_lost_node_returns_with_its_redis(agents, directory, diskless):  # noq
     assert wait(node.redis, "DBSIZE") == 50000
 
 
-def test_doctor_names_what_keeps_redis_from_starting(agents, directory):  # noqa: F811
+def test_doctor_names_what_keeps_redis_from_starting(agents, directory):
     node = agents[0]
     add_redis([node])
     settings = dict(node.settings["redis"])
@@ -526,7 +525,7 @@ def test_doctor_names_what_keeps_redis_from_starting(agents, directory):  # noqa
             assert cause in node.cli("doctor", code=1)
 
 
-def test_the_dashboard_shows_the_writer_and_the_standbys(agents, ui):  # noqa: F811
+def test_the_dashboard_shows_the_writer_and_the_standbys(agents, ui):
     add_redis(agents)
     agents.start()
     writer, *others = roles(agents)

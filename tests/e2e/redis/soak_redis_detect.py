@@ -4,8 +4,7 @@ import pytest
 
 from apps.applications import DATABASE_PASSWORD, install_unit
 from harness.nodes import AGENT
-from harness.support import SCRIPTS, parallel, run, wait
-from setup.soak_detect import (
+from harness.steps.systemd import (
     assert_no_secret,
     detect,
     drop_in,
@@ -16,6 +15,7 @@ from setup.soak_detect import (
     set_up,
     wait_writer,
 )
+from harness.support import SCRIPTS, parallel, run, wait
 
 PORT, CONFIG = 8080, "/etc/basic-agent/basic-agent.toml"
 SOCKET, BACKUPS = "/run/redis/redis-server.sock", "/srv/backups"

@@ -9,14 +9,8 @@ import pytest
 
 from harness import faults
 from harness.caches import SERVER, Client, Refused, add_redis, roles
-from harness.support import Process, free_ports, parallel, request, run, wait, wait_no_findings
-
-
-@pytest.fixture
-def agents(agents):
-    yield agents
-    # The server of a killed agent would write to its directory while that is deleted.
-    parallel(lambda node: node.agent.kill(signal.SIGTERM), agents)
+from harness.steps.backups import restore
+from harness.support import Process, free_ports, request, run, wait, wait_no_findings
 
 
 def seed(cache, *command):
@@ -136,12 +130,6 @@ def test_a_backup_brings_redis_back(agents, directory):
         assert client("EVAL", "return redis.call('GET', 9) == '\\255\\r\\n9'", 0) == 1
         client("SELECT", 3)
         assert client("LRANGE", "other", 0, -1) == ["a", "b"]
-
-
-def restore(node, *arguments):
-    """Returns the command's remarks."""
-    words = (node.binary, "restore", *arguments, "--config", node.config)
-    return run("sh", "-c", '"$@" 2>&1', "sh", *words)
 
 
 def test_an_emptied_writer_does_not_become_the_source(agents):

@@ -3,29 +3,28 @@
 APPLICATIONS names the directory into which that script downloads the applications.
 """
 
-import json
 import os
 
 import pytest
 
-from apps.applications import (
-    APPLICATIONS,
-    DATABASE_PASSWORD,
-    DOWNLOADS,
-    PASSWORD,
-    USER,
-    Client,
-    install_unit,
-    picture,
-    start_postgres,
-)
+from apps.applications import APPLICATIONS, DOWNLOADS, USER, Client, install_unit, picture
 from harness.nodes import AGENT
+from harness.steps.single_server import SERVERS, Server, account_request, assert_serves, start_shop
+from harness.steps.systemd import (
+    PROXY,
+    SHOP,
+    assert_no_secret,
+    detect,
+    drop_in,
+    init,
+    install_agent,
+    is_active,
+    kill,
+    set_up,
+    wait_well,
+    wait_writer,
+)
 from harness.support import SCRIPTS, parallel, wait
-
-PROXY, SHOP = 9402, 8080
-SESSION_KEY = "troubadour-3"
-SECRETS = (PASSWORD, DATABASE_PASSWORD, SESSION_KEY)
-SERVERS = ("postgres", "mariadb")
 
 
 @pytest.fixture
@@ -37,43 +36,6 @@ def mounts():
     }
 
 
-def install_agent(machine):
-    """Does what the Debian package does, without packing the binary. soak_service.py tests that."""
-    machine.sh("""cd /mnt/deploy
-        install -m 644 -t /usr/lib/systemd/system basic-agent.service
-        install -D -m 644 -t /usr/share/basic-agent *.conf
-        sh debian/postinst configure""")
-
-
-def drop_in(machine, unit, *settings):
-    path = f"/etc/systemd/system/{unit}.service.d/test.conf"
-    machine.write(path, "\n".join(["[Service]", *settings, ""]))
-    machine.sh("systemctl daemon-reload")
-
-
-def detect(machine, command, flags=""):
-    own = f"--id {machine.name} --advertise {machine.address}:9400"
-    return f"basic-agent {command} --detect --yes --service {own} {flags}"
-
-
-def init(machine, port, flags=""):
-    app = f"--app http://127.0.0.1:{port} --proxy-listen 0.0.0.0:{PROXY}"
-    return detect(machine, "init", f"{app} {flags}")
-
-
-def assert_no_secret(text):
-    assert not [secret for secret in SECRETS if secret in text], text
-
-
-def set_up(machine, command):
-    """Runs `init` or `join`, and returns its standard output."""
-    output = machine.sh(f"{command} 2>/run/said || {{ cat /run/said >&2; exit 1; }}")
-    said = machine.sh("cat /run/said")
-    print(f"==> {machine.name}\n{said}")
-    assert_no_secret(output + said)
-    return output.strip()
-
-
 def form_cluster(machines, port, flags=""):
     first, *others = machines
     token = set_up(first, init(first, port, flags))
@@ -82,43 +44,6 @@ def form_cluster(machines, port, flags=""):
         # `status` warns until an operator deletes a server's replaced data.
         machine.sh("rm -rf /var/lib/postgresql/*/main.saved-* /var/lib/mysql.saved-*")
     wait_well(machines)
-
-
-def report(machine, command):
-    return json.loads(machine.sh(f"basic-agent {command} --json"))
-
-
-def wait_well(machines):
-    """Waits until no node has a finding, and all but the writer can take over."""
-
-    def well():
-        for machine in machines:
-            findings = report(machine, "status")["findings"]
-            assert findings == [], findings
-            standbys = report(machine, "database writer")["failover"]["standbys"]
-            assert len(standbys) == len(machines) - 1
-
-    wait(well)
-
-
-def is_active(machine, unit):
-    return machine.sh(f"systemctl show -P ActiveState {unit}") == "active\n"
-
-
-def kill(machine, unit, signal):
-    """Signals only the unit's main process."""
-    machine.sh(f"systemctl kill --kill-who=main --signal={signal} {unit}")
-
-
-def wait_writer(machines, unit):
-    """Waits until one of the machines is the writer and only that one runs the unit. Returns it."""
-
-    def writer():
-        [machine] = [machine for machine in machines if is_active(machine, unit)]
-        machine.sh("basic-agent database writer --check")
-        return machine
-
-    return wait(writer)
 
 
 class Records:
@@ -173,78 +98,6 @@ def test_an_application_survives_the_loss_of_its_server(boot, kind):
     wait_writer(survivors, app.unit)
     for machine in survivors:
         records.visit(machine)
-
-
-def start_shop(machine, engine):
-    """Runs sample-server, with secrets in its command line and environment.
-
-    Returns the units that it needs.
-    """
-    account, servers = f"shop:{DATABASE_PASSWORD}@127.0.0.1", []
-    url = "sqlite:/home/shop/shop.db"
-    if engine == "postgres":
-        start_postgres(machine)
-        machine.sh(f"""runuser -u postgres -- psql \
-            -c "CREATE ROLE shop LOGIN PASSWORD '{DATABASE_PASSWORD}'" \
-            -c 'CREATE DATABASE shop OWNER shop'""")
-        version = machine.sh("ls /etc/postgresql | sort -V | tail -n 1").strip()
-        url, servers = f"postgres://{account}:5432/shop", [f"postgresql@{version}-main"]
-    elif engine == "mariadb":
-        machine.sh(f"""systemctl enable --now mariadb
-            mariadb -e "CREATE DATABASE shop;
-                GRANT ALL ON shop.* TO shop@'127.0.0.1' IDENTIFIED BY '{DATABASE_PASSWORD}'" """)
-        url, servers = f"mysql://{account}:3306/shop", ["mariadb"]
-    machine.sh("useradd --create-home shop")
-    command = f"/opt/sample-server --port={SHOP} --database={url}"
-    install_unit(machine, "shop", command, "/home/shop")
-    drop_in(machine, "shop", f"Environment=SESSION_KEY={SESSION_KEY} DATABASE_URL={url}")
-    machine.sh("systemctl start shop")
-    wait(Client(machine, SHOP).send, "GET", "/health")
-    account_request(machine, SHOP, "register", USER)
-    install_agent(machine)
-    return ["shop", *servers]
-
-
-def account_request(machine, port, action, name):
-    user = {"username": name, "email": f"{name}@example.org", "password": PASSWORD}
-    Client(machine, port).send("POST", f"/api/v1/auth/{action}", json=user)
-
-
-def assert_serves(machine, port, newcomer):
-    wait(account_request, machine, port, "login", USER)
-    account_request(machine, port, "register", newcomer)
-
-
-class Server:
-    """One machine that runs sample-server, and how it was before any set-up."""
-
-    def __init__(self, machine, engine):
-        self.machine, self.units = machine, start_shop(machine, engine)
-        self.init = init(machine, SHOP)
-        self.before = self.state()
-
-    def state(self):
-        units = " ".join([*self.units, "postgresql", "mariadb.socket", "basic-agent"])
-        show = f"systemctl show -p Id,LoadState,ActiveState,UnitFileState,DropInPaths {units}"
-        return self.machine.sh(f"{show}; find /etc/basic-agent -mindepth 1")
-
-    def block_agent(self, script):
-        """Runs a script before each start of the agent, until `unblock_agent`."""
-        self.machine.write("/run/block", script)
-        drop_in(self.machine, "basic-agent", "ExecStartPre=+/bin/sh /run/block")
-        self.before = self.state()
-
-    def unblock_agent(self):
-        self.machine.write("/run/block", "")
-
-    def assert_as_before(self):
-        assert self.state() == self.before
-        assert_serves(self.machine, SHOP, "bob")
-
-    def assert_init_succeeds(self):
-        set_up(self.machine, self.init)
-        wait_well([self.machine])
-        assert_serves(self.machine, PROXY, "eve")
 
 
 @pytest.fixture

@@ -9,8 +9,9 @@ import pytest
 
 from apps.applications import USER
 from harness.nodes import AGENT
+from harness.steps.single_server import SERVERS, Server, account_request, assert_serves
+from harness.steps.systemd import PROXY, wait_well
 from harness.support import SCRIPTS, wait
-from setup.soak_detect import PROXY, SERVERS, Server, account_request, assert_serves, wait_well
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from playwright.sync_api import expect
 
-from harness.support import REPOSITORY, TIMEOUT
+from harness.support import REPOSITORY, TIMEOUT, request
 
 AXE = REPOSITORY / "agent/dashboard/node_modules/axe-core/axe.min.js"
 VIOLATIONS = """async () => (await axe.run({resultTypes: ["violations"]})).violations
@@ -103,3 +103,17 @@ class Dashboard:
         assert self.page.evaluate(VIOLATIONS) == [], name
         assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), name
         expect(self.page.locator("#injected")).to_have_count(0)
+
+
+def put(node, path, body):
+    response = request(node.api, path, body, method="PUT")
+    assert response.status in (200, 201), response.text
+
+
+def authors(node):
+    return {entry["by"] for entry in node.get("/v1/audit").json()["items"]}
+
+
+def start_one(agents):
+    agents.start(nodes=1)
+    return agents[0]

@@ -1,10 +1,11 @@
 """Replicated directories for the nodes of any cluster."""
 
+import random
 import shlex
 import sys
 from pathlib import Path
 
-from harness.support import APPS, request, wait
+from harness.support import APPS, MIB, request, wait
 
 
 def replicate(node):
@@ -37,3 +38,19 @@ def start(agents):
         replicate(node)
         node.app.start(sys.executable, APPS / "file_app.py", node.app_port, node.files)
         wait(request, node.app_port, "/health")
+
+
+def with_files(node, megabytes):
+    uploads = node.config.with_name("uploads")
+    uploads.mkdir()
+    node.settings["app"]["directories"] = {"uploads": str(uploads)}
+    for number in range(megabytes):
+        (uploads / f"m{number}").write_bytes(random.randbytes(MIB))
+    return uploads
+
+
+def with_uploads(node):
+    uploads = node.config.with_name("uploads")
+    uploads.mkdir()
+    node.settings["app"]["directories"] = {"uploads": str(uploads)}
+    return uploads
