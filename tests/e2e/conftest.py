@@ -13,11 +13,12 @@ from playwright.sync_api import sync_playwright
 pytest.register_assert_rewrite("apps", "harness")
 
 from harness import engines  # noqa: E402
+from harness.cluster import Cluster  # noqa: E402
 from harness.hosts import Hosts  # noqa: E402
 from harness.machines import Machine  # noqa: E402
 from harness.managed import ManagedHosts  # noqa: E402
-from harness.namespaces import Namespace  # noqa: E402
-from harness.nodes import AGENT, Cluster  # noqa: E402
+from harness.networks import Namespace  # noqa: E402
+from harness.nodes import AGENT  # noqa: E402
 from harness.servers.authority import Authority  # noqa: E402
 from harness.steps.dashboard import Dashboard  # noqa: E402
 from harness.support import BINARIES, SCRIPTS, parallel, run  # noqa: E402

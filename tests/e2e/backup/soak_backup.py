@@ -20,8 +20,7 @@ import pytest
 from playwright.sync_api import expect
 
 from harness.caches import add_redis
-from harness.engines import SERVERS
-from harness.managed import ERRORS, dump
+from harness.engines import ERRORS, SERVERS, dump
 from harness.nodes import ITEMS
 from harness.servers.seaweedfs import SECRET, Proxy
 from harness.steps.backups import destroy, restorable_moment, restored, start_without_tables, write

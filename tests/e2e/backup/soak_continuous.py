@@ -10,14 +10,14 @@ from itertools import count
 
 import pytest
 
-from harness.engines import SERVERS
-from harness.managed import ERRORS, freeze_agent, kill_host, wipe_host
+from harness.engines import ERRORS, SERVERS
+from harness.faults.pages import BALLAST, FILL, TRUNCATE
+from harness.faults.primary import freeze_agent, kill_host, wipe_host
 from harness.nodes import ITEMS
 from harness.steps.backups import outside, restorable_moment, restored, write
 from harness.steps.directories import with_files
 from harness.steps.observing import wait_status
 from harness.support import repeating, wait
-from harness.writer_app import BALLAST, FILL, TRUNCATE
 
 
 @pytest.fixture

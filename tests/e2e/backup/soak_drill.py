@@ -12,8 +12,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from harness.engines import SERVERS
-from harness.managed import dump
+from harness.engines import SERVERS, dump
 from harness.nodes import ITEMS
 from harness.steps.accounts import MYSQL, POSTGRES
 from harness.steps.backups import outside, restorable_moment

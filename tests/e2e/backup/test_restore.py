@@ -6,8 +6,7 @@ from itertools import count
 
 import pytest
 
-from harness.engines import SERVERS
-from harness.managed import ERRORS, dump
+from harness.engines import ERRORS, SERVERS, dump
 from harness.nodes import ITEMS
 from harness.steps.accounts import MYSQL, POSTGRES
 from harness.support import repeating, wait

@@ -7,7 +7,7 @@ import pytest
 
 from harness.nodes import AGENT, ITEMS
 from harness.steps.history import SCHEMA, History
-from harness.stores import TOPOLOGIES, stack_of
+from harness.steps.stack import TOPOLOGIES, stack_of
 from harness.support import wait
 
 

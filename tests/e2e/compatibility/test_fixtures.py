@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from harness.namespaces import Namespace
+from harness.networks import Namespace
 from harness.servers.receivers import Receiver, put, wait_sink
 from harness.sites import Site
 from harness.steps.recorded import APPLE, assert_subset, assert_values, clock_at

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.engines import Sqlite
-from harness.managed import program
+from harness.engines import Sqlite, program
 from harness.steps.recorded import APPLE, assert_subset, assert_values, clock_at
 from harness.support import REPOSITORY, run, wait, wait_no_findings
 

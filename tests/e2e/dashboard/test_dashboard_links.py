@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from harness.nodes import Cluster
+from harness.cluster import Cluster
 from harness.steps.dashboard import authors, put, start_one
 from harness.support import request, wait
 

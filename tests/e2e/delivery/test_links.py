@@ -10,9 +10,10 @@ from contextlib import ExitStack, closing
 import pytest
 
 from harness import engines
+from harness.faults.wan import Wan
 from harness.nodes import AGENT, ITEMS
 from harness.servers.receivers import Receiver, delete, put, put_many, wait_sink
-from harness.sites import Site, Wan
+from harness.sites import Site
 from harness.support import repeating, request, wait
 
 

@@ -19,7 +19,7 @@ import pytest
 
 from apps import storage_app
 from harness.engines import Sqlite
-from harness.namespaces import Namespace
+from harness.networks import Namespace
 from harness.steps import directories
 from harness.steps.differential import TABLE, pair_of
 from harness.support import Process, request, run, wait

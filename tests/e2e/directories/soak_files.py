@@ -13,13 +13,14 @@ from select import select
 import pytest
 
 from apps import storage_app
-from harness.managed import kill_host
+from harness.faults.pages import inflict
+from harness.faults.primary import kill_host
 from harness.nodes import AGENT
 from harness.steps import directories
 from harness.steps.differential import TABLE, pair_of, run_seed
 from harness.steps.history import SCHEMA, History
 from harness.support import parallel, run, wait
-from harness.writer_app import inflict, writer_hosts
+from harness.writer_app import writer_hosts
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]

@@ -15,9 +15,9 @@ import pytest
 
 from harness import faults
 from harness.faults.delay import apart
+from harness.faults.primary import freeze_agent, kill_host, power_cut
 from harness.hosts import Host
-from harness.managed import freeze_agent, kill_host, power_cut
-from harness.stores import TOPOLOGIES, Stack, stack_of
+from harness.steps.stack import TOPOLOGIES, Stack, stack_of
 from harness.support import holds
 
 LATENCY_MS = float(os.environ.get("LATENCY_MS", 30))

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from harness.managed import lose_power
-from harness.stores import TOPOLOGIES, stack_of
+from harness.faults.primary import lose_power
+from harness.steps.stack import TOPOLOGIES, stack_of
 from harness.support import TIMEOUT, Process, holds, parallel, wait
 
 # The hosts that lose their record. The first is the writer, and the last lacks acknowledged writes.

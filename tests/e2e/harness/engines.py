@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import signal
 import sqlite3
 from contextlib import closing, contextmanager
@@ -18,6 +19,7 @@ OWN_PREFIX = "_basic_agent"
 VIOLATIONS = (sqlite3.IntegrityError, pymysql.IntegrityError, psycopg.IntegrityError)
 # Lost connections, deadlocks and lock timeouts.
 INTERRUPTIONS = (pymysql.OperationalError, psycopg.OperationalError)
+ERRORS = (psycopg.Error, pymysql.Error)
 
 
 class Database:
@@ -214,3 +216,32 @@ def create(engine, directory, zone="+00:00"):
 def is_deadlock(error):
     mysql_code = pymysql.constants.ER.LOCK_DEADLOCK
     return isinstance(error, psycopg.errors.DeadlockDetected) or mysql_code in error.args
+
+
+def program(engine, name):
+    """The path of one of an engine's programs, chosen as scripts/database-server does."""
+    if engine == "mysql":
+        return str(Path(os.environ["MYSQLD"]).with_name(name))
+    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda p: float(p.parent.name))
+    path = os.pathsep.join([os.environ["PATH"], "/usr/sbin", *map(str, debian[-1:])])
+    found = shutil.which(name, path=path)
+    assert found, f"{name} is not installed"
+    return found
+
+
+def server_command(engine):
+    if engine == "postgres":
+        return [program(engine, "postgres"), "-k", ""]
+    options = ["--no-defaults", "--character-set-server=utf8mb4", "--max-allowed-packet=256M"]
+    if engine == "mysql":
+        return [program(engine, "mysqld"), *options, "--mysqlx=off"]
+    return [program(engine, "mariadbd"), *options]
+
+
+def dump(db):
+    """The schema and the rows, without the positions of sequences, which a failover may skip."""
+    options = [] if db.engine == "postgres" else ["--routines"]
+    if db.engine == "mysql":
+        options.append("--set-gtid-purged=OFF")
+    lines = re.sub(r" AUTO_INCREMENT=\d+", "", db.dump(*options)).splitlines()
+    return [line for line in lines if not re.search(r"(?i)setval\(|^\\(un)?restrict", line)]

@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from itertools import permutations
 
 from harness import engines
-from harness.namespaces import Namespace
-from harness.nodes import Cluster, Node
+from harness.cluster import Cluster
+from harness.networks import Namespace
+from harness.nodes import Node
 from harness.support import APPS, TIMEOUT, parallel, request, wait
 
 APP = APPS / "sql_app.py"

@@ -9,7 +9,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from harness.namespaces import Namespace
+from harness.networks import Namespace
 from harness.support import BINARIES, Process, run, wait
 
 # systemd-nspawn takes the cgroup of PID 1 for the root, so it gets a PID namespace too.

@@ -4,58 +4,20 @@
 has started by hand. `host.own()` connects to the private port of the host's own server.
 """
 
-import json
 import os
 import re
 import shlex
 import shutil
 import signal
-import socket
-import threading
-import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager
 from difflib import unified_diff
-from email.message import Message
-from pathlib import Path
 from types import SimpleNamespace
 
-import psycopg
-import pymysql
-
 from harness import engines, faults
+from harness.engines import dump, program, server_command
 from harness.hosts import Host, Hosts
-from harness.support import TIMEOUT, Process, Response, parallel, run, wait
-
-ERRORS = (psycopg.Error, pymysql.Error)
-
-
-def program(engine, name):
-    """The path of one of an engine's programs, chosen as scripts/database-server does."""
-    if engine == "mysql":
-        return str(Path(os.environ["MYSQLD"]).with_name(name))
-    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda p: float(p.parent.name))
-    path = os.pathsep.join([os.environ["PATH"], "/usr/sbin", *map(str, debian[-1:])])
-    found = shutil.which(name, path=path)
-    assert found, f"{name} is not installed"
-    return found
-
-
-def server_command(engine):
-    if engine == "postgres":
-        return [program(engine, "postgres"), "-k", ""]
-    options = ["--no-defaults", "--character-set-server=utf8mb4", "--max-allowed-packet=256M"]
-    if engine == "mysql":
-        return [program(engine, "mysqld"), *options, "--mysqlx=off"]
-    return [program(engine, "mariadbd"), *options]
-
-
-def dump(db):
-    """The schema and the rows, without the positions of sequences, which a failover may skip."""
-    options = [] if db.engine == "postgres" else ["--routines"]
-    if db.engine == "mysql":
-        options.append("--set-gtid-purged=OFF")
-    lines = re.sub(r" AUTO_INCREMENT=\d+", "", db.dump(*options)).splitlines()
-    return [line for line in lines if not re.search(r"(?i)setval\(|^\\(un)?restrict", line)]
+from harness.sql_client import SqlClient
+from harness.support import TIMEOUT, run, wait
 
 
 class ManagedHost(Host):
@@ -187,146 +149,3 @@ class ManagedHosts(Hosts):
     def hand_over(self, successor):
         successor.cli("database writer", successor.name)
         wait(lambda: self.roles()[0] is successor)
-
-
-@contextmanager
-def deadline(connection, seconds=TIMEOUT):
-    """Breaks a connection that hangs. PyMySQL has its own timeout, but psycopg has none."""
-    if not isinstance(connection, psycopg.Connection):
-        yield
-        return
-    with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
-        timer = threading.Timer(seconds, duplicate.shutdown, [socket.SHUT_RDWR])
-        timer.start()
-        try:
-            yield
-        finally:
-            timer.cancel()
-
-
-class SqlClient:
-    """Keeps a connection to a host's relay, as a pool does, and reports outcomes like a proxy."""
-
-    def __init__(self, host):
-        self.name, self.db, self.connection = f"{host.name}-sql", host.db, None
-
-    def post(self, *statements, timeout=None):
-        """Ignores the timeout: the agent must close a connection that leads to a lost writer."""
-        committing = False
-        try:
-            self.connection = self.connection or self.db.connect()
-            with deadline(self.connection), closing(self.connection.cursor()) as cursor:
-                for statement in ("BEGIN", *statements):
-                    cursor.execute(statement)
-                committing = True
-                cursor.execute("COMMIT")
-            return Response(200, "committed", Message())
-        except ERRORS as error:
-            self.close()
-            if isinstance(error, engines.VIOLATIONS):
-                return Response(409, repr(error), Message())
-            code = "outcome-unknown" if committing else "not-sent"
-            return Response(503, json.dumps({"code": code, "error": repr(error)}), Message())
-
-    def close(self):
-        if self.connection:
-            with suppress(*ERRORS):
-                self.connection.close()
-        self.connection = None
-
-
-@contextmanager
-def freeze_agent(hosts, victim, rng):
-    """The server goes on running."""
-    victim.agent.child.send_signal(signal.SIGSTOP)
-    yield
-    victim.agent.child.send_signal(signal.SIGCONT)
-
-
-@contextmanager
-def freeze_server(hosts, victim, rng):
-    pids = faults.freeze([victim.server().pid])
-    yield
-    faults.send(pids, signal.SIGCONT)
-
-
-@contextmanager
-def kill_agent(hosts, victim, rng):
-    """Only the agent gets the signal, as from the OOM killer."""
-    victim.agent.child.kill()
-    victim.agent.child.wait(TIMEOUT)
-    yield
-    victim.start()
-
-
-@contextmanager
-def kill_server(hosts, victim, rng):
-    faults.send(faults.freeze([victim.server().pid]), signal.SIGKILL)
-    yield
-
-
-@contextmanager
-def kill_host(hosts, victim, rng):
-    victim.kill()
-    yield
-    victim.start()
-
-
-@contextmanager
-def wipe_host(hosts, victim, rng):
-    with kill_host(hosts, victim, rng):
-        shutil.rmtree(victim.data)
-        shutil.rmtree(victim.db.directory)
-        victim.prepare()
-        yield
-
-
-@contextmanager
-def power_cut(hosts, victim, rng):
-    lose_power(hosts)
-    yield
-    parallel(lambda host: host.start(), hosts)
-
-
-@contextmanager
-def hang_disk(hosts, victim, rng):
-    """No sync of any of the host's processes returns."""
-    calls, tracer = "fsync,fdatasync", Process(hosts.directory / "strace.log")
-    options = ["-f", "-qq", f"--trace={calls}", f"--inject={calls}:delay_enter=300s"]
-    tracer.start("strace", *options, *(f"--attach={pid}" for pid in victim.network.pids()))
-    try:
-        yield
-    finally:
-        tracer.kill()
-
-
-def lose_power(hosts):
-    for host in hosts:
-        host.signal_all(signal.SIGSTOP)
-    for host in hosts:
-        host.kill()
-
-
-CRASHES = [kill_agent, kill_server, kill_host, wipe_host]
-# These take out one host and leave the others alone, so the others must go on writing.
-OF_ONE_HOST = [faults.cut, freeze_agent, freeze_server, hang_disk, *CRASHES]
-FAULTS = [*faults.OF_NETWORK, freeze_agent, freeze_server, hang_disk, *CRASHES, power_cut]
-
-
-def inflict(hosts, history, rng, plan):
-    """Runs clients on all hosts through each (fault, role) of the plan; role 0 is the writer."""
-    with history.clients(hosts.clients()) as progress:
-        for fault, role in plan:
-            hosts.wait_redundant()
-            roles = hosts.roles()
-            victim = roles[role]
-            faults.log(f"{fault.__name__} of {victim.name}; the writer is {roles[0].name}")
-            with fault(hosts, victim, rng):
-                if fault in OF_ONE_HOST:
-                    history.wait_acknowledged(hosts.clients(hosts.without(victim)))
-                else:
-                    time.sleep(rng.uniform(2, 5))
-                faults.log("healing")
-            progress()
-    hosts.wait_redundant()
-    hosts.check(history)

@@ -196,3 +196,24 @@ def wait_no_findings(port):
         assert not findings, findings
 
     wait(has_none)
+
+
+def processes_in(directory):
+    """The processes that work in a directory."""
+    found = set()
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if (process / "cwd").readlink() == directory:
+                found.add(int(process.name))
+    return found
+
+
+@contextmanager
+def background(log, *command):
+    process = Process(log)
+    process.start(*command)
+    try:
+        yield process
+    finally:
+        process.kill()
+        print(process.tail(40))

@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.launching import background
 from harness.nodes import AGENT, ITEMS
-from harness.support import repeating, request, run, wait
+from harness.support import background, repeating, request, run, wait
 
 
 def backups(node):

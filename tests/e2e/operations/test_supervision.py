@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from harness import engines
-from harness.launching import SERVER, processes_in, supervise, try_dev
-from harness.nodes import AGENT, Cluster
-from harness.support import TIMEOUT, free_ports, repeating, request, run, wait
+from harness.cluster import Cluster
+from harness.launching import SERVER, supervise
+from harness.nodes import AGENT
+from harness.steps.dev import try_dev
+from harness.support import TIMEOUT, free_ports, processes_in, repeating, request, run, wait
 
 # A child that ignores SIGTERM, and a daemon that also leaves the process group.
 LEFTOVERS = "(trap '' TERM; sleep 300 & setsid sleep 300 &)"

@@ -22,7 +22,10 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from harness.managed import ManagedHosts, SqlClient, kill_host, program
+from harness.engines import program
+from harness.faults.primary import kill_host
+from harness.managed import ManagedHosts
+from harness.sql_client import SqlClient
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
 from harness.steps.measuring import COPY_GB, ROUNDS, SECONDS, Load, Usage, summary
 from harness.support import TIMEOUT, Process, repeating, run, wait

@@ -15,17 +15,11 @@ import pymysql
 import pytest
 
 from harness import faults
-from harness.engines import SERVERS
-from harness.managed import (
-    ERRORS,
-    ManagedHosts,
-    deadline,
-    freeze_agent,
-    hang_disk,
-    lose_power,
-    program,
-)
+from harness.engines import ERRORS, SERVERS, program
+from harness.faults.primary import freeze_agent, hang_disk, lose_power
+from harness.managed import ManagedHosts
 from harness.nodes import ITEMS
+from harness.sql_client import deadline
 from harness.support import TIMEOUT, Process, holds, parallel, run, wait
 
 pytestmark = pytest.mark.engines(*SERVERS)

@@ -21,22 +21,12 @@ import pytest
 
 from apps.django_app import Admin, Project
 from harness import faults
-from harness.engines import OWN_PREFIX, SERVERS
+from harness.engines import ERRORS, OWN_PREFIX, SERVERS, dump, program
+from harness.faults.primary import FAULTS, freeze_server, inflict, kill_host, kill_server
 from harness.hosts import Hosts
-from harness.managed import (
-    ERRORS,
-    FAULTS,
-    SqlClient,
-    deadline,
-    dump,
-    freeze_server,
-    inflict,
-    kill_host,
-    kill_server,
-    program,
-)
 from harness.nodes import ITEMS
 from harness.servers.receivers import Receiver
+from harness.sql_client import SqlClient, deadline
 from harness.steps.history import SCHEMA, History
 from harness.steps.observing import wait_refusal
 from harness.support import TIMEOUT, Process, free_ports, holds, run, wait

@@ -10,7 +10,7 @@ import pytest
 
 from harness import faults
 from harness.engines import SERVERS
-from harness.managed import inflict, kill_host, power_cut
+from harness.faults.primary import inflict, kill_host, power_cut
 from harness.steps.history import SCHEMA, History
 from harness.steps.observing import wait_refusal
 

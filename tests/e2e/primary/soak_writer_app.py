@@ -16,22 +16,16 @@ import pytest
 from apps import file_app
 from harness import faults
 from harness.engines import Sqlite
+from harness.faults.pages import BALLAST, inflict, kill_in_checkpoint, kill_in_vacuum
+from harness.faults.primary import freeze_agent, kill_agent, kill_host, power_cut
 from harness.hosts import Hosts
-from harness.managed import ManagedHosts, freeze_agent, kill_agent, kill_host, power_cut
+from harness.managed import ManagedHosts
 from harness.nodes import ITEMS
 from harness.steps import directories
 from harness.steps.history import SCHEMA, History
+from harness.steps.journal import Journal
 from harness.support import repeating, request, wait
-from harness.writer_app import (
-    APP,
-    BALLAST,
-    Journal,
-    WriterHosts,
-    inflict,
-    kill_in_checkpoint,
-    kill_in_vacuum,
-    writer_hosts,
-)
+from harness.writer_app import APP, WriterHosts, writer_hosts
 
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
 

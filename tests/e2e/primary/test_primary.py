@@ -8,9 +8,10 @@ from contextlib import ExitStack, closing
 import pytest
 
 from harness import faults
-from harness.engines import OWN_PREFIX, SERVERS
-from harness.managed import CRASHES, deadline, dump, inflict, lose_power
+from harness.engines import OWN_PREFIX, SERVERS, dump
+from harness.faults.primary import CRASHES, inflict, lose_power
 from harness.nodes import ITEMS
+from harness.sql_client import deadline
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
 from harness.support import parallel, wait
 

@@ -15,19 +15,13 @@ from pathlib import Path
 import pytest
 
 from harness import faults
-from harness.managed import freeze_agent, kill_agent, kill_host
+from harness.faults.pages import BALLAST, inflict, kill_in_checkpoint, kill_in_vacuum
+from harness.faults.primary import freeze_agent, kill_agent, kill_host
 from harness.nodes import ITEMS
 from harness.steps.history import SCHEMA, History
+from harness.steps.journal import Journal
 from harness.support import BINARIES, Process, holds, request, run, wait
-from harness.writer_app import (
-    BALLAST,
-    Journal,
-    WriterHosts,
-    inflict,
-    kill_in_checkpoint,
-    kill_in_vacuum,
-    writer_hosts,
-)
+from harness.writer_app import WriterHosts, writer_hosts
 
 DAY = 24 * 3600
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]

@@ -20,7 +20,7 @@ from functools import partial
 import pytest
 
 from harness.caches import SERVER, BareHosts, Client, Refused, add_redis, roles
-from harness.managed import kill_host
+from harness.faults.primary import kill_host
 from harness.steps.measuring import summary
 from harness.support import TIMEOUT, Process, run, wait
 

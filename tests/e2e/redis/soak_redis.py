@@ -16,10 +16,10 @@ import pytest
 
 from harness import faults
 from harness.caches import BareHosts, Refused, add_redis, roles
-from harness.managed import kill_host, lose_power
+from harness.faults.primary import kill_host, lose_power
 from harness.steps.backups import restore
 from harness.steps.history import SCHEMA
-from harness.stores import TOPOLOGIES, stack_of
+from harness.steps.stack import TOPOLOGIES, stack_of
 from harness.support import parallel, repeating, request, wait, wait_no_findings
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")

@@ -8,9 +8,9 @@ from urllib.parse import quote
 import pytest
 import yaml
 
-from harness.launching import background, supervise
+from harness.launching import supervise
 from harness.nodes import AGENT
-from harness.support import SCRIPTS, free_ports, request, run, wait
+from harness.support import SCRIPTS, background, free_ports, request, run, wait
 
 DEPLOY = SCRIPTS / "deploy"
 SECRET = secrets.token_hex(32)

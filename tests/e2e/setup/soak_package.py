@@ -10,8 +10,9 @@ import time
 
 import pytest
 
-from harness.launching import SERVER, try_dev
+from harness.launching import SERVER
 from harness.nodes import AGENT
+from harness.steps.dev import try_dev
 from harness.support import SCRIPTS, run
 
 OVERLAYS = """

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from apps.django_app import MODELS, Project
-from harness.managed import kill_host
+from harness.faults.primary import kill_host
 from harness.steps.recipes import (
     OFTEN,
     PASSWORD,

@@ -6,8 +6,8 @@ import sys
 from contextlib import contextmanager
 
 from apps import storage_app
+from harness.faults.primary import kill_host
 from harness.hosts import Hosts
-from harness.managed import kill_host
 from harness.steps import directories
 from harness.support import parallel, request, wait
 from harness.writer_app import writer_hosts

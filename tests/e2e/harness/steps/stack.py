@@ -11,8 +11,9 @@ from harness.hosts import Host, Hosts
 from harness.managed import ManagedHost, ManagedHosts
 from harness.steps import directories
 from harness.steps.history import SCHEMA, History
+from harness.steps.journal import Journal
 from harness.support import wait
-from harness.writer_app import Journal, WriterHosts
+from harness.writer_app import WriterHosts
 
 TOPOLOGIES = ("per-node", "primary")
 

@@ -1,0 +1,29 @@
+"""Runs `basic-agent dev`."""
+
+import signal
+
+from harness.launching import SERVER
+from harness.nodes import account
+from harness.support import background, free_ports, processes_in, request, run, wait
+
+
+def try_dev(directory, agent, server=SERVER, user="ann"):
+    """Runs three nodes on SQLite, registers on one, logs in on all, and presses Ctrl-C.
+
+    Returns the output and the list of users. `agent` is the command that runs basic-agent.
+    """
+    port, database = free_ports(24), "--database=sqlite:{node}.db"
+    command = [*agent, "dev", f"--base-port={port}", database, "--", server, "--port={port}"]
+    with background(directory / f"{user}.log", "env", "-C", directory, *command, database) as dev:
+        wait(lambda: "dashboard: " in dev.log.read_text() or not dev.running)
+        account(port + 12, "register", user).expect(200)
+        for app in (port + 3, port + 13, port + 23):
+            wait(lambda app=app: account(app, "login", user).expect(200))
+        users = request(port + 22, "/api/v1/users").expect(200).text
+        assert "WARN" not in dev.log.read_text()
+        # With --base-port, the file leads to the agents.
+        run("env", "-C", directory, *agent, "doctor", "--config=basic-agent-dev/agent.toml")
+        dev.kill(signal.SIGINT)
+        assert dev.child.returncode == 0
+        assert not processes_in(directory)
+        return dev.log.read_text(), users
