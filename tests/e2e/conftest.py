@@ -4,7 +4,7 @@ import os
 import shutil
 import signal
 import tempfile
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,14 +13,13 @@ from playwright.sync_api import sync_playwright
 pytest.register_assert_rewrite("apps", "harness")
 
 from harness import engines  # noqa: E402
-from harness.cluster import Cluster  # noqa: E402
-from harness.hosts import Hosts  # noqa: E402
+from harness.cluster import Cluster, hosts_of  # noqa: E402
 from harness.machines import Machine  # noqa: E402
-from harness.managed import ManagedHosts  # noqa: E402
-from harness.networks import Namespace  # noqa: E402
+from harness.networks import Namespace, Switch, require_root  # noqa: E402
 from harness.nodes import AGENT  # noqa: E402
 from harness.servers.authority import Authority  # noqa: E402
 from harness.steps.dashboard import Dashboard  # noqa: E402
+from harness.stores import FencedRows, ManagedServer  # noqa: E402
 from harness.support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 
 ENGINES = os.environ["DATABASE_ENGINES"].split(",")
@@ -65,7 +64,7 @@ def pytest_runtest_makereport(item, call):
     if report.failed and call.when == "call":
         for value in item.funcargs.values():
             if isinstance(value, Cluster):
-                report.sections.extend(value.diagnostics())
+                report.sections.extend((node.name, node.diagnostics()) for node in value)
     return report
 
 
@@ -96,39 +95,38 @@ def databases(root):
         for engine in ENGINES
     }
     yield pool
-    for engine in pool.keys() - {"sqlite"}:
-        for server in pool[engine]:
-            server.kill()
-            shutil.rmtree(server.directory, ignore_errors=True)
+    for engine in ENGINES:
+        for database in pool[engine]:
+            database.close()
 
 
 @pytest.fixture
 def cluster(engine, databases, directory):
     """Three nodes that are not started yet."""
-    parallel(lambda database: database.wipe(), databases[engine])
-    nodes = Cluster(directory, databases[engine])
-    yield nodes
-    for node in nodes:
-        node.kill()
+    with Cluster(directory, engine) as nodes:
+        nodes.add(3, databases[engine])
+        yield nodes
+
+
+@pytest.fixture
+def agents(directory):
+    """Three nodes without a database that are not started yet."""
+    with Cluster(directory) as nodes:
+        nodes.add(3)
+        yield nodes
 
 
 @pytest.fixture
 def hosts(engine, directory):
     """Three hosts on a network of their own, whose agents are not started yet."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces need root")
-    with closing(Hosts(directory, engine)) as hosts:
-        hosts.add(3)
+    with hosts_of(directory, engine, FencedRows) as hosts:
         yield hosts
 
 
 @pytest.fixture
 def managed(engine, directory):
     """Three hosts for the primary topology, without data directories or running agents."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces need root")
-    with closing(ManagedHosts(directory, engine)) as hosts:
-        hosts.add(3)
+    with hosts_of(directory, engine, ManagedServer) as hosts:
         yield hosts
 
 
@@ -141,19 +139,18 @@ def deb(root):
 
 @pytest.fixture
 def switch():
-    with closing(Namespace()) as switch:
-        switch.ip("link add name switch up type bridge")
+    """The network of the machines. A floating address needs ARP."""
+    with closing(Switch(uses_arp=True)) as switch:
         yield switch
 
 
 @pytest.fixture
 def boot(mounts, directory, switch):
     """Boots some machines with systemd. The test's module defines the fixture `mounts`."""
-    with ExitStack() as stack:
+    with Cluster(directory, network=switch) as cluster:
 
         def boot(count):
-            made = (Machine(number + 1, directory, switch, mounts) for number in range(count))
-            machines = [stack.enter_context(closing(machine)) for machine in made]
+            machines = [Machine(node, mounts) for node in cluster.add(count)]
             parallel(Machine.wait_booted, machines)
             return machines
 
@@ -161,19 +158,9 @@ def boot(mounts, directory, switch):
 
 
 @pytest.fixture
-def agents(directory):
-    """Three nodes without a database that are not started yet."""
-    nodes = Cluster(directory, [None] * 3)
-    yield nodes
-    for node in nodes:
-        node.kill()
-
-
-@pytest.fixture
 def network():
     """A network of the test's own, in which rules apply to loopback too."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces need root")
+    require_root()
     with closing(Namespace()) as network, network:
         network.ip("rule add pref 100 lookup local", "rule del pref 0")
         yield network

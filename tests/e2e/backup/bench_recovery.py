@@ -38,8 +38,8 @@ def cpu_seconds(pid):
 @pytest.mark.engines("postgres", "mariadb")
 def test_throughput(managed, engine, directory):
     first, rates, cores = managed[0], {False: [], True: []}, {False: [], True: []}
-    first.create()
-    with first.by_hand():
+    first.store.create()
+    with first.store.by_hand():
         Load(first, first.db.port).prepare()
     configure(managed, directory)
     managed.start()
@@ -79,7 +79,7 @@ def agents_memory(network):
 
 def pgbackrest(host, directory, *words):
     """Compresses and encrypts as the agent does, with both cores."""
-    options = f"""--stanza=app --pg1-path={host.data_dir} --repo1-path={directory}/repository
+    options = f"""--stanza=app --pg1-path={host.store.data_dir} --repo1-path={directory}/repository
         --lock-path={directory}/locks --log-level-file=off --repo1-cipher-type=aes-256-cbc
         --process-max=2""".split()
     command = ["runuser", "-u", "postgres", "--", "pgbackrest", "--no-config", *options, *words]
@@ -92,8 +92,10 @@ def pgbackrest(host, directory, *words):
 def test_restore(managed, directory):
     host, scale = managed[0], round(COPY_GB * 1e9 / SCALE_BYTES)
     home, count = host.db.directory, "SELECT max(aid) FROM pgbench_accounts"
-    host.create()
-    with host.by_hand("--wal-level=minimal", "--max-wal-senders=0", "--max-wal-size=128MB") as db:
+    host.store.create()
+    with host.store.by_hand(
+        "--wal-level=minimal", "--max-wal-senders=0", "--max-wal-size=128MB"
+    ) as db:
         host.run("pgbench", db.url, "-i", "-IdtGp", f"-s{scale}")
     pgbackrest(host, home, "stanza-create", "--no-online")
     pgbackrest(host, home, "backup", "--no-online", "--compress-type=zst", "--compress-level=1")
@@ -104,7 +106,7 @@ def test_restore(managed, directory):
     host.kill()
 
     def lose():
-        shutil.rmtree(host.data_dir)
+        shutil.rmtree(host.store.data_dir)
         shutil.rmtree(host.data, ignore_errors=True)
         host.config.unlink(missing_ok=True)
         run("sync")
@@ -120,14 +122,14 @@ def test_restore(managed, directory):
         host.db.start()
         assert host.db.column(count) == [scale * 100_000]
         theirs.append(time.monotonic() - began)
-        host.stop_by_hand()
+        host.store.stop_by_hand()
 
         lose()
         with repeating(lambda: memory.append(agents_memory(host.network)) or time.sleep(0.2)):
             began = time.monotonic()
             host.cli(f"init {own} --recover", directory / "backups")
             ours.append(time.monotonic() - began)
-        with host.by_hand() as db:
+        with host.store.by_hand() as db:
             assert db.column(count) == [scale * 100_000]
     ratio = statistics.median(ours) / statistics.median(theirs)
     seconds = [", ".join(f"{each:.1f}" for each in times) for times in (ours, theirs)]

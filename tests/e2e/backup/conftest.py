@@ -4,18 +4,17 @@ from contextlib import closing
 
 import pytest
 
+from harness.cluster import hosts_of
 from harness.servers.seaweedfs import Proxy, SeaweedFS
 from harness.steps.offsite import Site
-from harness.writer_app import writer_hosts
+from harness.stores import primary_store
 
 
 @pytest.fixture
-def primary(engine, directory, request):
-    if engine == "sqlite":
-        with writer_hosts(directory) as hosts:
-            yield hosts
-    else:
-        yield request.getfixturevalue("managed")
+def primary(engine, directory):
+    """Three hosts for the primary topology on any engine."""
+    with hosts_of(directory, engine, primary_store(engine)) as hosts:
+        yield hosts
 
 
 @pytest.fixture(scope="module")

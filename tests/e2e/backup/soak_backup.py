@@ -7,7 +7,6 @@ import re
 import shutil
 import signal
 import ssl
-import sys
 import threading
 import time
 from contextlib import closing, suppress
@@ -20,15 +19,17 @@ import pytest
 from playwright.sync_api import expect
 
 from harness.caches import add_redis
+from harness.cluster import hosts_of
 from harness.engines import ERRORS, SERVERS, dump
+from harness.launching import sqlite_app
 from harness.nodes import ITEMS
 from harness.servers.seaweedfs import SECRET, Proxy
 from harness.steps.backups import destroy, restorable_moment, restored, start_without_tables, write
 from harness.steps.directories import with_files
 from harness.steps.observing import wait_status
 from harness.steps.offsite import time_of
+from harness.stores import Pages
 from harness.support import MIB, holds, repeating, request, run, wait
-from harness.writer_app import APP, writer_hosts
 
 
 def contents(directory):
@@ -366,7 +367,7 @@ def test_the_continuous_backup_outlasts_an_outage_and_expires_old_chains(cluster
     node = cluster[0]
     path = directory / "app.db"
     node.settings["database"] = {"topology": "primary", "url": f"sqlite:{path}"}
-    node.settings["app"]["command"] = [sys.executable, str(APP), str(path), str(node.app_port)]
+    node.settings["app"]["command"] = sqlite_app(path, node.app_port)
     site.configure(cluster, interval="1h", continuous=True, retention="15s")
     node.start()
 
@@ -429,9 +430,9 @@ def test_a_restore_to_a_time_under_load_has_the_commits_up_to_then(managed, dire
 
 @pytest.mark.engines("sqlite")
 def test_a_restore_to_a_time_has_the_sqlite_files_of_directories(engine, directory):
-    with writer_hosts(directory) as hosts:
+    with hosts_of(directory, "sqlite", Pages) as hosts:
         host = hosts[0]
-        host.drop_database()
+        host.store.drop_database()
         uploads = with_files(host, 1)
         host.settings["app"]["command"][2] = str(uploads / "app.db")
         host.settings["backup"] = {"dir": str(directory / "backups"), "continuous": True}
@@ -520,7 +521,7 @@ def test_a_hung_storage_fills_neither_memory_nor_disk(primary, lone, site, engin
 
         def is_trimmed():
             lone.db.sql("CHECKPOINT" if engine == "postgres" else "DO 0")
-            return sum(file.stat().st_size for file in lone.data_dir.glob(logs)) < 100 * MIB
+            return sum(file.stat().st_size for file in lone.store.data_dir.glob(logs)) < 100 * MIB
 
         wait(is_trimmed)
     assert resident_bytes(lone) - memory < 100 * MIB
@@ -541,8 +542,8 @@ def test_a_hung_storage_fills_neither_memory_nor_disk(primary, lone, site, engin
 @pytest.mark.engines("mariadb")
 def test_a_storage_that_hangs_during_a_base_copy_stops_no_write(primary, lone, site):
     # mariadb-backup holds its locks while it copies such a table.
-    primary[0].create(*ITEMS, noise_table("mariadb") + " ENGINE = MyISAM")
-    with lone.by_hand():
+    primary[0].store.create(*ITEMS, noise_table("mariadb") + " ENGINE = MyISAM")
+    with lone.store.by_hand():
         add_noise(lone, "mariadb", 80)
     hang, waiting = threading.Event(), threading.Event()
     site.proxy.fault = lambda method, path: (
@@ -555,7 +556,7 @@ def test_a_storage_that_hangs_during_a_base_copy_stops_no_write(primary, lone, s
     holds(lambda: lone.db.sql(*statements), 15)
     hang.set()
     assert "newer" in restored(lone, restorable_moment(lone))
-    assert not list(lone.data_dir.parent.glob("*.base-copy"))
+    assert not list(lone.store.data_dir.parent.glob("*.base-copy"))
 
 
 @pytest.mark.engines("mariadb", "mysql")
@@ -563,8 +564,8 @@ def test_a_base_copy_does_not_fill_the_disk(managed, directory):
     host = managed[0]
     run("mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", host.db.directory)
     try:
-        shutil.chown(host.db.directory, host.owner, host.owner)
-        host.create(*ITEMS)
+        shutil.chown(host.db.directory, host.store.owner, host.store.owner)
+        host.store.create(*ITEMS)
         ballast = host.db.directory / "ballast"
         run("fallocate", "-l", shutil.disk_usage(ballast.parent).free - 100 * MIB, ballast)
         managed.configure("backup", dir=str(directory / "backups"), continuous=True)
@@ -630,7 +631,7 @@ def test_a_second_cluster_stores_no_log_in_the_same_place(primary, lone, site, p
 def test_the_servers_archive_command_works(managed, directory):
     host, archive = managed[0], managed[0].db.directory / "archive"
     archive.mkdir()
-    shutil.chown(archive, host.owner)
+    shutil.chown(archive, host.store.owner)
     command = ["--archive_mode=on", f"--archive_command=cp %p {archive}/%f"]
     host.settings["database"]["command"] += command
     managed.configure("backup", dir=str(directory / "backups"), continuous=True)

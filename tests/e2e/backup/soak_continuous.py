@@ -59,7 +59,7 @@ def test_a_corrupt_event_in_the_servers_log_fails_the_replay(nodes, directory):
     before, server = restorable_moment(host), host.own()
     with freeze_agent(nodes, host, None):
         server.db.sql("INSERT INTO items (name, amount) VALUES ('plum', 1)")
-        with max(host.data_dir.glob("basic-agent-log.0*")).open("r+b") as log:
+        with max(host.store.data_dir.glob("basic-agent-log.0*")).open("r+b") as log:
             log.seek(log.read().rindex(b"plum"))
             log.write(b"slum")
     after = add(host, "quince")
@@ -237,9 +237,9 @@ def test_a_table_in_another_directory_is_restored_and_left_alone(nodes):
 @pytest.mark.engines("mariadb", "mysql")
 def test_the_replay_ignores_settings_that_name_the_live_data_directory(nodes):
     host = nodes[0]
-    host.create(*ITEMS)
+    host.store.create(*ITEMS)
     places = ("innodb-data-home-dir", "innodb-log-group-home-dir", "innodb-undo-directory")
-    host.settings["database"]["command"] += [f"--{name}={host.data_dir}" for name in places]
+    host.settings["database"]["command"] += [f"--{name}={host.store.data_dir}" for name in places]
     nodes.start(nodes=1)
     restorable_moment(host)
     assert "plum" in restored(host, add(host, "plum"))

@@ -87,10 +87,10 @@ def test_a_killed_agent_leaves_no_server_and_no_data(managed, engine, directory)
     host = managed[0]
     managed.configure("backup", dir=str(directory / "backups"))
     managed.start(*ITEMS, *(POSTGRES if engine == "postgres" else MYSQL), nodes=1)
-    before, server = dump(host.db), host.server()
+    before, server = dump(host.db), host.store.server()
     checked = "\n".join(drill(host)["checked"])
     assert "server, and read 1 table" in checked and not re.search("former|readers", checked)
-    assert (dump(host.db), host.server()) == (before, server)
+    assert (dump(host.db), host.store.server()) == (before, server)
     with ThreadPoolExecutor(1) as pool:
         command = pool.submit(host.cli, "backup drill", code=None)
         while not (scratch(host) / "server/data/basic-agent.pid").exists():
@@ -211,10 +211,10 @@ def test_a_drill_leaves_a_table_in_another_directory_alone(managed, directory):
 @pytest.mark.engines("mariadb", "mysql")
 def test_a_drill_ignores_settings_that_name_the_live_data_directory(managed, engine, directory):
     host = managed[0]
-    host.create(*ITEMS)
+    host.store.create(*ITEMS)
     places = ["innodb-data-home-dir", "innodb-log-group-home-dir", "innodb-undo-directory"]
     places += ["aria-log-dir-path"] if engine == "mariadb" else []
-    host.settings["database"]["command"] += [f"--{name}={host.data_dir}" for name in places]
+    host.settings["database"]["command"] += [f"--{name}={host.store.data_dir}" for name in places]
     managed.configure("backup", dir=str(directory / "backups"))
     managed.start(nodes=1)
     drill(host)

@@ -12,7 +12,6 @@ import pytest
 import requests
 
 from apps.applications import DATABASE_PASSWORD, Client, install_unit, start_postgres
-from harness.machines import attach
 from harness.nodes import AGENT
 from harness.servers.seaweedfs import ACCESS_KEY, SECRET, Proxy, SeaweedFS
 from harness.steps.recovering import lose_and_recover
@@ -52,12 +51,11 @@ def mounts():
 
 @pytest.fixture
 def endpoint(switch, root, engine):
-    with closing(attach(switch, "storage", "10.0.0.254")) as network:
-        with network:
-            storage = SeaweedFS(root / f"seaweedfs-{engine}")
-            proxy = Proxy(storage, address="10.0.0.254")
-        with closing(storage), closing(proxy):
-            yield proxy.url
+    with switch.attach("storage", 254):
+        storage = SeaweedFS(root / f"seaweedfs-{engine}")
+        proxy = Proxy(storage, address="10.0.0.254")
+    with closing(storage), closing(proxy):
+        yield proxy.url
 
 
 def install(machine, engine, creates_database=False):

@@ -17,6 +17,7 @@ from apps.django_app import MODELS, Admin, Project
 from harness.engines import OWN_PREFIX, SERVERS
 from harness.nodes import AGENT, ITEMS
 from harness.steps.backups import destroy, start_without_tables
+from harness.steps.directories import replicate
 from harness.support import REPOSITORY, request, run, wait
 
 MANUAL = [REPOSITORY / f"agent/docs/{page}.md" for page in ("backup", "backup-reference")]
@@ -90,9 +91,7 @@ def example(heading, language, paths):
 
 def with_directories(nodes):
     for node in nodes:
-        node.files = node.config.with_name("uploads")
-        node.files.mkdir()
-        node.settings["app"]["directories"] = [str(node.files)]
+        replicate(node)
 
 
 def sqlite(path, *statements):

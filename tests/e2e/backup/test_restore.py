@@ -44,7 +44,7 @@ def definitions(db):
 @pytest.mark.engines(*SERVERS)
 def test_a_new_cluster_gets_the_accounts_and_the_databases_settings(managed, engine):
     old, *new = managed
-    with old.by_hand() as db:
+    with old.store.by_hand() as db:
         icu = "TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
         db.sql(f"CREATE DATABASE app {icu if engine == 'postgres' else ''}", database=None)
         db.sql(*ITEMS, *(POSTGRES if engine == "postgres" else MYSQL))
@@ -53,7 +53,7 @@ def test_a_new_cluster_gets_the_accounts_and_the_databases_settings(managed, eng
     old.cli("backup --output", backup)
     old.kill()
     new[0].settings["peer"]["seeds"] = []
-    new[0].create()
+    new[0].store.create()
     for number, host in enumerate(new, 1):
         host.start()
         managed.wait_redundant(new[:number])

@@ -1,14 +1,13 @@
 """This agent on what the release 881e706 stored (`tests/fixtures/record_features.py`)."""
 
 import json
-import os
 from contextlib import ExitStack, closing
 
 import pytest
 
-from harness.networks import Namespace
+from harness.cluster import Cluster
+from harness.networks import Namespace, require_root
 from harness.servers.receivers import Receiver, put, wait_sink
-from harness.sites import Site
 from harness.steps.recorded import APPLE, assert_subset, assert_values, clock_at
 from harness.support import REPOSITORY, request, run, wait
 
@@ -98,12 +97,12 @@ def test_a_sink_resumes_with_its_ledger_dead_letters_and_statistics(agents, rece
 @pytest.fixture
 def linked(directory):
     """The primary's node and the standby's, on a network where their recorded ports are free."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces need root")
+    require_root()
     with closing(Namespace()) as network, network, ExitStack() as stack:
         nodes = []
         for name, port in ("east", 9410), ("west", 9420):
-            site = stack.enter_context(closing(Site(name, directory / name, [None])))
+            site = stack.enter_context(Cluster(directory / name))
+            site.add(1)
             site.configure("peer", listen=f"127.0.0.1:{port}")
             nodes.append(unpack(site, name))
         yield nodes

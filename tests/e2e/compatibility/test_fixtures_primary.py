@@ -52,7 +52,6 @@ def fresh(engine, request):
         host.settings["jobs.report"] = {"command": ["true"], "schedule": "@yearly"}
         if engine == "sqlite":
             host.db = Sqlite(host.srv / "app")
-            host.app_command[2] = host.db.url
             host.settings["database"] = {"topology": "primary", "url": host.db.url}
     return hosts
 
@@ -90,23 +89,23 @@ def create_servers(standby, writer, engine):
     """Makes two data directories with the recorded tables and position, and the recorded files."""
     end = RECORDED[engine]["log_end"]
     if engine == "postgres":
-        writer.create()
+        writer.store.create()
         # The next file of the log, on the only timeline that this server has.
         following = f"00000001{int(end[8:], 16) + 1:016X}"
-        reset = program(engine, "pg_resetwal"), "-l", following, writer.data_dir
-        run("setpriv", f"--reuid={writer.owner}", *reset)
-    with writer.network, writer.by_hand() as db:
+        reset = program(engine, "pg_resetwal"), "-l", following, writer.store.data_dir
+        run("setpriv", f"--reuid={writer.store.owner}", *reset)
+    with writer.network, writer.store.by_hand() as db:
         if engine == "mariadb":
             db.sql("CREATE DATABASE app", f"SET GLOBAL gtid_slave_pos = '{end}'", database=None)
         db.load(FIXTURES / f"{engine}.sql")
     # Under an agent, MariaDB gives this file another name.
-    (writer.data_dir / "ib_buffer_pool").unlink(missing_ok=True)
-    run("cp", "-a", "--sparse=always", writer.data_dir, standby.data_dir)
+    (writer.store.data_dir / "ib_buffer_pool").unlink(missing_ok=True)
+    run("cp", "-a", "--sparse=always", writer.store.data_dir, standby.store.data_dir)
     for host in standby, writer:
-        run("cp", "-r", *host.config.parent.glob("db/data/*"), host.data_dir)
-        run("chown", "-R", f"{host.owner}:", host.data_dir)
+        run("cp", "-r", *host.config.parent.glob("db/data/*"), host.store.data_dir)
+        run("chown", "-R", f"{host.store.owner}:", host.store.data_dir)
         # A copy of the writer's directory would replace this file.
-        (host.data_dir / "origin").write_text(host.name)
+        (host.store.data_dir / "origin").write_text(host.name)
 
 
 def start(hosts):
@@ -200,7 +199,7 @@ def test_a_cluster_resumes_with_its_writer_rows_files_and_job_history(stopped, e
     for host in standby, writer:
         assert not list(host.srv.rglob("*.saved-*"))
         if engine != "sqlite":
-            assert (host.data_dir / "origin").read_text() == host.name
+            assert (host.store.data_dir / "origin").read_text() == host.name
         with host.network:
             wait_no_findings(host.api)
 

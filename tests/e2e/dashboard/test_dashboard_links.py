@@ -15,11 +15,10 @@ DOCUMENT = "/v1/data/users/ann"
 @pytest.fixture
 def others(directory):
     """A second cluster that is not started yet."""
-    (directory / "others").mkdir()
-    nodes = Cluster(directory / "others", [None])
-    nodes.configure("node", cluster="west")
-    yield nodes
-    nodes[0].kill()
+    with Cluster(directory / "others") as nodes:
+        nodes.add(1)
+        nodes.configure("node", cluster="west")
+        yield nodes
 
 
 def test_pausing_a_switchover_and_a_forced_promotion(agents, others, ui):

@@ -9,11 +9,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from harness import engines
+from harness.cluster import Cluster
 from harness.faults.wan import Wan
+from harness.networks import Namespace
 from harness.nodes import AGENT, ITEMS
 from harness.servers.receivers import Receiver, delete, put, put_many, wait_sink
-from harness.sites import Site
 from harness.support import repeating, request, wait
 
 
@@ -23,12 +23,10 @@ def site(directory):
     with ExitStack() as stack:
 
         def site(name, nodes=1, engine=None, isolated=False, folder=None):
-            folder = directory / (folder or name)
-            databases = [engine and engines.create(engine, folder / f"db{n}") for n in range(nodes)]
-            site = stack.enter_context(closing(Site(name, folder, databases, isolated)))
-            with site:
-                for database in filter(None, databases):
-                    database.wipe()
+            network = stack.enter_context(closing(Namespace())) if isolated else None
+            site = Cluster(directory / (folder or name), engine, network=network)
+            stack.enter_context(site).add(nodes)
+            site.configure("node", cluster=name)
             return site
 
         yield site
@@ -282,12 +280,12 @@ def test_disaster_and_failback(site, engine, directory):
     east, west = (site(name, 2, engine, isolated=True) for name in ("east", "west"))
     a, b = east[0], west[0]
     with closing(Wan(west, east, delay=0.05)) as wan:
-        with east:
+        with east.network:
             east.start()
             a.register("ann").expect(200)
             write(a, "notes/1", {"n": 1})
             token = invite(a, f"--database --collections notes --address {wan.addresses}")
-        with west:
+        with west.network:
             west.start()
             b.cli("link add", token)
             wait_link(b, state="connected")
@@ -299,18 +297,18 @@ def test_disaster_and_failback(site, engine, directory):
             b.login("ann").expect(200)
             refusal = b.register("early").expect(503).text
             assert "standby" in refusal and "basic-agent" not in refusal
-        with east:
+        with east.network:
             a.register("bob").expect(200)
-        with west:
+        with west.network:
             wait(lambda: b.login("bob").expect(200))
 
         wan.cut()
         cut = time.monotonic()
-        with east:
+        with east.network:
             for name in ("unsent", "twice"):
                 a.register(name).expect(200)
             write(a, "notes/2", {"n": 2})
-        with west:
+        with west.network:
             promoted = b.cli("link promote dr --force")
             assert promoted.startswith("recovery point: 2") and "without a handover" in promoted
             for name in ("carol", "twice"):
@@ -320,12 +318,12 @@ def test_disaster_and_failback(site, engine, directory):
             b.login("unsent").expect(401)
 
         wan.heal()
-        with east:
+        with east.network:
             wait_link(a, role="standby", state="connected")
             wait(lambda: a.login("carol").expect(200))
             a.register("late").expect(503)
             wait(lambda: len(a.conflicts()) == 1)
-        with west:
+        with west.network:
             wait(lambda: b.login("unsent").expect(200))
             wait_value(west, "notes/2", {"n": 2})
             wait(b.cli, "sync verify --link dr")
@@ -334,13 +332,13 @@ def test_disaster_and_failback(site, engine, directory):
         accepted = []
 
         def register():
-            with west:
+            with west.network:
                 name = f"user{len(accepted)}"
                 response = b.register(name)
                 assert response.status in (200, 503), response.text
                 accepted.extend([name] * (response.status == 200))
 
-        with repeating(register), east:
+        with repeating(register), east.network:
             print(promoted := a.cli("link promote dr"))
             assert "no write was lost" in promoted
             a.register("home").expect(200)
@@ -349,11 +347,11 @@ def test_disaster_and_failback(site, engine, directory):
         assert accepted
 
         backup = directory / "west.backup"
-        with west:
+        with west.network:
             wait(lambda: b.login("home").expect(200))
             b.cli("backup --output", backup)
 
-    with east:
+    with east.network:
         users = sorted(a.db.sql("SELECT id, username FROM users"))
         for node in east:
             node.kill()

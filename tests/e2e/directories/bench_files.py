@@ -10,7 +10,6 @@ import resource
 import shutil
 import socket
 import statistics
-import sys
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -18,12 +17,14 @@ from pathlib import Path
 import pytest
 
 from apps import storage_app
+from harness.cluster import hosts_of
 from harness.engines import Sqlite
+from harness.launching import sqlite_app
 from harness.networks import Namespace
 from harness.steps import directories
 from harness.steps.differential import TABLE, pair_of
+from harness.stores import Pages
 from harness.support import Process, request, run, wait
-from harness.writer_app import APP, writer_hosts
 
 FILES = int(os.environ.get("FILES", 100_000))
 MANY_FILES = int(os.environ.get("MANY_FILES", 1_000_000))
@@ -247,7 +248,7 @@ def compare_loads(what, hosts, alone, *options):
 def test_sqlite_requests(directory):
     script = directory / "insert.lua"
     script.write_text('wrk.method = "POST"; wrk.body = "INSERT INTO t VALUES (randomblob(100))"')
-    with writer_hosts(directory) as hosts:
+    with hosts_of(directory, "sqlite", Pages) as hosts:
         writer, table = hosts[0], "CREATE TABLE t (body BLOB)"
         for host in hosts:
             host.settings["app"]["command"].append("FULL")
@@ -256,7 +257,7 @@ def test_sqlite_requests(directory):
         alone = Sqlite(directory / "alone")
         alone.sql("PRAGMA journal_mode = WAL", table)
         with writer.network:
-            writer.app.start(sys.executable, APP, alone.path, 8000, "FULL")
+            writer.app.start(*sqlite_app(alone.path, 8000), "FULL")
             wait(request, 8000, "/")
         compare_loads("a GET with SQLite", hosts, 8000)
         compare_loads("an insert", hosts, 8000, "-s", script)
@@ -267,14 +268,14 @@ def test_unchanged_response_from_the_writer(directory, has_directories):
     with pair_of(directory, "writer") as pair:
         for host in pair.hosts if not has_directories else []:
             host.settings["app"].update(directories=[], dismiss=[str(host.files)])
-        pair.start()
+        pair.hosts.start()
         what = f"a GET {'with' if has_directories else 'without'} directories"
         compare_loads(what, pair.hosts, pair.hosts[0].app_port)
 
 
 def test_idle_databases(directory):
     with pair_of(directory, "writer") as pair:
-        pair.start()
+        pair.hosts.start()
         hosts, names = pair.hosts, [f"{number}.db" for number in range(400)]
         for count in (0, len(names)):
             for name in names[:count]:

@@ -13,14 +13,15 @@ from select import select
 import pytest
 
 from apps import storage_app
+from harness.cluster import hosts_of
 from harness.faults.pages import inflict
 from harness.faults.primary import kill_host
 from harness.nodes import AGENT
 from harness.steps import directories
 from harness.steps.differential import TABLE, pair_of, run_seed
 from harness.steps.history import SCHEMA, History
+from harness.stores import Pages
 from harness.support import parallel, run, wait
-from harness.writer_app import writer_hosts
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
@@ -94,7 +95,7 @@ def test_the_app_sees_a_plain_directory(directory, seed, run_on):
 
 def test_changes_of_kind_and_size_are_replicated(directory):
     with pair_of(directory, "writer") as pair:
-        pair.start()
+        pair.hosts.start()
         for name, operations in CHANGES.items():
             print(name)
             for operation in operations:
@@ -106,7 +107,7 @@ def test_changes_of_kind_and_size_are_replicated(directory):
 
 def test_a_database_grows_while_another_connection_checkpoints_it(directory):
     with pair_of(directory, "writer") as pair:
-        pair.start()
+        pair.hosts.start()
         pair.run(pair.hosts[0], "sql", "a.db", "PRAGMA journal_mode = WAL", TABLE)
         work = [fill(30), "PRAGMA wal_checkpoint(TRUNCATE)", "PRAGMA wal_checkpoint(PASSIVE)"]
 
@@ -120,7 +121,7 @@ def test_a_database_grows_while_another_connection_checkpoints_it(directory):
 
 def test_databases_change_while_the_agents_are_stopped(directory):
     with pair_of(directory, "writer") as pair:
-        pair.start()
+        pair.hosts.start()
         writer, *standbys = pair.hosts.roles()
         for name in ("checkpointed.db", "torn.db", "idle.db"):
             pair.run(writer, "sql", name, TABLE, fill(200))
@@ -141,7 +142,7 @@ def test_databases_change_while_the_agents_are_stopped(directory):
 
 def test_sqlite_and_files_are_upgraded_node_by_node(directory):
     history = History()
-    with writer_hosts(directory) as hosts:
+    with hosts_of(directory, "sqlite", Pages) as hosts:
         for host in hosts:
             host.binary = Path(os.environ["RELEASED_AGENT"])
             directories.replicate(host)
@@ -160,7 +161,7 @@ def test_sqlite_and_files_are_upgraded_node_by_node(directory):
 
 def test_the_end_of_a_response_waits_for_a_commit_after_its_head(directory):
     with pair_of(directory, "writer") as pair:
-        pair.start()
+        pair.hosts.start()
         writer, *standbys = pair.hosts.roles()
         pair.run(writer, "sql", "a.db", TABLE)
         wait(lambda: all((host.files / "a.db").exists() for host in standbys))

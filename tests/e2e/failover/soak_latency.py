@@ -16,7 +16,7 @@ import pytest
 from harness import faults
 from harness.faults.delay import apart
 from harness.faults.primary import freeze_agent, kill_host, power_cut
-from harness.hosts import Host
+from harness.nodes import Node
 from harness.steps.stack import TOPOLOGIES, Stack, stack_of
 from harness.support import holds
 
@@ -36,7 +36,7 @@ def stack(request: pytest.FixtureRequest, directory: Path, engine: str) -> Itera
             yield stack
 
 
-def revision(host: Host) -> int:
+def revision(host: Node) -> int:
     """Of the writer record. Any change raises it, also one that is undone between two looks."""
     return max(
         map(int, re.findall(r'"revision":\s*(\d+)', (host.data / "writer.json").read_text()))

@@ -5,11 +5,8 @@ REDIS_SERVER names another server than the installed one, such as Valkey.
 
 import os
 import socket
-import sys
-from contextlib import closing, nullcontext
+from contextlib import closing
 
-from harness.hosts import Hosts
-from harness.managed import ManagedHost
 from harness.support import TIMEOUT, free_ports, wait
 
 SERVER = os.environ.get("REDIS_SERVER", "redis-server")
@@ -80,7 +77,7 @@ class Cache:
             return client(*words)
 
     def connect(self, login=None, timeout=TIMEOUT):
-        with getattr(self.node, "network", nullcontext()):
+        with self.node.network:
             return Client(("127.0.0.1", self.port), login or self.login, timeout)
 
     def direct(self, *words):
@@ -107,22 +104,6 @@ class Cache:
             assert any(all(word in text for word in words) for text in texts), texts
 
         wait(reported)
-
-
-class BareHosts(Hosts):
-    """Without a database. Each app is a file server."""
-
-    class host_type(Hosts.host_type):
-        kill, signal_all = ManagedHost.kill, ManagedHost.signal_all
-
-        def prepare(self):
-            self.db = None
-            del self.settings["database"]
-            self.settings["app"]["health"] = "/"
-            options = ["--bind", "127.0.0.1", "--directory", str(self.config.parent / "site")]
-            command = [sys.executable, "-m", "http.server", *options, str(self.app_port)]
-            self.settings["app"]["command"] = command
-            (self.config.parent / "site").mkdir()
 
 
 def add_redis(nodes, *options, **keywords):

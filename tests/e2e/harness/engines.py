@@ -82,6 +82,9 @@ class Sqlite(Database):
     def schema(self):
         return self.sql("SELECT name, sql FROM sqlite_master ORDER BY name")
 
+    def close(self):
+        pass
+
 
 class Server(Database):
     """The database `app` on a server of its own."""
@@ -112,6 +115,10 @@ class Server(Database):
 
     def kill(self):
         self.process.kill(self.crash_signal)
+
+    def close(self):
+        self.kill()
+        shutil.rmtree(self.directory, ignore_errors=True)
 
 
 class Mysql(Server):

@@ -1,6 +1,6 @@
 """Containers that boot systemd from discarded overlays of this host's /etc, /usr and /var.
 
-Each has its own network, on a bridge that leads nowhere else, and its own cgroup.
+Each has its own cgroup, and is in the network of its node, which must be on a switch.
 """
 
 import os
@@ -9,7 +9,6 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from harness.networks import Namespace
 from harness.support import BINARIES, Process, run, wait
 
 # systemd-nspawn takes the cgroup of PID 1 for the root, so it gets a PID namespace too.
@@ -37,13 +36,17 @@ exec systemd-nspawn --directory=/run/machine --register=no --keep-unit --link-jo
 
 
 class Machine:
-    def __init__(self, number, directory, switch, mounts):
+    """The operating system of a node. The test installs the agent and the app in it."""
+
+    def __init__(self, node, mounts):
         """`mounts` maps paths in the machine to this host's files, which it may only read."""
-        self.name, self.address = f"n{number}", f"10.0.0.{number}"
-        self.switch, self.network = switch, attach(switch, self.name, self.address)
+        self.name = node.name
+        self.address = node.address
+        self.network = node.network
         cgroups = run("findmnt", "--types=cgroup2", "--first-only", "-no", "TARGET").strip()
         self.cgroup = Path(tempfile.mkdtemp(prefix="basic-test-", dir=cgroups))
-        self.container = Process(directory / f"{self.name}.log")
+        self.container = Process(node.directory / "machine.log")
+        node.cleanup.callback(self.close)
         mounts = {"/opt/sample-server": BINARIES / "sample-server"} | mounts
         options = [f"--machine={self.name}"]
         options += [f"--bind-ro={source}:{path}" for path, source in mounts.items()]
@@ -73,7 +76,7 @@ class Machine:
     def destroy(self):
         """Cuts the network first, so that nothing says goodbye."""
         if self.container.running:
-            self.switch.ip(f"link set {self.name} down")
+            self.network.unplug()
             self.container.kill()
 
     def close(self):
@@ -82,18 +85,5 @@ class Machine:
                 journal = self.sh("journalctl --no-pager", code=None)
                 self.container.log.with_suffix(".journal").write_text(journal)
         self.destroy()
-        self.network.close()
         for path, _, _ in os.walk(self.cgroup, topdown=False):
             wait(os.rmdir, path)
-
-
-def attach(switch, name, address):
-    """Returns a new network namespace on the bridge."""
-    network = Namespace()
-    network.ip(
-        f"link add eth0 type veth peer name {name} netns {switch.path}",
-        f"address add {address}/24 dev eth0",
-        "link set eth0 up",
-    )
-    switch.ip(f"link set {name} master switch up")
-    return network

@@ -1,11 +1,15 @@
-"""Three nodes, each with an agent, an app and optionally a database."""
+"""A node: an agent, an app and optionally a database."""
 
 import json
+import shlex
+import signal
+from contextlib import ExitStack
 from urllib.parse import quote
 
 import pytest
 
-from harness.support import BINARIES, Process, free_ports, request, run, wait
+from harness import faults
+from harness.support import BINARIES, TIMEOUT, Process, free_ports, request, run, wait
 
 AGENT = BINARIES / "basic-agent"
 ITEMS = (
@@ -26,14 +30,30 @@ def account(port, action, name):
 
 
 class Node:
-    address, binary = "127.0.0.1", AGENT
+    """Made by `Cluster.add`. Its methods, and those of its database, run in its network."""
 
-    def __init__(self, name, directory, database):
+    def __init__(self, name, directory, network, db, store, app):
         directory.mkdir()
-        self.name, self.db = name, database
-        self.data, self.config = directory / "data", directory / "agent.toml"
-        self.peer, self.api, self.proxy, self.app_port = (free_ports() for _ in range(4))
-        self.agent, self.app = Process(directory / "agent.log"), Process(directory / "app.log")
+        self.name = name
+        self.directory = directory
+        self.network = network
+        self.address = network.address
+        self.db = db
+        self.binary = AGENT
+        self.data = directory / "data"
+        self.config = directory / "agent.toml"
+        self.peer = free_ports()
+        self.api = free_ports()
+        self.proxy = free_ports()
+        self.app_port = free_ports()
+        self.agent = Process(directory / "agent.log")
+        self.app = Process(directory / "app.log")
+        self._app_command = app
+        # The command prefix that shows what `mount` has mounted.
+        self._view = []
+        # Parts add what must happen when the test ends.
+        self.cleanup = ExitStack()
+        self.cleanup.callback(self.kill)
         # The timeouts are generous, so that a busy machine does not look like a failure.
         self.settings = {
             "node": {"id": name, "data_dir": str(self.data)},
@@ -43,24 +63,42 @@ class Node:
             "app": {"url": f"http://127.0.0.1:{self.app_port}", "probes_down": 5},
             "gossip": {"phi": 12.0},
         }
-        if database:
-            self.settings["database"] = {"url": database.url, "apply_wait": "10s"}
+        if db:
             self.settings['routes."/api/v1/auth/login"'] = {"access": "read"}
+        if db and db.process:
+            network.confine(db, "start", "connect", "dump")
+        self.store = store(self)
+
+    @property
+    def app_command(self):
+        return self._app_command(self)
+
+    @property
+    def app_runs_on_writer(self):
+        return self.settings["app"].get("run_on", self.store.run_on) == "writer"
 
     def start_app(self):
-        if not self.app.running and "command" not in self.settings["app"]:
-            server = BINARIES / "sample-server"
-            database = ("--database", self.db.url) if self.db else ()
-            self.app.start(server, "--port", self.app_port, *database)
-            wait(request, self.app_port, "/health")
+        """Starts the app, unless it is running, the agent launches it, or the node has none."""
+        app = self.settings.get("app")
+        if app is not None and "command" not in app and not self.app.running:
+            with self.network:
+                self.app.start(*self.app_command)
+            wait(self.request, self.app_port, "/health")
 
     def start(self, **database_settings):
-        """Starts the agent, and sample-server unless an app is running."""
+        self.store.boot()
         self.start_app()
         if database_settings:
             self.settings["database"].update(database_settings)
         self.write_config()
-        self.agent.start(self.binary, "run", "--config", self.config)
+        with self.network:
+            self.agent.start(self.binary, "run", "--config", self.config)
+
+    def start_witness(self):
+        self.db = None
+        del self.settings["database"], self.settings["app"]
+        self.settings["node"]["witness"] = True
+        self.start()
 
     def write_config(self):
         with self.config.open("w") as file:
@@ -68,20 +106,77 @@ class Node:
                 file.write(f"[{table}]\n")
                 file.writelines(f"{key} = {toml(value)}\n" for key, value in values.items())
 
+    def stop(self):
+        """Stops the agent gracefully."""
+        self.agent.kill(signal.SIGTERM)
+        assert self.agent.child.returncode == 0
+
     def kill(self):
-        self.agent.kill()
-        self.app.kill()
+        """Kills all of the host's processes at once, or only agent and app if others must stay."""
+        if self.network.is_shared or self.store.outlives_node:
+            self.agent.kill()
+            self.app.kill()
+            return
+        self.signal_all(signal.SIGSTOP)
+        wait(lambda: not self.signal_all(signal.SIGKILL))
+        for process in (self.agent, self.app, self.db and self.db.process):
+            if process and process.child:
+                process.child.wait(TIMEOUT)
+
+    def signal_all(self, how):
+        pids = self.network.pids()
+        faults.send(pids, how)
+        return pids
+
+    def wrap_agent(self, *prefix):
+        """Runs the agent and its commands as the arguments of another command."""
+        command = shlex.join([*prefix, str(self.binary)])
+        self.binary = self.directory / "launch"
+        self.binary.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        self.binary.chmod(0o755)
+
+    def mount(self, replacements):
+        """Gives the agent and its commands a private view, with other files at these paths."""
+        binds = [
+            shlex.join(["mount", "--bind", str(source), path])
+            for path, source in replacements.items()
+        ]
+        self._view = ["unshare", "--mount", "sh", "-c", " && ".join([*binds, 'exec "$@"']), "sh"]
+        self.wrap_agent(*self._view)
+
+    def run(self, *command, **options):
+        with self.network:
+            return run(*command, **options)
+
+    def inside(self, *command, **options):
+        """Runs a command that sees the same files as the agent."""
+        return self.run(*self._view, *command, **options)
 
     def cli(self, words, *arguments, code=0):
-        return run(self.binary, *words.split(), *arguments, "--config", self.config, code=code)
+        return self.run(self.binary, *words.split(), *arguments, "--config", self.config, code=code)
+
+    def request(self, *arguments, **options):
+        with self.network:
+            return request(*arguments, **options)
 
     def get(self, path):
         if not self.agent.running:
             pytest.fail(f"the agent of {self.name} has exited")
-        return request(self.api, path)
+        return self.request(self.api, path)
 
     def status(self):
-        return self.get("/v1/database").json()
+        return self.get(self.store.status_path).json()
+
+    def findings(self):
+        return self.get("/v1/findings").json()["findings"]
+
+    def runs(self, job):
+        """Newest first."""
+        return {each["name"]: each for each in self.get("/v1/jobs").json()["jobs"]}[job]["runs"]
+
+    def own(self):
+        """The node's name, with a `db` that leads to its own copy and not to a relay."""
+        return self.store.own()
 
     def replica(self, node=None):
         """This agent's view of a node's database, by default its own."""
@@ -89,6 +184,9 @@ class Node:
 
     def wait_state(self, state):
         wait(lambda: self.replica()["state"] == state)
+
+    def wait_unreachable(self, others):
+        wait(lambda: all(self.replica(other)["state"] == "unreachable" for other in others))
 
     def wait_problem(self, *words):
         """Waits for a problem that mentions all the words and has a next step; returns its text."""
@@ -119,11 +217,34 @@ class Node:
         self.db.sql(f"INSERT INTO items (name, amount) VALUES ('{name}', {amount})")
 
     def register(self, name):
-        return account(self.proxy, "register", name)
+        with self.network:
+            return account(self.proxy, "register", name)
 
     def login(self, name):
-        return account(self.proxy, "login", name)
+        with self.network:
+            return account(self.proxy, "login", name)
 
-    def rotation(self, path="/whoami"):
+    def post(self, *statements, headers=None, timeout=TIMEOUT):
+        """Runs a transaction through this host's proxy."""
+        return self.request(self.proxy, "/", ";".join(statements), headers, timeout=timeout)
+
+    def read(self):
+        return self.request(self.proxy, "/")
+
+    def each(self, *statements):
+        """Runs statements outside a transaction, and returns the text of the last one's rows."""
+        return self.request(self.proxy, "/each", ";".join(statements)).expect(200).text
+
+    def rotation(self, path="/whoami", requests=6):
         """The nodes to which this proxy sends reads."""
-        return {request(self.proxy, path).expect(200).node for _ in range(6)}
+        return {self.request(self.proxy, path).expect(200).node for _ in range(requests)}
+
+    def diagnostics(self):
+        parts = [self.agent.tail(40), self.app.tail(10)]
+        if self.db and self.db.process:
+            parts.append(self.db.process.tail(10))
+        try:
+            parts.append(self.request(self.api, "/v1/database").text)
+        except Exception as error:
+            parts.append(f"no database status: {error}")
+        return "\n".join(parts)

@@ -6,7 +6,7 @@ import sys
 import tomllib
 
 from harness.nodes import AGENT
-from harness.support import Process, cluster_findings, free_ports, request, run, wait
+from harness.support import Process, cluster_findings, request, run, wait
 
 SECRET = "hunter2-walrus"
 # `{setup}` runs once, and `{serve}` for each request. A PUT stores its body, and a GET returns it.
@@ -35,16 +35,19 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 """
 
 
-class Host:
-    """A directory for the app, and one for its agent."""
+class Shop:
+    """A node's app in the directory `home`. The agent's commands work in `own`."""
 
-    def __init__(self, directory, name):
-        self.name, self.home, self.own = name, directory / name / "shop", directory / name / "agent"
-        self.home.mkdir(parents=True)
+    def __init__(self, node):
+        self.node = node
+        self.home = node.directory / "shop"
+        self.own = node.directory / "agent"
+        self.home.mkdir()
         self.own.mkdir()
-        self.port, self.peer, self.api, self.proxy = (free_ports() for _ in range(4))
-        self.config = self.own / "basic-agent.toml"
-        self.app, self.agent = Process(self.home / "out"), Process(self.own / "agent.log")
+        node.config = self.own / "basic-agent.toml"
+        node.app = Process(self.home / "out")
+        node.agent = Process(self.own / "agent.log")
+        node.cleanup.callback(self.close)
 
     def install(self, *paths):
         for path in paths:
@@ -53,11 +56,13 @@ class Host:
 
     def start(self, setup="", serve="pass", *arguments):
         (self.home / "server.py").write_text(SERVER.format(setup=setup, serve=serve))
-        self.launch(sys.executable, "server.py", self.port, "--password", SECRET, *arguments)
+        self.launch(
+            sys.executable, "server.py", self.node.app_port, "--password", SECRET, *arguments
+        )
 
     def launch(self, *command):
-        self.app.start("env", "-C", self.home, *command, env={"SESSION_KEY": SECRET})
-        wait(request, self.port, "/")
+        self.node.app.start("env", "-C", self.home, *command, env={"SESSION_KEY": SECRET})
+        wait(request, self.node.app_port, "/")
 
     def cli(self, *words, code=0, prefix=()):
         """Returns standard error and output, in which there must be no secret."""
@@ -67,29 +72,31 @@ class Host:
         return output
 
     def detect(self, *command, confirms=True, **options):
-        ports = {"advertise": self.peer, "api-listen": self.api, "proxy-listen": self.proxy}
+        node = self.node
+        ports = {"advertise": node.peer, "api-listen": node.api, "proxy-listen": node.proxy}
         flags = [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
-        flags += [f"--id={self.name}", f"--app=127.0.0.1:{self.port}", "--set=gossip.phi=12"]
+        flags += [f"--id={node.name}", f"--app=127.0.0.1:{node.app_port}", "--set=gossip.phi=12"]
         flags += ["--set=app.probes_down=5", *["--yes"] * confirms]
         return self.cli(command[0], "--detect", *flags, *command[1:], **options)
 
     def settings(self):
-        return tomllib.loads(self.config.read_text())
+        return tomllib.loads(self.node.config.read_text())
 
-    def run(self):
-        self.agent.start(AGENT, "run", "--config", self.config)
-        wait(lambda: request(self.api, "/readyz").expect(200))
+    def start_agent(self):
+        """Runs the agent on the file that `init` or `join` has written."""
+        self.node.agent.start(AGENT, "run", "--config", self.node.config)
+        wait(lambda: request(self.node.api, "/readyz").expect(200))
 
     def findings(self):
-        return cluster_findings(self.api)
+        return cluster_findings(self.node.api)
 
     def inspection(self):
-        return request(self.api, "/v1/inspection").json()
+        return request(self.node.api, "/v1/inspection").json()
 
     def close(self):
-        self.agent.kill(signal.SIGINT if self.has_server() else signal.SIGKILL)
-        self.app.kill()
+        self.node.agent.kill(signal.SIGINT if self.has_server() else signal.SIGKILL)
+        self.node.app.kill()
         shutil.rmtree(self.home.with_name("db"), ignore_errors=True)
 
     def has_server(self):
-        return self.config.exists() and "data_dir" in self.settings().get("database", {})
+        return self.node.config.exists() and "data_dir" in self.settings().get("database", {})

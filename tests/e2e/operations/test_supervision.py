@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from harness import engines
 from harness.cluster import Cluster
 from harness.launching import SERVER, supervise
 from harness.nodes import AGENT
@@ -138,15 +137,10 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
 
 @pytest.fixture
 def five(directory):
-    nodes = Cluster(
-        directory, [engines.create("sqlite", directory / f"db{n}", "") for n in range(5)]
-    )
-    for node in nodes:
-        node.db.wipe()
-        supervise(node, "[ ! -e broken ] || exit 3")
-    yield nodes
-    for node in nodes:
-        node.kill()
+    with Cluster(directory, "sqlite") as nodes:
+        for node in nodes.add(5):
+            supervise(node, "[ ! -e broken ] || exit 3")
+        yield nodes
 
 
 def test_restarting_growing_and_shrinking_fail_no_request(five):

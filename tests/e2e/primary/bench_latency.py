@@ -16,17 +16,17 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from apps.django_app import Project
+from harness.cluster import Cluster, hosts_of
 from harness.engines import SERVERS
 from harness.faults.delay import apart
-from harness.hosts import Host
-from harness.managed import ManagedHosts
+from harness.nodes import Node
+from harness.stores import ManagedServer
 from harness.support import request, wait
 
 LATENCY_MS = float(os.environ.get("BENCH_LATENCY_MS", 2.5))
@@ -68,7 +68,7 @@ ROWS = [
     )
 ]
 
-Entry = tuple[Host, int]
+Entry = tuple[Node, int]
 
 
 @dataclass
@@ -110,15 +110,15 @@ def load(entries: Sequence[Entry], clients: int, seconds: float) -> Run:
     )
 
 
-def install(directory: Path, hosts: Sequence[Host]) -> Project:
+def install(directory: Path, hosts: Sequence[Node]) -> Project:
     """Creates the project, and its data on each of these hosts."""
     project = Project(directory / "project", hosts[0].db)
     project.append("website/settings.py", SETTINGS)
     project.append("website/urls.py", URLS)
     project.append("notes/models.py", MODELS)
     for host in hosts:
-        host.create()
-        with host.by_hand() as db, host.network:
+        host.store.create()
+        with host.store.by_hand() as db, host.network:
             project.migrate(host, "")
             db.sql(*ROWS)
     return project
@@ -145,10 +145,11 @@ def report(runs: dict[tuple[str, int], list[Run]]) -> None:
 
 
 @pytest.mark.engines(*SERVERS)
-def test_a_page_of_30_queries(managed: ManagedHosts, engine: str, directory: Path) -> None:
-    (directory / "alone").mkdir()
-    with closing(ManagedHosts(directory / "alone", engine)) as others, apart(managed, LATENCY_MS):
-        [alone] = others.add(1)
+def test_a_page_of_30_queries(managed: Cluster, engine: str, directory: Path) -> None:
+    with (
+        hosts_of(directory / "alone", engine, ManagedServer, count=1) as [alone],
+        apart(managed, LATENCY_MS),
+    ):
         project = install(directory, [managed[0], alone])
         alone.db.start()
         for host in (*managed, alone):

@@ -22,12 +22,13 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from harness.cluster import hosts_of
 from harness.engines import program
 from harness.faults.primary import kill_host
-from harness.managed import ManagedHosts
 from harness.sql_client import SqlClient
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
 from harness.steps.measuring import COPY_GB, ROUNDS, SECONDS, Load, Usage, summary
+from harness.stores import ManagedServer
 from harness.support import TIMEOUT, Process, repeating, run, wait
 
 pytestmark = pytest.mark.engines("mariadb", "postgres")
@@ -51,14 +52,14 @@ listen database
 
 
 def replicate_postgres(writer, standbys):
-    rules = writer.data_dir.with_name("replication.hba")
+    rules = writer.store.data_dir.with_name("replication.hba")
     rules.write_text("\n".join([*TRUST, "host all postgres 127.0.0.1/32 trust"]))
     options = [f"--listen-addresses=127.0.0.1,{writer.address}", f"--hba-file={rules}"]
     writer.db.start(*options, "--synchronous-standby-names=ANY 1 (*)")
     for host in standbys:
         source = ["-h", writer.address, "-p", writer.db.port, "-U", "postgres"]
-        host.run("pg_basebackup", *source, "-D", host.data_dir, "-R", "--checkpoint=fast")
-        run("chown", "-R", "postgres:", host.data_dir)
+        host.run("pg_basebackup", *source, "-D", host.store.data_dir, "-R", "--checkpoint=fast")
+        run("chown", "-R", "postgres:", host.store.data_dir)
         host.db.start()
     synchronous = "SELECT COUNT(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
     wait(lambda: writer.db.column(synchronous) == [2])
@@ -66,7 +67,7 @@ def replicate_postgres(writer, standbys):
 
 def replicate_mariadb(writer, standbys):
     for host in standbys:
-        run("cp", "-a", writer.data_dir, host.data_dir)
+        run("cp", "-a", writer.store.data_dir, host.store.data_dir)
     options = [f"--bind-address=127.0.0.1,{writer.address}", "--rpl-semi-sync-master-enabled"]
     writer.db.start(*SEMI_SYNC, "--server-id=1", *options)
     source = f"MASTER_HOST = '{writer.address}', MASTER_PORT = {writer.db.port}"
@@ -85,16 +86,14 @@ def start_haproxy(host, writer):
     file = host.config.with_name("haproxy.cfg")
     file.write_text(HAPROXY.format(port=BALANCED, writer=f"{address}:{writer.db.port}"))
     with host.network:
-        host.agent.start(program(host.engine, "haproxy"), "-db", "-f", file)
+        host.agent.start(program(host.db.engine, "haproxy"), "-db", "-f", file)
     wait(lambda: host.run("ss", "-Hltn", f"sport = {BALANCED}"))
 
 
 @pytest.fixture
 def plain(engine, directory):
     """Three more hosts, which get no agents."""
-    (directory / "plain").mkdir()
-    with closing(ManagedHosts(directory / "plain", engine)) as hosts:
-        hosts.add(3)
+    with hosts_of(directory / "plain", engine, ManagedServer) as hosts:
         yield hosts
 
 
@@ -105,10 +104,10 @@ def test_throughput(managed, plain, engine):
     """
     writer = managed[0]
     remote = ["CREATE USER root@'10.0.0.%'", "GRANT ALL ON *.* TO root@'10.0.0.%'"]
-    writer.create(*remote if engine == "mariadb" else [])
-    with writer.by_hand():
+    writer.store.create(*remote if engine == "mariadb" else [])
+    with writer.store.by_hand():
         Load(writer, writer.db.port).prepare()
-    run("cp", "-a", writer.data_dir, plain[0].data_dir)
+    run("cp", "-a", writer.store.data_dir, plain[0].store.data_dir)
     (replicate_postgres if engine == "postgres" else replicate_mariadb)(plain[0], plain[1:])
     for host in plain[:2]:
         start_haproxy(host, plain[0])
@@ -201,15 +200,15 @@ def copy_ballast(managed):
     Returns the seconds of the copy, and the bytes by which the app's database has grown.
     """
     writer, joiner, _ = managed
-    postgres, rows = writer.engine == "postgres", max(1, round(COPY_GB * 100))
+    postgres, rows = writer.db.engine == "postgres", max(1, round(COPY_GB * 100))
     size = "SELECT pg_database_size('app')"
     if not postgres:
         tables = "information_schema.tables WHERE table_schema = 'app'"
         size = f"SELECT SUM(data_length + index_length) FROM {tables}"
-    writer.create(f"CREATE TABLE ballast (content {'BYTEA' if postgres else 'LONGBLOB'})")
+    writer.store.create(f"CREATE TABLE ballast (content {'BYTEA' if postgres else 'LONGBLOB'})")
     # Without a log, PostgreSQL writes the rows only once.
     unlogged = ["--wal-level=minimal", "--max-wal-senders=0"] if postgres else []
-    with writer.by_hand(*unlogged) as db, closing(db.connect()) as connection:
+    with writer.store.by_hand(*unlogged) as db, closing(db.connect()) as connection:
         cursor, content = connection.cursor(), os.urandom(10**7)
         cursor.execute("INSERT INTO ballast VALUES (%s)", [content])
         cursor.execute("BEGIN")
@@ -261,7 +260,7 @@ def test_rejoin_after_a_crash(managed):
     writer.start()
     wait(lambda: standby.status()["failover"]["standbys"] == [writer.name])
     seconds, growth = time.monotonic() - began, disk() / before - 1
-    assert writer.data_dir.with_suffix(".diverged-log").exists()
+    assert writer.store.data_dir.with_suffix(".diverged-log").exists()
     print(f"\na crashed writer of {COPY_GB:g} GB is a standby after {seconds:.0f} s; target: 30 s")
     print(f"a whole copy took {copy:.0f} s; its disk use grew by {growth:.1%}; target: 10%")
 
@@ -270,10 +269,10 @@ def test_rejoin_after_a_crash(managed):
 def etcd(managed):
     """The address of one etcd beside the hosts. No fault hits it, which favours Patroni."""
     address, process = "10.0.0.254", Process(managed.directory / "etcd.log")
-    managed.switch.ip(f"address add {address}/24 dev switch")
+    managed.network.ip(f"address add {address}/24 dev switch")
     url = f"http://{address}:2379"
     options = ["--listen-client-urls", url, "--advertise-client-urls", url]
-    with managed.switch:
+    with managed.network:
         process.start("etcd", "--data-dir", managed.directory / "etcd", *options)
         wait(lambda: get(f"{url}/version")["etcdcluster"] != "not_decided")
     yield f"{address}:2379"
@@ -297,7 +296,7 @@ def start_patroni(host, etcd, timeouts):
         "bootstrap": {"dcs": {"synchronous_mode": True, **timeouts}},
         "postgresql": {
             **dict.fromkeys(["listen", "connect_address"], f"{address}:5432"),
-            "data_dir": str(host.data_dir),
+            "data_dir": str(host.store.data_dir),
             "bin_dir": str(Path(program("postgres", "postgres")).resolve().parent),
             "pgpass": str(directory / "pgpass"),
             "pg_hba": TRUST,

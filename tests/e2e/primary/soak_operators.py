@@ -15,9 +15,9 @@ import pymysql
 import pytest
 
 from harness import faults
+from harness.cluster import Cluster
 from harness.engines import ERRORS, SERVERS, program
 from harness.faults.primary import freeze_agent, hang_disk, lose_power
-from harness.managed import ManagedHosts
 from harness.nodes import ITEMS
 from harness.sql_client import deadline
 from harness.support import TIMEOUT, Process, holds, parallel, run, wait
@@ -56,7 +56,7 @@ def offer_tls(managed):
     pem = managed.directory / "server.pem"
     request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
     run("openssl", *request, "-keyout", pem, "-out", pem)
-    shutil.chown(pem, managed[0].owner)
+    shutil.chown(pem, managed[0].store.owner)
     pem.chmod(0o600)
     options = [f"--ssl-cert={pem}", f"--ssl-key={pem}"]
     if managed.engine == "postgres":
@@ -67,7 +67,7 @@ def offer_tls(managed):
 
 def connect(host, tls):
     with host.network:
-        if host.engine == "postgres":
+        if host.db.engine == "postgres":
             mode = "require" if tls else "disable"
             return psycopg.connect(host.db.url, autocommit=True, sslmode=mode)
         connection = pymysql.connect(
@@ -125,14 +125,14 @@ def test_a_pause_keeps_a_failed_writer(managed):
 
 def test_a_deposed_writer_returns_without_an_operator(managed, engine):
     managed.start(*ITEMS)
-    inode = managed.roles()[0].data_dir.stat().st_ino
+    inode = managed.roles()[0].store.data_dir.stat().st_ino
     deposed = depose(managed)
     wait_no_problem(managed)
     managed.wait_items(apple=5, pear=5)
-    wait(lambda: not deposed.data_dir.with_suffix(".diverged").exists())
+    wait(lambda: not deposed.store.data_dir.with_suffix(".diverged").exists())
     if engine == "postgres":
-        assert deposed.data_dir.stat().st_ino == inode
-        saved = deposed.data_dir.with_suffix(".diverged-log").iterdir()
+        assert deposed.store.data_dir.stat().st_ino == inode
+        saved = deposed.store.data_dir.with_suffix(".diverged-log").iterdir()
         assert any(b"unacknowledged" in file.read_bytes() for file in saved)
     managed.hand_over(deposed)
     assert deposed.db.column("SELECT COUNT(*) FROM items") == [2]
@@ -149,13 +149,13 @@ def test_after_an_override_the_old_writers_data_stays(managed):
     wait_writes(standby, 5)
     writer.start()
     managed.wait_redundant(managed[:2])
-    holds(lambda: len(writer.saved()) == 1, 3)
+    holds(lambda: len(writer.store.saved()) == 1, 3)
 
 
 def test_the_agent_ends_its_own_frozen_server(managed):
     managed.start(*ITEMS, nodes=1)
     host = managed[0]
-    faults.freeze([host.server().pid])
+    faults.freeze([host.store.server().pid])
     host.agent.child.kill()
     host.agent.child.wait(TIMEOUT)
     host.start()
@@ -170,7 +170,7 @@ def test_a_standby_with_changes_of_its_own_gets_a_new_copy(managed, engine):
             standby.own().db.sql("SELECT pg_promote(false)")
         else:
             standby.own().db.sql("INSERT INTO items (name, amount) VALUES ('errant', 0)")
-    wait(lambda: len(standby.saved()) == 1)
+    wait(lambda: len(standby.store.saved()) == 1)
     wait_writes(writer, 5)
     managed.wait_redundant()
     managed.wait_items(apple=5, pear=5)
@@ -233,7 +233,7 @@ def hang_standbys(managed, writer):
 
 
 @postgres_only
-@pytest.mark.parametrize("fault", [ManagedHosts.isolating, hang_standbys])
+@pytest.mark.parametrize("fault", [Cluster.isolating, hang_standbys])
 def test_a_commit_that_a_signal_cancels_is_not_acknowledged(managed, fault):
     managed.start(*ITEMS)
     writer = managed.roles()[0]
@@ -329,8 +329,8 @@ def cancel_at_once(managed, tls):
 
 @postgres_only
 def test_standbys_use_the_administrator_if_their_account_cannot_be_created(managed):
-    managed[0].create(*ITEMS)
-    with managed[0].by_hand() as db:
+    managed[0].store.create(*ITEMS)
+    with managed[0].store.by_hand() as db:
         db.sql("ALTER FUNCTION pg_ls_dir(text, bool, bool) RENAME TO gone", database="postgres")
     managed.start()
     wait_writes(managed[0], 5)
@@ -341,9 +341,9 @@ def test_standbys_use_the_administrator_if_their_account_cannot_be_created(manag
 @postgres_only
 def test_standbys_copies_and_rewinds_use_the_agents_account(managed):
     first = managed[0]
-    first.create(*ITEMS, "CREATE ROLE reports LOGIN")
+    first.store.create(*ITEMS, "CREATE ROLE reports LOGIN")
     # The administrator may not replicate, and nobody else may log in.
-    (first.data_dir / "pg_hba.conf").write_text("host all postgres all trust\n")
+    (first.store.data_dir / "pg_hba.conf").write_text("host all postgres all trust\n")
     managed.start()
     users = "SELECT usename FROM pg_stat_replication WHERE state = 'streaming'"
     wait(lambda: first.db.column(users) == ["basic_agent_standby"] * 2)
@@ -369,12 +369,12 @@ def test_standbys_copies_and_rewinds_use_the_agents_account(managed):
         with pytest.raises(psycopg.OperationalError, match="pg_hba.conf"):
             log_in()
 
-    (writer.data_dir / "readers").write_text("reports\n")
-    (writer.data_dir / "pg_hba.conf").write_text("host all postgres,@readers all trust\n")
+    (writer.store.data_dir / "readers").write_text("reports\n")
+    (writer.store.data_dir / "pg_hba.conf").write_text("host all postgres,@readers all trust\n")
     holds(is_refused, 2)
     writer.db.sql("SELECT pg_reload_conf()")
     wait(log_in)
-    (writer.data_dir / "pg_hba.conf").write_text("host all postgres all trust\n")
+    (writer.store.data_dir / "pg_hba.conf").write_text("host all postgres all trust\n")
     writer.db.sql("SELECT pg_reload_conf()")
     wait(
         lambda: (
@@ -386,8 +386,8 @@ def test_standbys_copies_and_rewinds_use_the_agents_account(managed):
 @postgres_only
 def test_a_new_password_a_reused_process_id_and_a_log_on_another_disk(managed):
     first, second, _ = managed
-    first.create(*ITEMS, "CREATE ROLE agent SUPERUSER LOGIN PASSWORD 'first'")
-    rules, secret = first.data_dir / "pg_hba.conf", managed.directory / "password"
+    first.store.create(*ITEMS, "CREATE ROLE agent SUPERUSER LOGIN PASSWORD 'first'")
+    rules, secret = first.store.data_dir / "pg_hba.conf", managed.directory / "password"
     rules.write_text("host all,replication agent all scram-sha-256\n" + rules.read_text())
     secret.touch(0o600)
     secret.write_text("first")
@@ -401,15 +401,15 @@ def test_a_new_password_a_reused_process_id_and_a_log_on_another_disk(managed):
     second.kill()
     other = Process(managed.directory / "other.log")
     other.start("setpriv", "--reuid=postgres", "sleep", TIMEOUT)
-    lock, disk = second.data_dir / "postmaster.pid", second.db.directory / "disk"
+    lock, disk = second.store.data_dir / "postmaster.pid", second.db.directory / "disk"
     lock.write_text(f"{other.child.pid}\n" + lock.read_text().partition("\n")[2])
-    (second.data_dir / "pg_wal").rename(disk)
-    (second.data_dir / "pg_wal").symlink_to(disk)
+    (second.store.data_dir / "pg_wal").rename(disk)
+    (second.store.data_dir / "pg_wal").symlink_to(disk)
     second.start()
     managed.wait_redundant()
     other.kill()
     second.cli("database adopt")
-    assert (second.data_dir / "pg_wal").resolve().parent == disk
+    assert (second.store.data_dir / "pg_wal").resolve().parent == disk
 
 
 @postgres_only
@@ -605,7 +605,7 @@ def test_a_server_that_was_killed_during_its_shutdown_starts_again(managed):
         pool.submit(execute, "INSERT INTO items (name) VALUES ('plum')")
         wait(lambda: own.column(waiting)[0])
         writer.kill()
-    with max(writer.data_dir.glob("basic-agent-log.0*")).open("r+b") as log:
+    with max(writer.store.data_dir.glob("basic-agent-log.0*")).open("r+b") as log:
         log.seek(21)
         log.write(b"\0")
     wait_writes(other, 7)

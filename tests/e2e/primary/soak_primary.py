@@ -23,18 +23,16 @@ from apps.django_app import Admin, Project
 from harness import faults
 from harness.engines import ERRORS, OWN_PREFIX, SERVERS, dump, program
 from harness.faults.primary import FAULTS, freeze_server, inflict, kill_host, kill_server
-from harness.hosts import Hosts
 from harness.nodes import ITEMS
 from harness.servers.receivers import Receiver
 from harness.sql_client import SqlClient, deadline
 from harness.steps.history import SCHEMA, History
 from harness.steps.observing import wait_refusal
-from harness.support import TIMEOUT, Process, free_ports, holds, run, wait
+from harness.support import MIB, TIMEOUT, Process, free_ports, holds, run, wait
 
 pytestmark = pytest.mark.engines(*SERVERS)
 postgres_only = pytest.mark.engines("postgres")
 mysql_family = pytest.mark.engines("mariadb", "mysql")
-MIB = 1 << 20
 NAMES = "SELECT name FROM items ORDER BY name"
 
 
@@ -57,8 +55,8 @@ def fingerprint(directory):
 def assert_intact(host, names=("apple", "pear")):
     if host.agent.running:
         host.stop()
-    assert host.saved() == []
-    with host.by_hand() as db:
+    assert host.store.saved() == []
+    with host.store.by_hand() as db:
         assert db.column(NAMES) == list(names)
 
 
@@ -87,9 +85,9 @@ def test_a_writer_that_hangs_in_its_binary_log_is_replaced(managed, directory):
     writer, *others = managed.roles()
     history, calls = History(1, timeout=6), "fsync,fdatasync"
     hang = ["strace", "-f", "-qq", f"--trace={calls}", f"--inject={calls}:delay_enter=300s"]
-    log = max(writer.data_dir.glob("basic-agent-log.0*"))
+    log = max(writer.store.data_dir.glob("basic-agent-log.0*"))
     targets = {
-        "server": [f"--attach={writer.server().pid}", f"--trace-path={log}"],
+        "server": [f"--attach={writer.store.server().pid}", f"--trace-path={log}"],
         "agent": [f"--attach={writer.agent.child.pid}"],
     }
     with history.clients(managed.clients()), ExitStack() as tracers:
@@ -157,12 +155,12 @@ def test_a_handover_waits_for_an_open_transaction(managed):
             endless("COMMIT")
     managed.wait_redundant()
     managed.wait_items(apple=7, pear=2, plum=3)
-    assert writer.saved() == []
+    assert writer.store.saved() == []
 
 
 def test_a_rolling_restart_and_a_full_shutdown_need_no_copy(managed):
     managed.start(*SCHEMA)
-    history, inodes = History(), [host.data_dir.stat().st_ino for host in managed]
+    history, inodes = History(), [host.store.data_dir.stat().st_ino for host in managed]
     for host in managed.roles():
         with history.clients(managed.without(host)) as progress:
             host.stop()
@@ -176,7 +174,7 @@ def test_a_rolling_restart_and_a_full_shutdown_need_no_copy(managed):
     managed.wait_redundant()
     assert history.increment(managed[0])
     managed.check(history)
-    assert [host.data_dir.stat().st_ino for host in managed] == inodes
+    assert [host.store.data_dir.stat().st_ino for host in managed] == inodes
     history.check_no_failure()
 
 
@@ -260,8 +258,8 @@ def test_django_migrates_from_any_node_and_fails_over(managed):
         with host.network:
             project.serve(host)
 
-    first.create()
-    with first.by_hand() as db, first.network:
+    first.store.create()
+    with first.store.by_hand() as db, first.network:
         migrate(first, VERSIONS[0])
         project.manage(
             first, "createsuperuser", "--noinput", "--username=admin", "--email=a@a.test"
@@ -373,7 +371,7 @@ def test_accounts_routines_and_events_follow_the_writer(managed, engine, copy):
         if engine == "mysql":
             pytest.skip("MySQL always copies with its clone plugin")
         for host in managed:
-            host.hide_mariadb_backup()
+            host.store.hide_mariadb_backup()
 
     def account(name):
         user = f"{name}@'127.0.0.1'"
@@ -396,7 +394,7 @@ def test_accounts_routines_and_events_follow_the_writer(managed, engine, copy):
     for host in managed:
         host.settings["database"]["command"].append("--event-scheduler=ON")
     first, second, _ = managed
-    first.create(
+    first.store.create(
         "CREATE TABLE ticks (id AUTO_ID, event VARCHAR(20), server BIGINT)",
         "CREATE FUNCTION twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n",
         *account("ann"),
@@ -466,7 +464,7 @@ def test_a_sink_captures_only_its_table(managed):
 def test_plan_doctor_verify_and_links(managed, engine):
     managed.start(*ITEMS, nodes=2)
     writer, standby = managed.roles()
-    assert str(standby.data_dir) in standby.cli("database plan")
+    assert str(standby.store.data_dir) in standby.cli("database plan")
     assert "replicated by the engine" in standby.cli("doctor", code=None)
     refusal = standby.cli("link invite dr --database", code=1)
     assert "primary" in refusal or "per-node" in refusal
@@ -478,10 +476,10 @@ def test_plan_doctor_verify_and_links(managed, engine):
         writer.db.sql("VACUUM FREEZE items", "CHECKPOINT", "CREATE TABLE later (n INT)")
         managed.wait_rows("SELECT n FROM later", [], [standby])
         standby.stop()
-        file = standby.data_dir / path
+        file = standby.store.data_dir / path
         assert b"apple" in file.read_bytes()
         if writer.db.column("SHOW data_checksums") == ["on"]:
-            run(program(engine, "pg_checksums"), "--disable", standby.data_dir)
+            run(program(engine, "pg_checksums"), "--disable", standby.store.data_dir)
         file.write_bytes(file.read_bytes().replace(b"apple", b"rotte"))
         standby.start()
         managed.wait_redundant(managed[:2])
@@ -530,20 +528,19 @@ def install_like_debian(host, password):
     """`pg_createcluster`, in an /etc/postgresql and a /run/postgresql that only the agent sees."""
     version = max(os.listdir("/usr/lib/postgresql"), key=float)
     etc, sockets = (host.db.directory / name for name in ("etc", "run"))
-    host.data_dir = host.db.directory / version / "main"
-    for directory in (etc, sockets, host.data_dir.parent):
+    host.store.data_dir = host.db.directory / version / "main"
+    for directory in (etc, sockets, host.store.data_dir.parent):
         directory.mkdir()
         shutil.chown(directory, "postgres", "postgres")
     secret = host.db.directory / "password"
     secret.write_text(password)
-    options = ["-d", host.data_dir, "-p", host.db.port, "-l", host.db.directory / "log"]
+    options = ["-d", host.store.data_dir, "-p", host.db.port, "-l", host.db.directory / "log"]
     command = ["pg_createcluster", version, "main", *options, "--", f"--pwfile={secret}"]
     host.run(*command, env={"PG_CLUSTER_CONF_ROOT": str(etc)})
-    assert not (host.data_dir / "postgresql.conf").exists()
+    assert not (host.store.data_dir / "postgresql.conf").exists()
     host.mount({"/etc/postgresql": etc, "/run/postgresql": sockets})
     host.db.url = f"postgres://postgres:{password}@127.0.0.1:{host.db.port}/postgres"
-    host.app_command[2] = host.db.url
-    host.settings["database"].update(url=host.db.url, data_dir=str(host.data_dir))
+    host.settings["database"].update(url=host.db.url, data_dir=str(host.store.data_dir))
     del host.settings["database"]["command"]
     return etc
 
@@ -595,15 +592,15 @@ def test_moving_from_per_node(managed):
     for host in managed:
         host.settings["database"] = {"url": host.db.url, "require_majority": True}
         host.db.wipe()
-    Hosts.start(managed, *ITEMS)
-    managed.wait_redundant()
+    managed[0].db.sql(*ITEMS)
+    managed.start()
     writer, *others = managed.roles()
     others[0].post("INSERT INTO items (name, amount) VALUES ('plum', 3)").expect(200)
     for host in (*others, writer):
         host.stop()
     for host, settings in zip(managed, primary, strict=True):
         wait(host.cli, "database uninstall")
-        host.stop_by_hand()
+        host.store.stop_by_hand()
         host.settings["database"] = settings
     writer.start()
     managed.wait_ready([writer])
@@ -626,12 +623,12 @@ def test_moving_from_per_node(managed):
 
 def test_of_seeded_servers_that_start_together_one_keeps_its_data(managed):
     for host in managed:
-        host.create(*ITEMS, f"INSERT INTO items (name, amount) VALUES ('{host.name}', 0)")
+        host.store.create(*ITEMS, f"INSERT INTO items (name, amount) VALUES ('{host.name}', 0)")
     for host in managed:
         host.start(auto_adopt=True)
     managed.wait_redundant()
     [kept] = managed[0].db.column("SELECT name FROM items WHERE amount = 0")
-    assert [len(host.saved()) for host in managed] == [host.name != kept for host in managed]
+    assert [len(host.store.saved()) for host in managed] == [host.name != kept for host in managed]
 
     # The other nodes have served, so they do not give way again.
     [source] = [host for host in managed if host.name == kept]
@@ -639,12 +636,12 @@ def test_of_seeded_servers_that_start_together_one_keeps_its_data(managed):
     for host in managed.without(source):
         host.wait_state("blocked")
         holds(lambda host=host: host.replica()["state"] == "blocked", 1)
-        assert len(host.saved()) == 1
+        assert len(host.store.saved()) == 1
 
 
 def test_adopt_as_source(managed):
     source = managed[2]
-    source.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
+    source.store.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
     managed.start(*ITEMS, nodes=2)
     source.start()
     source.wait_state("blocked")
@@ -654,7 +651,7 @@ def test_adopt_as_source(managed):
         host.cli("database adopt")
     managed.wait_redundant()
     managed.wait_items(apple=1, quince=2)
-    assert len(managed[0].saved()) == 1
+    assert len(managed[0].store.saved()) == 1
 
 
 def test_a_directory_that_was_started_by_hand_is_not_trusted(managed, engine):
@@ -662,7 +659,7 @@ def test_a_directory_that_was_started_by_hand_is_not_trusted(managed, engine):
     pair = writer, standby = managed.roles()
     for host in (standby, writer):
         host.stop()
-    with writer.by_hand():
+    with writer.store.by_hand():
         writer.add_item("plum")
     writer.start()
     managed.wait_ready([writer])
@@ -679,7 +676,7 @@ def test_a_directory_that_was_started_by_hand_is_not_trusted(managed, engine):
     if engine == "postgres":
         # Otherwise the server starts as a read-only standby, which changes nothing.
         writer.cli("database uninstall")
-    with writer.by_hand():
+    with writer.store.by_hand():
         writer.add_item("fig")
     writer.start()
     writer.wait_state("blocked")
@@ -695,7 +692,7 @@ def test_a_backup_restores_a_new_cluster(managed):
     old.cli("backup --output", backup)
     old.kill()
     new[0].settings["peer"]["seeds"] = []
-    new[0].create()
+    new[0].store.create()
     for count, host in enumerate(new, 1):
         host.start()
         managed.wait_redundant(new[:count])
@@ -709,10 +706,10 @@ def test_a_backup_restores_a_new_cluster(managed):
 @pytest.mark.parametrize("port", ["same_port", "other_port"])
 def test_the_systems_service_still_runs(managed, port):
     host = managed[0]
-    host.create(*ITEMS)
+    host.store.create(*ITEMS)
     if port == "other_port":
         host.settings["database"]["url"] = host.db.url.replace(str(host.db.port), str(free_ports()))
-    with host.by_hand():
+    with host.store.by_hand():
         host.start()
         wait_refusal(host, "stop|disable", "in use|running|runs")
         host.add_item("plum")
@@ -724,19 +721,19 @@ def test_the_systems_service_still_runs(managed, port):
 
 def test_a_missing_server_binary(managed):
     host = managed[0]
-    host.create(*ITEMS)
-    before, command = fingerprint(host.data_dir), host.settings["database"]["command"]
+    host.store.create(*ITEMS)
+    before, command = fingerprint(host.store.data_dir), host.settings["database"]["command"]
     command[0] = str(managed.directory / "absent" / Path(command[0]).name)
     host.start()
     wait_refusal(host, "/absent/", "command|install")
-    assert fingerprint(host.data_dir) == before
+    assert fingerprint(host.store.data_dir) == before
 
 
 @postgres_only
 def test_different_major_versions(managed):
     first, second, third = managed
-    third.create(*ITEMS)
-    before = fingerprint(third.data_dir)
+    third.store.create(*ITEMS)
+    before = fingerprint(third.store.data_dir)
     managed.start(*ITEMS, nodes=1)
     versions = []
     for binary in (program("postgres", "postgres"), os.environ["OTHER_POSTGRES"]):
@@ -747,7 +744,7 @@ def test_different_major_versions(managed):
         host.settings["database"]["command"][0] = os.environ["OTHER_POSTGRES"]
         host.start()
         wait_refusal(host, "version", *(rf"\b{each}\b" for each in versions))
-    assert fingerprint(third.data_dir) == before
+    assert fingerprint(third.store.data_dir) == before
     first.post("DELETE FROM items").expect(200)
 
 
@@ -764,11 +761,11 @@ def test_mariadb_does_not_join_mysql(managed):
 @pytest.mark.parametrize("role", ["founder", "joiner"])
 def test_a_wrong_password_is_reported(managed, engine, role):
     first, second, _ = managed
-    first.create(*ITEMS)
-    with first.by_hand() as db:
+    first.store.create(*ITEMS)
+    with first.store.by_hand() as db:
         db.create_account("secret", privileged=True)
     if engine == "postgres":
-        rules = first.data_dir / "pg_hba.conf"
+        rules = first.store.data_dir / "pg_hba.conf"
         strict = [f"host {each} agent all scram-sha-256\n" for each in ("all", "replication")]
         rules.write_text("".join(strict) + rules.read_text())
     if role == "joiner":
@@ -806,14 +803,14 @@ def test_peer_authentication(managed):
 def test_a_data_directory_of_another_cluster(managed):
     first, member, stranger = managed
     stranger.settings["peer"]["seeds"] = []
-    stranger.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
+    stranger.store.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
     stranger.start()
     managed.wait_ready([stranger])
     stranger.stop()
     managed.start(*ITEMS, nodes=2)
     member.stop()
-    shutil.rmtree(member.data_dir)
-    stranger.data_dir.rename(member.data_dir)
+    shutil.rmtree(member.store.data_dir)
+    stranger.store.data_dir.rename(member.store.data_dir)
     member.start()
     member.wait_state("blocked")
     wait_refusal(member, "adopt")
@@ -826,12 +823,12 @@ def test_a_data_directory_with_the_wrong_owner(managed, engine, owner):
     if owner == "root" and engine != "postgres":
         pytest.skip("only PostgreSQL refuses to run as root")
     host = managed[0]
-    host.create(*ITEMS)
-    shutil.chown(host.data_dir, owner)
+    host.store.create(*ITEMS)
+    shutil.chown(host.store.data_dir, owner)
     host.start()
     wait_refusal(host, "own|belongs")
     host.kill()
-    shutil.chown(host.data_dir, host.owner)
+    shutil.chown(host.store.data_dir, host.store.owner)
     assert_intact(host)
 
 
@@ -841,7 +838,7 @@ def test_a_full_disk_is_reported(managed, role, request):
     disk, filler = victim.db.directory, victim.db.directory / "filler"
     run("mount", "-t", "tmpfs", "-o", "size=1500m,mode=755", "tmpfs", disk)
     request.addfinalizer(lambda: run("umount", "--lazy", disk))
-    shutil.chown(disk, victim.owner, victim.owner)
+    shutil.chown(disk, victim.store.owner, victim.store.owner)
     managed.start(*SCHEMA)
     history, healthy = History(timeout=6), managed.without(victim)
 
@@ -874,7 +871,7 @@ def test_a_full_disk_is_reported(managed, role, request):
 @pytest.mark.parametrize("victim", ["joiner", "writer"])
 def test_an_interrupted_copy_starts_again(managed, victim):
     writer, joiner, _ = managed
-    joiner.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
+    joiner.store.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
     managed.start(*ITEMS, nodes=1)
     add_ballast(writer.db, 60)
     joiner.start()
@@ -902,11 +899,11 @@ def test_an_interrupted_copy_starts_again(managed, victim):
         joiner.cli("database adopt")
     managed.wait_redundant(managed[:2])
     managed.wait_rows("SELECT SUM(LENGTH(content)) FROM ballast", [(60 * MIB,)], managed[:2])
-    assert not joiner.data_dir.with_name("data.copy").exists()
+    assert not joiner.store.data_dir.with_name("data.copy").exists()
     joiner.stop()
-    [saved] = joiner.saved()
-    shutil.rmtree(joiner.data_dir)
-    saved.rename(joiner.data_dir)
+    [saved] = joiner.store.saved()
+    shutil.rmtree(joiner.store.data_dir)
+    saved.rename(joiner.store.data_dir)
     assert_intact(joiner, ["apple", "quince"])
 
 
@@ -914,7 +911,7 @@ def test_a_standby_is_away_for_longer_than_the_log_is_kept(managed, engine):
     managed.start(*ITEMS, log_max="32MiB")
     writer, _, absent = managed.roles()
     absent.kill()
-    inode = absent.data_dir.stat().st_ino
+    inode = absent.store.data_dir.stat().st_ino
     add_ballast(writer.db, 200)
 
     def bounded():
@@ -932,7 +929,7 @@ def test_a_standby_is_away_for_longer_than_the_log_is_kept(managed, engine):
     absent.start()
     managed.wait_redundant()
     managed.wait_rows("SELECT SUM(LENGTH(content)) FROM ballast", [(200 * MIB,)])
-    assert absent.data_dir.stat().st_ino != inode
+    assert absent.store.data_dir.stat().st_ino != inode
 
 
 def test_a_hung_server_is_reported_and_writes_resume(managed):
@@ -947,8 +944,8 @@ def test_a_hung_server_is_reported_and_writes_resume(managed):
 
 def test_a_server_that_crashes_in_a_loop(managed, engine):
     first, other, _ = managed
-    first.create(*ITEMS)
-    file = first.data_dir / "postgresql.conf"
+    first.store.create(*ITEMS)
+    file = first.store.data_dir / "postgresql.conf"
     if engine != "postgres":
         file = first.db.directory / "my.cnf"
         file.write_text("[mysqld]\n")

@@ -56,9 +56,9 @@ REFUSED = {"postgres": ["max_wal_senders=0"]} | dict.fromkeys(
 
 def configure(host, settings):
     """PostgreSQL gets them in its file. The other servers' options act like their files."""
-    if host.engine == "postgres":
+    if host.db.engine == "postgres":
         lines = ["{} = '{}'\n".format(*each.split("=", 1)) for each in settings]
-        with (host.data_dir / "postgresql.conf").open("a") as file:
+        with (host.store.data_dir / "postgresql.conf").open("a") as file:
             file.writelines(lines)
     else:
         host.settings["database"]["command"] += [f"--{each}" for each in settings]
@@ -69,7 +69,7 @@ def test_random_settings_lose_no_commit(managed, engine, seed):
     rng = random.Random(f"{seed} {engine}")
     drawn = rng.sample(SETTINGS[engine], DRAWN)
     print(f"repeat with DATABASE_SEEDS={seed} DATABASE_ENGINES={engine}: {drawn}")
-    managed[0].create(*SCHEMA)
+    managed[0].store.create(*SCHEMA)
     # A copy brings PostgreSQL's settings along.
     for host in managed[:1] if engine == "postgres" else managed:
         configure(host, drawn)
@@ -81,7 +81,7 @@ def test_random_settings_lose_no_commit(managed, engine, seed):
 
 @pytest.mark.engines("postgres")
 def test_a_copy_needs_no_replication_slot(managed):
-    managed[0].create(*SCHEMA)
+    managed[0].store.create(*SCHEMA)
     configure(managed[0], ["max_replication_slots=0"])
     managed.start()
     assert managed[1].own().db.column("SHOW max_replication_slots") == ["0"]
@@ -89,7 +89,7 @@ def test_a_copy_needs_no_replication_slot(managed):
 
 def test_a_setting_that_cannot_be_forced_is_refused_by_name(managed, engine):
     for host, setting in zip(managed, REFUSED[engine], strict=False):
-        host.create(*SCHEMA)
+        host.store.create(*SCHEMA)
         configure(host, [setting])
         host.settings["peer"]["seeds"] = []
         host.start()

@@ -15,24 +15,24 @@ import pytest
 
 from apps import file_app
 from harness import faults
+from harness.cluster import hosts_of
 from harness.engines import Sqlite
 from harness.faults.pages import BALLAST, inflict, kill_in_checkpoint, kill_in_vacuum
 from harness.faults.primary import freeze_agent, kill_agent, kill_host, power_cut
-from harness.hosts import Hosts
-from harness.managed import ManagedHosts
+from harness.launching import sqlite_app
 from harness.nodes import ITEMS
 from harness.steps import directories
 from harness.steps.history import SCHEMA, History
 from harness.steps.journal import Journal
+from harness.stores import FencedRows, ManagedServer, Pages
 from harness.support import repeating, request, wait
-from harness.writer_app import APP, WriterHosts, writer_hosts
 
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
 
 
 @pytest.fixture
 def hosts(directory):
-    with writer_hosts(directory) as hosts:
+    with hosts_of(directory, "sqlite", Pages) as hosts:
         yield hosts
 
 
@@ -83,13 +83,13 @@ def test_a_write_to_a_standbys_file_is_saved_also_while_its_agent_is_down(hosts)
             with kill_host(hosts, standby, None):
                 progress()
             hosts.wait_redundant()
-    assert standby.saved() == []
+    assert standby.store.saved() == []
     with kill_host(hosts, standby, None):
         standby.add_item("stray")
         writer.post("UPDATE items SET amount = 5").expect(200)
     hosts.wait_redundant()
     hosts.wait_items(apple=5, pear=5)
-    [saved] = standby.saved()
+    [saved] = standby.store.saved()
     standby.wait_problem(saved.name.lower())
     with closing(sqlite3.connect(saved)) as connection:
         assert ("stray",) in connection.execute("SELECT name FROM items").fetchall()
@@ -124,11 +124,11 @@ def test_a_job_that_hangs_or_outlasts_its_interval_is_reported(hosts):
 
 def test_sqlite_files_in_a_directory_survive_from_their_first_transaction(hosts):
     for host in hosts:
-        host.drop_database()
+        host.store.drop_database()
         host.files = host.config.with_name("files")
         host.files.mkdir()
         host.settings["app"]["directories"] = [str(host.files)]
-        app = [sys.executable, APP, host.files / "main.db", host.app_port]
+        app = sqlite_app(host.files / "main.db", host.app_port)
         host.settings["app"]["command"] = list(map(str, app))
     hosts.start()
     for number in range(3):
@@ -147,15 +147,12 @@ def test_sqlite_files_in_a_directory_survive_from_their_first_transaction(hosts)
 
 @pytest.mark.engines("sqlite", "postgres")
 def test_the_app_follows_the_writer_of_rows_or_of_a_server(engine, directory):
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces need root")
     journal, history = Journal(directory), History(timeout=20)
-    kind = Hosts if engine == "sqlite" else ManagedHosts
-    with closing(kind(directory, engine)) as hosts:
-        for host in hosts.add(3):
+    store = FencedRows if engine == "sqlite" else ManagedServer
+    with hosts_of(directory, engine, store) as hosts:
+        for host in hosts:
             app = journal.exclusive("app", host, *host.app_command)
             host.settings["app"].update(run_on="writer", command=app)
-        hosts.wait_ready = partial(WriterHosts.wait_ready, hosts)
         hosts.start(*SCHEMA)
         hosts.wait_redundant()
         with history.clients(hosts):
@@ -169,7 +166,7 @@ def test_the_app_follows_the_writer_of_rows_or_of_a_server(engine, directory):
                 with fault(hosts, writer, None):
                     history.wait_acknowledged(hosts.without(writer))
         hosts.wait_redundant()
-        history.check(hosts if engine == "sqlite" else [host.own() for host in hosts])
+        hosts.check(history)
         assert journal.lines("overlaps") == [] and len(journal.lines("app")) == 4
 
 
@@ -206,7 +203,7 @@ def test_an_upload_that_only_looks_like_a_database_is_reported_and_stops_nothing
 
 def serve_files(hosts):
     for host in hosts:
-        host.drop_database()
+        host.store.drop_database()
         directories.replicate(host)
         app = [sys.executable, file_app.__file__, host.app_port, host.files]
         host.settings["app"]["command"] = list(map(str, app))

@@ -71,12 +71,13 @@ def book(title):
 
 def test_an_awkward_database_survives_its_writer_and_becomes_plain_again(managed, engine):
     first, empty, tableless = managed
-    first.create(*COMMON, *AWKWARD[engine], book("Émile"))
-    with first.by_hand() as db:
+    first.store.create(*COMMON, *AWKWARD[engine], book("Émile"))
+    with first.store.by_hand() as db:
         adopted = dump(db)
-    empty.data_dir.mkdir(0o700)
-    os.chown(empty.data_dir, first.data_dir.stat().st_uid, first.data_dir.stat().st_gid)
-    tableless.create()
+    empty.store.data_dir.mkdir(0o700)
+    owner = first.store.data_dir.stat()
+    os.chown(empty.store.data_dir, owner.st_uid, owner.st_gid)
+    tableless.store.create()
     managed.start()
     status = json.loads(empty.cli("database status --json"))
     assert (status["mode"], status["writer"]) == ("primary", first.name)
@@ -107,7 +108,7 @@ def test_an_awkward_database_survives_its_writer_and_becomes_plain_again(managed
     first.cli("database uninstall")
     # The last writer needs no `uninstall`.
     for host in (successor, first):
-        with host.by_hand() as db:
+        with host.store.by_hand() as db:
             assert dump(db) == final, host.name
             with closing(db.connect()) as connection, deadline(connection):
                 assert connection.cursor().execute(book("Walden"))
@@ -127,7 +128,7 @@ def test_handovers_a_partition_and_a_crash_lose_no_write(managed, engine, seed):
         wait(lambda: managed.roles()[0] is not second)
         third.cli("undrain", second.name)
     history.check_no_failure()
-    assert [host.saved() for host in managed] == [[], [], []]
+    assert [host.store.saved() for host in managed] == [[], [], []]
 
     # The clients outwait a proxy that has no writer, so that they hear its verdict.
     history.timeout = 6
@@ -151,7 +152,7 @@ def test_confirmed_commits_survive_leftover_settings_and_a_power_cut(managed, en
         if is_postgres:
             writer.db.sql("ALTER SYSTEM SET synchronous_standby_names = ''")
             writer.db.sql("SELECT pg_reload_conf()")
-            settings = writer.data_dir / "postgresql.auto.conf"
+            settings = writer.store.data_dir / "postgresql.auto.conf"
             wait(lambda: "synchronous_standby_names" not in settings.read_text())
         else:
             for host in standbys:
@@ -161,16 +162,16 @@ def test_confirmed_commits_survive_leftover_settings_and_a_power_cut(managed, en
     if engine == "mariadb":
         # The server does not sync this file.
         for host in standbys:
-            (host.data_dir / "relay-log.info").write_text("5\n./deleted.000001\n4\n\n0\n0\n")
+            (host.store.data_dir / "relay-log.info").write_text("5\n./deleted.000001\n4\n\n0\n0\n")
     parallel(lambda host: host.start(), standbys)
     wait(standbys[0].add_item, "fig", 4)
-    assert standbys[1].shell("SELECT SUM(amount) FROM items") == "10\n"
+    assert standbys[1].store.shell("SELECT SUM(amount) FROM items") == "10\n"
 
-    inode = writer.data_dir.stat().st_ino
+    inode = writer.store.data_dir.stat().st_ino
     writer.start()
     managed.wait_redundant()
     managed.wait_items(apple=1, pear=2, plum=3, fig=4)
-    assert writer.saved() == [] and writer.data_dir.stat().st_ino == inode
+    assert writer.store.saved() == [] and writer.store.data_dir.stat().st_ino == inode
 
 
 def test_adopt_backup_and_restore(managed, engine):
@@ -179,18 +180,18 @@ def test_adopt_backup_and_restore(managed, engine):
     if engine == "mariadb":
         # This copy is a dump. The other tests use mariadb-backup.
         for host in pair:
-            host.hide_mariadb_backup()
-    joiner.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
+            host.store.hide_mariadb_backup()
+    joiner.store.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
     managed.start(*ITEMS, nodes=1)
     joiner.start()
     joiner.wait_state("blocked")
     joiner.wait_problem("adopt")
     joiner.get("/readyz").expect(503)
-    assert joiner.saved() == []
+    assert joiner.store.saved() == []
     joiner.cli("database adopt")
     managed.wait_redundant(pair)
     managed.wait_items(pair, apple=1, pear=2)
-    [saved] = joiner.saved()
+    [saved] = joiner.store.saved()
     joiner.wait_problem(saved.name.lower())
 
     backup = managed.directory / "database.backup"
@@ -205,7 +206,7 @@ def test_adopt_backup_and_restore(managed, engine):
     managed.wait_dump(before, pair)
 
     joiner.stop()
-    joiner.data_dir.rename(joiner.data_dir.with_name("replica"))
-    saved.rename(joiner.data_dir)
-    with joiner.by_hand() as db:
+    joiner.store.data_dir.rename(joiner.store.data_dir.with_name("replica"))
+    saved.rename(joiner.store.data_dir)
+    with joiner.store.by_hand() as db:
         assert sorted(db.sql(items)) == [("apple", 1), ("quince", 2)]

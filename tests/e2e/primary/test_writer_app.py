@@ -9,19 +9,19 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 
 import pytest
 
 from harness import faults
+from harness.cluster import hosts_of
 from harness.faults.pages import BALLAST, inflict, kill_in_checkpoint, kill_in_vacuum
 from harness.faults.primary import freeze_agent, kill_agent, kill_host
 from harness.nodes import ITEMS
 from harness.steps.history import SCHEMA, History
 from harness.steps.journal import Journal
+from harness.stores import Pages
 from harness.support import BINARIES, Process, holds, request, run, wait
-from harness.writer_app import WriterHosts, writer_hosts
 
 DAY = 24 * 3600
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
 
 @pytest.fixture
 def hosts(directory):
-    with writer_hosts(directory) as hosts:
+    with hosts_of(directory, "sqlite", Pages) as hosts:
         yield hosts
 
 
@@ -38,7 +38,6 @@ def test_a_handover_lets_requests_in_flight_use_the_server(managed):
     """They connect after the handover has begun, and are then silent for a while."""
     for host in managed:
         host.settings["app"].update(run_on="writer", command=host.app_command)
-    managed.wait_ready = partial(WriterHosts.wait_ready, managed)
     managed.start(*ITEMS)
     client, second, third = managed.roles()
 
@@ -64,7 +63,7 @@ def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
     journal, (first, second, third) = Journal(directory), hosts
     server = shutil.copy(BINARIES / "sample-server", directory)
     for host in hosts:
-        host.drop_database()
+        host.store.drop_database()
         app = journal.exclusive("app", host, server, f"--port={host.app_port}")
         host.settings["app"].update(command=app, user="nobody", stop_timeout="30s")
         host.settings["app"]["dismiss"] = [str(journal.path)]
@@ -176,7 +175,7 @@ def test_sqlite_survives_kills_of_its_writer(hosts):
     with history.clients(hosts):
         hosts.hand_over(hosts[1])
     history.check_no_failure()
-    assert [host.saved() for host in hosts] == [[], [], []]
+    assert [host.store.saved() for host in hosts] == [[], [], []]
     plan = [(kill_host, 0), (kill_in_checkpoint, 0), (kill_in_vacuum, 0)]
     inflict(hosts, history, random.Random(1), plan)
 
@@ -187,7 +186,7 @@ def test_an_overwritten_database_is_copied_back_from_a_standby(hosts):
     writer.each(f"VACUUM INTO '{old}'")
     writer.each("UPDATE items SET amount = 9", "PRAGMA wal_checkpoint(TRUNCATE)")
     shutil.copyfile(old, writer.db.path)
-    wait(lambda: len(writer.saved()) == 1)
+    wait(lambda: len(writer.store.saved()) == 1)
     hosts.wait_redundant()
     hosts.wait_items(hosts, apple=9, pear=9)
     writer.cli("database verify")
@@ -233,11 +232,11 @@ def test_sqlite_adopt_backup_and_restore(hosts):
     joiner.wait_state("blocked")
     joiner.wait_problem("adopt")
     joiner.get("/readyz").expect(503)
-    assert joiner.saved() == []
+    assert joiner.store.saved() == []
     joiner.cli("database adopt")
     hosts.wait_redundant(pair)
     hosts.wait_items(pair, apple=1, pear=2)
-    [saved] = joiner.saved()
+    [saved] = joiner.store.saved()
     joiner.wait_problem(saved.name.lower())
     with closing(sqlite3.connect(saved)) as connection:
         assert connection.execute(items).fetchall() == [("apple", 1), ("quince", 2)]
@@ -256,10 +255,10 @@ def test_sqlite_adopt_backup_and_restore(hosts):
     joiner.cli("database verify")
 
     # The reads above have left no saved copy, but a write does.
-    assert joiner.saved() == [saved]
+    assert joiner.store.saved() == [saved]
     joiner.add_item("stray")
     hosts.wait_items(pair, apple=1, pear=2)
-    with closing(sqlite3.connect(joiner.saved()[1])) as connection:
+    with closing(sqlite3.connect(joiner.store.saved()[1])) as connection:
         assert ("stray", 0) in connection.execute(items).fetchall()
 
     before = {app["node"]: app["pid"] for app in writer.get("/v1/apps").json()["nodes"]}

@@ -19,7 +19,7 @@ from functools import partial
 
 import pytest
 
-from harness.caches import SERVER, BareHosts, Client, Refused, add_redis, roles
+from harness.caches import SERVER, Client, Refused, add_redis, roles
 from harness.faults.primary import kill_host
 from harness.steps.measuring import summary
 from harness.support import TIMEOUT, Process, run, wait
@@ -38,13 +38,6 @@ listen redis
     bind 127.0.0.1:{BALANCED}
     server writer 127.0.0.1:{PLAIN}
 """
-
-
-@pytest.fixture
-def bare(directory):
-    with closing(BareHosts(directory, "sqlite")) as hosts:
-        hosts.add(3)
-        yield hosts
 
 
 def start(host, *command):

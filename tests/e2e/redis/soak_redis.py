@@ -15,8 +15,8 @@ from functools import partial
 import pytest
 
 from harness import faults
-from harness.caches import BareHosts, Refused, add_redis, roles
-from harness.faults.primary import kill_host, lose_power
+from harness.caches import Refused, add_redis, roles
+from harness.faults.primary import freeze_agent, kill_host, lose_power
 from harness.steps.backups import restore
 from harness.steps.history import SCHEMA
 from harness.steps.stack import TOPOLOGIES, stack_of
@@ -26,11 +26,9 @@ SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
 
 
 @pytest.fixture
-def bare(directory):
-    with closing(BareHosts(directory, "sqlite")) as hosts:
-        hosts.add(3)
-        add_redis(hosts, password="secret")
-        yield hosts
+def bare(bare):
+    add_redis(bare, password="secret")
+    return bare
 
 
 class Ledger:
@@ -99,13 +97,6 @@ def freeze_redis(hosts, victim, rng):
     pids = faults.freeze([victim.redis.pid()])
     yield
     faults.send(pids, signal.SIGCONT)
-
-
-@contextmanager
-def freeze_agent(hosts, victim, rng):
-    faults.send([victim.agent.child.pid], signal.SIGSTOP)
-    yield
-    faults.send([victim.agent.child.pid], signal.SIGCONT)
 
 
 @contextmanager

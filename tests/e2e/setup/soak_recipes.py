@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from apps.django_app import MODELS, Project
+from harness.cluster import hosts_of
 from harness.faults.primary import kill_host
 from harness.steps.recipes import (
     OFTEN,
@@ -24,14 +25,13 @@ from harness.steps.recipes import (
     Browser,
     destroyed,
     follow,
-    furnish,
     load,
     own,
     verify,
     wait_job,
 )
-from harness.support import BINARIES, repeating, request, run, wait
-from harness.writer_app import writer_hosts
+from harness.stores import Pages
+from harness.support import BINARIES, repeating, run, wait
 
 GITEA_SETTINGS = f"""
 RUN_USER = git
@@ -60,7 +60,7 @@ NOTICE_ON_SUCCESS = true
 
 @pytest.fixture
 def gitea(engine, directory):
-    with writer_hosts(directory) as hosts:
+    with hosts_of(directory, "sqlite", Pages) as hosts:
         yield hosts
 
 
@@ -76,7 +76,7 @@ def test_gitea(gitea, directory):
         (own(host, "srv/gitea/custom/conf") / "app.ini").write_text(GITEA_SETTINGS)
         run("chown", "-R", f"{uid}:65534", own(host, "srv/gitea"))
         program = {"/opt": own(host, "opt/gitea").parent, "/opt/gitea": os.environ["GITEA_PREFIX"]}
-        furnish(host, {"/srv": own(host, "srv"), "/etc/passwd": accounts} | program)
+        host.mount({"/srv": own(host, "srv"), "/etc/passwd": accounts} | program)
     as_git = "setpriv --reuid=git --regid=65534 --clear-groups env -C /srv/gitea USER=git HOME=/srv"
     account = f"--username ann --password {PASSWORD} --email ann@example.org --admin"
     for command in ("migrate", f"admin user create {account} --must-change-password=false"):
@@ -190,8 +190,8 @@ def test_django(managed, directory):
     project = Project(directory / "project", first.db)
     project.append("website/settings.py", 'MEDIA_ROOT = "/srv/mysite/media"\n')
     project.append("website/urls.py", DJANGO_VIEWS)
-    first.create()
-    with first.by_hand(), first.network:
+    first.store.create()
+    with first.store.by_hand(), first.network:
         project.migrate(first, MODELS)
         project.manage(first, "createsuperuser", "--noinput", "--username=ann", "--email=a@a.test")
     for host in hosts:
@@ -204,7 +204,7 @@ def test_django(managed, directory):
         script.write_text(f'#!/bin/sh\nexec {shlex.join(python)} {project.path}/manage.py "$@"\n')
         script.chmod(0o755)
         host.settings["jobs.sessions"]["schedule"] = "*/5 * * * * *"
-        furnish(host, {"/srv": own(host, "srv")})
+        host.mount({"/srv": own(host, "srv")})
     hosts.start()
 
     browser = Browser("localhost")
@@ -222,7 +222,7 @@ def test_django(managed, directory):
     with third.network:
         project.migrate(third, "    stars = models.IntegerField(default=3)\n")
     wait_job(first, "sessions")
-    with destroyed(hosts, first, first.data_dir, own(first, "srv/mysite/media")):
+    with destroyed(hosts, first, first.store.data_dir, own(first, "srv/mysite/media")):
         wait_job(hosts.roles()[0], "sessions")
         check([second, third])
     check(hosts)
@@ -238,8 +238,7 @@ def test_basic_server(hosts):
         script = own(host, "srv/jobfirst/uploads").with_name("send-mail")
         script.write_text(f"#!/bin/sh\necho sent >/srv/jobfirst/uploads/{host.name}\n")
         script.chmod(0o755)
-        furnish(host, {"/srv": own(host, "srv")})
-        host.network.confine(host, "register", "login")
+        host.mount({"/srv": own(host, "srv")})
 
     def wait_uploads(*names):
         for host in hosts:
@@ -247,7 +246,7 @@ def test_basic_server(hosts):
 
     hosts.start()
     hosts.wait_redundant()
-    second.network(request)(second.proxy, "/migrate", method="POST").expect(200)
+    second.request(second.proxy, "/migrate", method="POST").expect(200)
     second.register("ann").expect(200)
     third.login("ann").expect(200)
     wait_uploads(first.name)

@@ -8,7 +8,6 @@ from contextlib import closing, suppress
 
 import pytest
 
-from harness.machines import attach
 from harness.support import TIMEOUT, parallel, repeating, wait
 
 INSTALL = "apt-get install -y /opt/basic-agent.deb"
@@ -48,17 +47,16 @@ def mounts(deb):
 @pytest.fixture
 def account(switch):
     """Registers or logs in from a host outside the cluster, and returns the status."""
-    with closing(attach(switch, "client", "10.0.0.200")) as network:
 
-        @network
-        def account(address, action, name, timeout=TIMEOUT):
-            user = {"username": name, "email": f"{name}@example.org", "password": "secret"}
-            with closing(http.client.HTTPConnection(address, timeout=timeout)) as connection:
-                headers = {"Content-Type": "application/json"}
-                connection.request("POST", f"/api/v1/auth/{action}", json.dumps(user), headers)
-                return connection.getresponse().status
+    @switch.attach("client", 200)
+    def account(address, action, name, timeout=TIMEOUT):
+        user = {"username": name, "email": f"{name}@example.org", "password": "secret"}
+        with closing(http.client.HTTPConnection(address, timeout=timeout)) as connection:
+            headers = {"Content-Type": "application/json"}
+            connection.request("POST", f"/api/v1/auth/{action}", json.dumps(user), headers)
+            return connection.getresponse().status
 
-        yield account
+    return account
 
 
 def start_app(machine, url):

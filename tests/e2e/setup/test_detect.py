@@ -7,14 +7,15 @@ import os
 import signal
 import socket
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from harness import engines
+from harness.cluster import Cluster
 from harness.nodes import account
-from harness.shops import SECRET, Host
+from harness.shops import SECRET, Shop
 from harness.support import BINARIES, Process, free_ports, request, wait
 
 NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
@@ -30,14 +31,20 @@ NOTES = """if self.command == "PUT":
 
 
 @pytest.fixture
-def host_named(directory):
-    with ExitStack() as stack:
-        yield lambda name: stack.enter_context(closing(Host(directory, name)))
+def new_host(directory):
+    with Cluster(directory) as cluster:
+
+        def new_host():
+            [host] = cluster.add(1)
+            host.shop = Shop(host)
+            return host
+
+        yield new_host
 
 
 @pytest.fixture
-def host(host_named):
-    return host_named("n1")
+def host(new_host):
+    return new_host()
 
 
 @pytest.fixture
@@ -56,35 +63,35 @@ def token_in(output):
 
 def relative(host, paths):
     paths = paths.values() if isinstance(paths, dict) else paths
-    return sorted(os.path.relpath(path, host.home) for path in paths)
+    return sorted(os.path.relpath(path, host.shop.home) for path in paths)
 
 
-def test_three_servers_started_by_hand_become_one_cluster(host_named):
-    hosts = first, second, third = [host_named(name) for name in ("n1", "n2", "n3")]
+def test_three_servers_started_by_hand_become_one_cluster(new_host):
+    hosts = first, second, third = [new_host() for _ in range(3)]
     for host in hosts:
-        host.start("db = database('shop.db')", NOTES)
-        request(host.port, f"/{host.name}", method="PUT").expect(200)
+        host.shop.start("db = database('shop.db')", NOTES)
+        request(host.app_port, f"/{host.name}", method="PUT").expect(200)
         # A file that every installation has, and that is newest on the last.
-        (host.home / "uploads/key").write_text(host.name)
-    token = token_in(first.detect("init"))
-    assert first.app.running and first.settings()["app"]["health"] == "/healthz"
-    first.run()
+        (host.shop.home / "uploads/key").write_text(host.name)
+    token = token_in(first.shop.detect("init"))
+    assert first.app.running and first.shop.settings()["app"]["health"] == "/healthz"
+    first.shop.start_agent()
     for host in second, third:
-        (host.own / "basic-agent-data").mkdir()
-        host.detect("join", token)
-        host.run()
+        (host.shop.own / "basic-agent-data").mkdir()
+        host.shop.detect("join", token)
+        host.shop.start_agent()
     assert not any(host.app.running for host in hosts)
     wait(lambda: len(request(first.api, "/v1/database").json()["failover"]["standbys"]) == 2)
     request(third.proxy, "/late", method="PUT").expect(200)
     for host in hosts:
-        wait(lambda host=host: host.findings() == [])
-        assert (host.home / "uploads/key").read_text() == "n1"
-        host.cli("config", "show")
-    saved = second.own / "basic-agent-data/before-join"
+        wait(lambda host=host: host.shop.findings() == [])
+        assert (host.shop.home / "uploads/key").read_text() == "n1"
+        host.shop.cli("config", "show")
+    saved = second.shop.own / "basic-agent-data/before-join"
     assert (saved / "directories/uploads/key").read_text() == "n2" and (saved / "shop.db").exists()
 
-    third.launch(sys.executable, "-m", "http.server", "--bind=127.0.0.1", third.port)
-    wait(lambda: "only the writer may run it" in str(third.findings()))
+    third.shop.launch(sys.executable, "-m", "http.server", "--bind=127.0.0.1", third.app_port)
+    wait(lambda: "only the writer may run it" in str(third.shop.findings()))
     third.app.kill()
 
     first.agent.kill()
@@ -94,29 +101,31 @@ def test_three_servers_started_by_hand_become_one_cluster(host_named):
 
 
 @pytest.mark.engines(*engines.SERVERS)
-def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
-    hosts = first, second = host_named("n1"), host_named("n2")
+def test_a_database_server_started_by_hand_is_taken_over(new_host, engine):
+    hosts = first, second = new_host(), new_host()
     with ExitStack() as stack:
         for host in hosts:
-            db = engines.create(engine, host.home.with_name("db"))
+            db = engines.create(engine, host.shop.home.with_name("db"))
             stack.callback(db.kill)
             db.wipe()
-            host.launch(BINARIES / "sample-server", f"--port={host.port}", f"--database={db.url}")
-            account(host.port, "register", host.name).expect(200)
+            host.shop.launch(
+                BINARIES / "sample-server", f"--port={host.app_port}", f"--database={db.url}"
+            )
+            account(host.app_port, "register", host.name).expect(200)
             if host is first:
                 # A URL without a user names the database, and the agent still gets its account.
                 given = [f"--database={db.url.replace('root@', '')}"] * (engine != "postgres")
-        output = first.detect("init", *given)
-        database = first.settings()["database"]
+        output = first.shop.detect("init", *given)
+        database = first.shop.settings()["database"]
         assert database["topology"] == "primary" and "basic_agent@" in database["url"]
         assert Path(database["password_file"]).read_text() not in output
         # A recipe knows the sample server.
-        assert first.settings()["app"]["run_on"] == "all"
-        first.run()
-        second.detect("join", token_in(output))
-        second.run()
-        wait(lambda: account(second.port, "login", "n1").expect(200))
-        account(second.port, "login", "n2").expect(401)
+        assert first.shop.settings()["app"]["run_on"] == "all"
+        first.shop.start_agent()
+        second.shop.detect("join", token_in(output))
+        second.shop.start_agent()
+        wait(lambda: account(second.app_port, "login", "n1").expect(200))
+        account(second.app_port, "login", "n2").expect(401)
         account(second.proxy, "register", "bob").expect(200)
         # The writer's idle app does not wait for a handover that begins only after it has stopped.
         first.agent.kill(signal.SIGTERM)
@@ -146,11 +155,11 @@ def test_a_database_server_started_by_hand_is_taken_over(host_named, engine):
     ids=range(9),
 )
 def test_data_is_distinguished_from_code(host, installed, setup, database, directories, ignore):
-    host.install(*installed)
-    host.start(setup)
-    host.detect("init", *[NO_DATABASE] * (not database))
-    settings = host.settings()
-    assert settings["database"].get("url") == (database and f"sqlite:{host.home / database}")
+    host.shop.install(*installed)
+    host.shop.start(setup)
+    host.shop.detect("init", *[NO_DATABASE] * (not database))
+    settings = host.shop.settings()
+    assert settings["database"].get("url") == (database and f"sqlite:{host.shop.home / database}")
     assert relative(host, settings["app"].get("directories", [])) == directories
     assert settings["app"].get("ignore", []) == ignore
     assert settings["app"]["run_on"] == "writer"
@@ -159,67 +168,69 @@ def test_data_is_distinguished_from_code(host, installed, setup, database, direc
 def test_a_directory_is_found_through_a_configuration_file(host, directory):
     store = directory / "elsewhere"
     store.mkdir()
-    (host.home / "shop.ini").write_bytes(f"\ufeff[x]\r\nstorage_folder = {store}\r\n".encode())
-    host.start("", "status = 401", "--config=shop.ini")
-    host.detect("init", NO_DATABASE)
-    app = host.settings()["app"]
+    (host.shop.home / "shop.ini").write_bytes(f"\ufeff[x]\r\nstorage_folder = {store}\r\n".encode())
+    host.shop.start("", "status = 401", "--config=shop.ini")
+    host.shop.detect("init", NO_DATABASE)
+    app = host.shop.settings()["app"]
     assert app["directories"] == [str(store)]
     assert (app["health"], app["probe_statuses"]) == ("/", ["200-399", "401"])
 
 
 def test_a_database_that_is_opened_for_each_use_is_found_by_its_url(host):
-    file = host.home.with_name("elsewhere.db")
-    host.start(f"database('{file}').close()", "pass", f"--db=sqlite://{file}?mode=rwc")
-    host.detect("init")
-    assert host.settings()["database"]["url"] == f"sqlite:{file}"
+    file = host.shop.home.with_name("elsewhere.db")
+    host.shop.start(f"database('{file}').close()", "pass", f"--db=sqlite://{file}?mode=rwc")
+    host.shop.detect("init")
+    assert host.shop.settings()["database"]["url"] == f"sqlite:{file}"
 
 
 def test_the_app_keeps_its_umask_and_survives_an_agent_that_cannot_start(host):
-    host.start("os.umask(0o077)", "name == 'upload' and write('uploads/a')")
-    host.detect("init", NO_DATABASE)
+    host.shop.start("os.umask(0o077)", "name == 'upload' and write('uploads/a')")
+    host.shop.detect("init", NO_DATABASE)
     with socket.create_server(("127.0.0.1", host.proxy)):
-        host.cli("run", code=1)
+        host.shop.cli("run", code=1)
     assert host.app.running
-    script = host.home / "server.py"
+    script = host.shop.home / "server.py"
     script.write_text(script.read_text().replace("os.umask(0o077)", ""))
-    host.run()
+    host.shop.start_agent()
     request(host.proxy, "/upload").expect(200)
-    assert (host.home / "uploads/a").stat().st_mode & 0o777 == 0o600
+    assert (host.shop.home / "uploads/a").stat().st_mode & 0o777 == 0o600
 
 
 def test_a_write_among_code_files_is_reported(host):
-    host.install("static/site.js")
-    host.start("write('notes.json')", "name == 'upload' and write('static/uploads/a.png')")
-    host.detect("init", NO_DATABASE)
-    assert "/static" in host.settings()["app"]["ignore"]
-    host.run()
+    host.shop.install("static/site.js")
+    host.shop.start("write('notes.json')", "name == 'upload' and write('static/uploads/a.png')")
+    host.shop.detect("init", NO_DATABASE)
+    assert "/static" in host.shop.settings()["app"]["ignore"]
+    host.shop.start_agent()
     request(host.proxy, "/upload").expect(200)
-    assert "remove it from [app] ignore" in host.cli("doctor")
+    assert "remove it from [app] ignore" in host.shop.cli("doctor")
 
 
 def assert_refused(host, *words, command=("init",), **options):
-    output = host.detect(*command, code=1, **options)
+    output = host.shop.detect(*command, code=1, **options)
     assert all(word in output for word in words), output
-    assert os.listdir(host.own) == []
+    assert os.listdir(host.shop.own) == []
 
 
-def test_an_unknown_fact_names_its_flag(host, host_named, directory):
+def test_an_unknown_fact_names_its_flag(host, new_host, directory):
     assert_refused(host, "not running", "--app URL")
-    host.start("db = database('shop.db')")
+    host.shop.start("db = database('shop.db')")
     assert_refused(host, "shop.db", "no terminal", "--yes", confirms=False)
     assert host.app.running
 
-    front = host_named("front")
+    front = new_host()
     (directory / "nginx.conf").write_text(f"""daemon off; master_process off; pid nginx.pid;
-        events {{}} http {{ access_log off; server {{ listen 127.0.0.1:{front.port};
-        location / {{ proxy_pass http://127.0.0.1:{host.port}; }} }} }}""")
-    front.launch("/usr/sbin/nginx", "-p", directory, "-e", "stderr", "-c", "nginx.conf")
+        events {{}} http {{ access_log off; server {{ listen 127.0.0.1:{front.app_port};
+        location / {{ proxy_pass http://127.0.0.1:{host.app_port}; }} }} }}""")
+    front.shop.launch("/usr/sbin/nginx", "-p", directory, "-e", "stderr", "-c", "nginx.conf")
     assert_refused(front, "behind nginx", "--app-unit")
-    assert "not inspected" in front.detect("init", f"--database=sqlite:{host.home}/shop.db")
+    assert "not inspected" in front.shop.detect(
+        "init", f"--database=sqlite:{host.shop.home}/shop.db"
+    )
 
-    remote = host_named("remote")
+    remote = new_host()
     url = f"postgresql+psycopg://shop:{SECRET}@127.0.0.1:{free_ports()}/shop"
-    remote.start("", "pass", f"--db={url}")
+    remote.shop.start("", "pass", f"--db={url}")
     assert_refused(remote, "another host", "--topology shared")
 
 
@@ -230,69 +241,71 @@ def test_of_two_databases_the_operator_chooses_and_the_other_is_reported(host, d
     db.wipe()
     connect = f"connection = socket.create_connection(('127.0.0.1', {db.port}))"
     # The server closes a connection that does not log in.
-    host.start("db = database('shop.db')", f"global connection; {connect}")
+    host.shop.start("db = database('shop.db')", f"global connection; {connect}")
     assert_refused(host, "several databases", "shop.db", str(db.port), "--database")
-    host.detect("init", f"--database=sqlite:{host.home}/shop.db")
-    host.run()
-    wait(lambda: [it["subject"] for it in host.findings()] == [f"127.0.0.1:{db.port}"])
+    host.shop.detect("init", f"--database=sqlite:{host.shop.home}/shop.db")
+    host.shop.start_agent()
+    wait(lambda: [it["subject"] for it in host.shop.findings()] == [f"127.0.0.1:{db.port}"])
 
 
 @needs_root
 def test_a_lack_of_permission_is_stated(host):
-    host.start("db = database('shop.db')")
-    os.chown(host.own, 65534, 65534)
+    host.shop.start("db = database('shop.db')")
+    os.chown(host.shop.own, 65534, 65534)
     assert_refused(host, "permission", "sudo", prefix=NOBODY)
-    host.detect("init", NO_DATABASE, prefix=NOBODY)
+    host.shop.detect("init", NO_DATABASE, prefix=NOBODY)
     host.agent.start(*NOBODY, BINARIES / "basic-agent", "run", "--config", host.config)
-    wait(lambda: "permission" in host.inspection()["skipped"])
-    assert "not inspected" in host.cli("status")
-    assert "permission" in host.cli("doctor", prefix=NOBODY)
-    assert "shop.db" in host.cli("doctor")
+    wait(lambda: "permission" in host.shop.inspection()["skipped"])
+    assert "not inspected" in host.shop.cli("status")
+    assert "permission" in host.shop.cli("doctor", prefix=NOBODY)
+    assert "shop.db" in host.shop.cli("doctor")
 
 
-def test_join_refuses_a_members_own_app_and_files(host, host_named):
-    host.start("write('uploads/a')")
-    token = token_in(host.detect("init", NO_DATABASE))
-    other = host_named("n2")
+def test_join_refuses_a_members_own_app_and_files(host, new_host):
+    host.shop.start("write('uploads/a')")
+    token = token_in(host.shop.detect("init", NO_DATABASE))
+    other = new_host()
     assert_refused(other, "start the first node's agent", command=("join", token))
-    host.run()
+    host.shop.start_agent()
     assert_refused(other, "another node's", command=("join", token))
-    wait(request, host.port, "/")
-    other.port = host.port
+    wait(request, host.app_port, "/")
+    other.app_port = host.app_port
     assert_refused(other, "already runs the app", command=("join", token))
-    assert (host.home / "uploads/a").exists()
+    assert (host.shop.home / "uploads/a").exists()
 
 
 def test_unreplicated_state_is_reported_until_it_is_dismissed(host, redis):
-    host.install("static/old.png", "uploads/", "yarn.lock", *(f"drafts/{n}" for n in range(3000)))
-    host.start(f"""
+    host.shop.install(
+        "static/old.png", "uploads/", "yarn.lock", *(f"drafts/{n}" for n in range(3000))
+    )
+    host.shop.start(f"""
 db = database('shop.db'); database('carts.db').close(); db.execute("ATTACH 'carts.db' AS carts")
 redis = socket.create_connection(('127.0.0.1', {redis}))
 write('drafts/a'); write('README.md'); write('uploads/a')
 write('uploads/.store.lock', ''); write('logs/a')""")
     ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
     flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
-    data = (f"--database=sqlite:{host.home}/shop.db", f"--directory={host.home}/uploads")
-    host.cli("init", f"--app=127.0.0.1:{host.port}", *flags, *data)
+    data = (f"--database=sqlite:{host.shop.home}/shop.db", f"--directory={host.shop.home}/uploads")
+    host.shop.cli("init", f"--app=127.0.0.1:{host.app_port}", *flags, *data)
     advice = {
-        f"{host.home}/carts.db": "[database] topology",
+        f"{host.shop.home}/carts.db": "[database] topology",
         f"127.0.0.1:{redis}": "one Redis server",
-        f"{host.home}/drafts": "[app] directories",
+        f"{host.shop.home}/drafts": "[app] directories",
         "locks": 'run_on = "writer"',
     }
-    assert all(text in host.cli("doctor") for text in advice.values())
+    assert all(text in host.shop.cli("doctor") for text in advice.values())
 
-    host.run()
-    findings = wait(lambda: host.inspection()["findings"] or False)
+    host.shop.start_agent()
+    findings = wait(lambda: host.shop.inspection()["findings"] or False)
     assert [finding["subject"] for finding in findings] == list(advice)
     assert all(advice[finding["subject"]] in finding["next"] for finding in findings)
-    status = host.cli("status")
+    status = host.shop.cli("status")
     assert all(finding["fact"] in status for finding in findings)
     assert "basic_agent_app_unreplicated 4" in request(host.api, "/metrics").text
 
-    dismiss = f'[app]\ndismiss = ["{host.home}", "127.0.0.1:{redis}", "locks"]'
+    dismiss = f'[app]\ndismiss = ["{host.shop.home}", "127.0.0.1:{redis}", "locks"]'
     host.config.write_text(host.config.read_text().replace("[app]", dismiss))
-    host.cli("reload")
-    status = host.cli("status")
+    host.shop.cli("reload")
+    status = host.shop.cli("status")
     assert "not replicated" not in status and "4 dismissed" in status
-    assert "not replicated" not in host.cli("doctor")
+    assert "not replicated" not in host.shop.cli("doctor")

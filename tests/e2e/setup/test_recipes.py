@@ -7,17 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from harness.steps.recipes import (
-    PASSWORD,
-    Browser,
-    destroyed,
-    follow,
-    furnish,
-    load,
-    own,
-    verify,
-    wait_job,
-)
+from harness.steps.recipes import PASSWORD, Browser, destroyed, follow, load, own, verify, wait_job
 from harness.support import run, wait
 
 WORDPRESS_SETTINGS = f"""<?php
@@ -52,18 +42,18 @@ def test_wordpress(managed, directory):
         run("cp", "-a", content, own(host, "wordpress"))
         own(host, "run/mysqld")
         mounts = {"/etc/wordpress": etc, "/var/lib/wordpress": own(host, "wordpress")}
-        furnish(host, mounts | {"/run": own(host, "run")})
+        host.mount(mounts | {"/run": own(host, "run")})
     (own(first, "wordpress/wp-content/mu-plugins") / "test.php").write_text(PLUGIN)
 
     def php(host, code, before=""):
         code = f"{before} require '/usr/share/wordpress/wp-load.php'; {code}"
         return host.inside("env", f"HTTP_HOST={site}", "php", "-r", code)
 
-    first.create(
+    first.store.create(
         "CREATE DATABASE wordpress",
         f"GRANT ALL ON wordpress.* TO wordpress@localhost IDENTIFIED BY '{PASSWORD}'",
     )
-    with first.by_hand(f"--socket={own(first, 'run/mysqld')}/mysqld.sock"):
+    with first.store.by_hand(f"--socket={own(first, 'run/mysqld')}/mysqld.sock"):
         install = f"wp_install('Blog', 'ann', 'ann@example.org', false, '', '{PASSWORD}');"
         constants = f"define('WP_INSTALLING', true); define('WP_SITEURL', 'http://{site}');"
         php(first, f"require ABSPATH . 'wp-admin/includes/upgrade.php'; {install}", constants)
@@ -114,7 +104,7 @@ def test_wordpress(managed, directory):
     # Publishing rewrites WordPress's list of events without a lock, which can repeat or lose one.
     with load([second], partial(create, status="draft")) as confirmed:
         upload(first, "last.txt")
-        with destroyed(hosts, first, first.data_dir, own(first, "wordpress/wp-content")):
+        with destroyed(hosts, first, first.store.data_dir, own(first, "wordpress/wp-content")):
             successor, _ = hosts.roles()
             wait(lambda: create(third, "resumed").expect(201))
             upload(third, "meanwhile.txt")

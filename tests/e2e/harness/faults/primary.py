@@ -19,7 +19,7 @@ def freeze_agent(hosts, victim, rng):
 
 @contextmanager
 def freeze_server(hosts, victim, rng):
-    pids = faults.freeze([victim.server().pid])
+    pids = faults.freeze([victim.store.server().pid])
     yield
     faults.send(pids, signal.SIGCONT)
 
@@ -35,7 +35,7 @@ def kill_agent(hosts, victim, rng):
 
 @contextmanager
 def kill_server(hosts, victim, rng):
-    faults.send(faults.freeze([victim.server().pid]), signal.SIGKILL)
+    faults.send(faults.freeze([victim.store.server().pid]), signal.SIGKILL)
     yield
 
 
@@ -51,7 +51,7 @@ def wipe_host(hosts, victim, rng):
     with kill_host(hosts, victim, rng):
         shutil.rmtree(victim.data)
         shutil.rmtree(victim.db.directory)
-        victim.prepare()
+        victim.store.prepare()
         yield
 
 

@@ -15,7 +15,7 @@ class Wan:
     def __init__(self, source, target, delay):
         self.target, self.delay, self.is_cut = target, delay, False
         self.sockets, self.listeners = [], []
-        with source:
+        with source.network:
             for node in target:
                 listener = socket.create_server(("127.0.0.1", free_ports()))
                 self.listeners.append(listener)
@@ -38,7 +38,7 @@ class Wan:
         with suppress(OSError):
             while near := listener.accept()[0]:
                 try:
-                    with self.target:
+                    with self.target.network:
                         far = socket.create_connection(("127.0.0.1", port))
                 except OSError:
                     near.close()

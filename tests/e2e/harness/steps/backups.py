@@ -6,8 +6,8 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+from harness.stores import Pages
 from harness.support import BINARIES, run, wait
-from harness.writer_app import WriterHost
 
 
 def restorable_moment(node):
@@ -22,7 +22,7 @@ def restorable_moment(node):
 
 
 def write(host, statement):
-    (host.each if isinstance(host, WriterHost) else host.db.sql)(statement)
+    (host.each if isinstance(host.store, Pages) else host.db.sql)(statement)
 
 
 def restored(host, moment):
@@ -54,7 +54,7 @@ def outside(host):
     """A directory that the server can write to."""
     path = host.db.directory / "outside"
     path.mkdir()
-    shutil.chown(path, host.owner)
+    shutil.chown(path, host.store.owner)
     return path
 
 

@@ -6,11 +6,11 @@ import sys
 from contextlib import contextmanager
 
 from apps import storage_app
+from harness.cluster import hosts_of
 from harness.faults.primary import kill_host
-from harness.hosts import Hosts
 from harness.steps import directories
-from harness.support import parallel, request, wait
-from harness.writer_app import writer_hosts
+from harness.stores import Pages
+from harness.support import parallel, wait
 
 TABLE = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, body TEXT)"
 SHARED = "shared.db"
@@ -23,21 +23,14 @@ class Pair:
         self.hosts, self.run_on, self.plain = hosts, run_on, hosts.directory / "plain"
         self.plain.mkdir()
         for host in hosts:
-            host.drop_database()
+            if host.db:
+                host.store.drop_database()
             directories.replicate(host)
             app = [sys.executable, storage_app.__file__, host.app_port, host.files]
             host.settings["app"].update(command=list(map(str, app)), run_on=run_on)
 
-    def start(self):
-        if self.run_on == "writer":
-            self.hosts.start()
-        else:
-            self.hosts.wait_ready = lambda *nodes: Hosts.wait_ready(self.hosts, *nodes)
-            Hosts.start(self.hosts)
-
     def send(self, host, *operation, path="/"):
-        with host.network:
-            return request(host.proxy, path, json.dumps(operation))
+        return host.request(host.proxy, path, json.dumps(operation))
 
     def run(self, host, *operation, path="/"):
         """Runs an operation on both sides. Returns whether its response was `pending`."""
@@ -68,7 +61,8 @@ class Pair:
 
 @contextmanager
 def pair_of(directory, run_on):
-    with writer_hosts(directory) as hosts:
+    parts = {"engine": "sqlite", "store": Pages} if run_on == "writer" else {}
+    with hosts_of(directory, **parts) as hosts:
         try:
             yield Pair(hosts, run_on)
         except BaseException:
@@ -130,7 +124,7 @@ def database_operation(rng, home, plain):
 def run_seed(pair, seed, rounds, steps):
     """Three clients work at once, each on its own paths, and all on one database."""
     hosts, has_databases = pair.hosts, pair.run_on == "writer"
-    pair.start()
+    pair.hosts.start()
     # Otherwise a deletion may empty the directory, which is another subject.
     pair.run(hosts[0], "shell", "mkdir client0 client1 client2; echo | tee keep0 keep1 keep2")
     if has_databases:

@@ -24,11 +24,7 @@ def confine(node, disk, watches=1000):
         f"echo {watches} >/proc/sys/user/max_inotify_watches",
         'exec setpriv --bounding-set=-dac_override,-dac_read_search "$@"',
     ]
-    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", " && ".join(setup), "sh"]
-    launcher = node.config.with_name("launch")
-    launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*command, str(node.binary)])} "$@"\n')
-    launcher.chmod(0o755)
-    node.binary = launcher
+    node.wrap_agent("unshare", "--map-root-user", "--mount", "sh", "-c", " && ".join(setup), "sh")
     return lambda: Path(f"/proc/{node.agent.child.pid}/root{node.files}")
 
 

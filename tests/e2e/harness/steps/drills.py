@@ -24,7 +24,7 @@ def drill(node, passes=True):
 
 def scratch(node):
     server = node.settings.get("database", {}).get("data_dir")
-    return node.data / "drill" if server is None else node.data_dir.with_suffix(".drill")
+    return node.data / "drill" if server is None else node.store.data_dir.with_suffix(".drill")
 
 
 def corrupt(path):

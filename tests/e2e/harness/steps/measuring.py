@@ -47,7 +47,7 @@ class Load:
     """pgbench's TPC-B or SELECT on PostgreSQL; sysbench's oltp_read_write or _only on MariaDB."""
 
     def __init__(self, host, port, kind="writes"):
-        self.host, self.postgres = host, host.engine == "postgres"
+        self.host, self.postgres = host, host.db.engine == "postgres"
         if self.postgres:
             self.command = ["pgbench", f"postgres://postgres@127.0.0.1:{port}/app"]
             self.command += ["--select-only"] if kind == "reads" else []

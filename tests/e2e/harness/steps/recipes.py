@@ -6,7 +6,6 @@ Each host has its own network without a route out, and its own files at the reci
 import http.client
 import re
 import secrets
-import shlex
 import shutil
 import tomllib
 from contextlib import contextmanager
@@ -14,7 +13,7 @@ from functools import partial
 from http.cookies import SimpleCookie
 from urllib.parse import urlencode, urlsplit
 
-from harness.support import REPOSITORY, repeating, request, run, wait
+from harness.support import REPOSITORY, repeating, run, wait
 
 MANUAL = REPOSITORY / "agent/docs/recipes.md"
 PASSWORD, OFTEN = "correct-horse-1", "*/2 * * * * *"
@@ -33,17 +32,6 @@ def follow(host, title, **replacements):
         host.settings[f"jobs.{name}"] = job | {"schedule": OFTEN}
     for path, route in recipe.get("routes", {}).items():
         host.settings[f'routes."{path}"'] = route
-
-
-def furnish(host, mounts):
-    """Gives a host's agent its own files. `host.inside` runs a command that sees them too."""
-    binds = [shlex.join(["mount", "--bind", str(own), path]) for path, own in mounts.items()]
-    prefix = ["unshare", "--mount", "sh", "-c", " && ".join([*binds, 'exec "$@"']), "sh"]
-    host.inside = host.network(partial(run, *prefix))
-    launcher = host.config.with_name("launch")
-    launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*prefix, str(host.binary)])} "$@"\n')
-    launcher.chmod(0o755)
-    host.binary = launcher
 
 
 def own(host, name):
@@ -111,8 +99,7 @@ class Browser:
     def send(self, host, path, body=None, headers=None, port=None, **options):
         cookie = "; ".join(f"{name}={each.coded_value}" for name, each in self.cookies.items())
         headers = self.headers | {"Cookie": cookie} | (headers or {})
-        with host.network:
-            response = request(port or host.proxy, path, body, headers, **options)
+        response = host.request(port or host.proxy, path, body, headers, **options)
         for each in response.headers.get_all("Set-Cookie", []):
             self.cookies.load(each)
         return response

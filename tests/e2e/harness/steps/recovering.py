@@ -45,7 +45,7 @@ def lose_and_recover(hosts, engine, directory, continuous):
         for lost in old.db.path.parent.glob(f"{old.db.path.name}*"):
             lost.unlink()
     else:
-        shutil.rmtree(old.data_dir)
+        shutil.rmtree(old.store.data_dir)
 
     def recover(*arguments, key=recovery_key, code=1):
         own = f"--id n9 --peer-listen {old.address}:{old.peer} --data-dir {old.data}"

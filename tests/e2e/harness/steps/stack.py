@@ -1,36 +1,16 @@
 """Three hosts for each kind of store, with a replicated directory and a job."""
 
-import os
 import secrets
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
-import pytest
-
-from harness.engines import SERVERS
-from harness.hosts import Host, Hosts
-from harness.managed import ManagedHost, ManagedHosts
+from harness.cluster import hosts_of
 from harness.steps import directories
 from harness.steps.history import SCHEMA, History
 from harness.steps.journal import Journal
+from harness.stores import ColocatedRows, primary_store
 from harness.support import wait
-from harness.writer_app import WriterHosts
 
 TOPOLOGIES = ("per-node", "primary")
-
-
-class RowHost(Host):
-    """Its database server boots and dies with it."""
-
-    kill, signal_all = ManagedHost.kill, ManagedHost.signal_all
-
-    def start(self, **settings):
-        if self.db.process and not self.db.process.running:
-            self.db.start()
-        super().start(**settings)
-
-
-class RowHosts(Hosts):
-    host_type = RowHost
 
 
 class Stack:
@@ -64,9 +44,7 @@ class Stack:
         )
 
     def check(self, hosts):
-        self.history.check(
-            [host.own() if isinstance(host, ManagedHost) else host for host in hosts]
-        )
+        self.hosts.check(self.history, hosts)
         self.wait_files(hosts)
         assert self.journal.lines("overlaps") == []
 
@@ -74,9 +52,6 @@ class Stack:
 @contextmanager
 def stack_of(directory, engine, topology):
     """Its agents are not started yet."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces need root")
-    primary = ManagedHosts if engine in SERVERS else WriterHosts
-    with closing((primary if topology == "primary" else RowHosts)(directory, engine)) as hosts:
-        hosts.add(3)
+    store = primary_store(engine) if topology == "primary" else ColocatedRows
+    with hosts_of(directory, engine, store) as hosts:
         yield Stack(hosts)
