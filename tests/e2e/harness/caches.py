@@ -42,7 +42,8 @@ class Client:
         line = self.replies.readline().decode()
         if not line.endswith("\r\n"):
             raise ConnectionError("the connection has ended")
-        kind, rest = line[0], line[1:-2]
+        kind = line[0]
+        rest = line[1:-2]
         if kind == "-":
             raise Refused(rest)
         if kind in "$*" and rest == "-1":
@@ -62,7 +63,8 @@ class Cache:
     """One node's Redis. Calling it runs a command through the relay."""
 
     def __init__(self, node, *options, password=None):
-        self.node, self.port = node, free_ports()
+        self.node = node
+        self.port = free_ports()
         self.directory = node.config.parent / "redis"
         self.login = (password,) if password else ()
         credentials = f":{password}@" if password else ""
@@ -121,7 +123,7 @@ def roles(nodes):
             states = {each["node"]: each["state"] for each in status["nodes"]}
             assert {states[other.name] for other in nodes} == {"ready"}, status
             assert len(status["failover"]["standbys"]) == min(2, len(nodes) - 1), status
-            # Without a fenced writer, Redis keeps its own.
+            # Without a fenced writer, Redis chooses a writer of its own.
             if not node.get("/v1/writer").json()["failover"]["fenced"]:
                 writers = {nodes[0].redis.status()["writer"]}
             assert {status["writer"]} == writers and writers <= {each.name for each in nodes}

@@ -108,7 +108,8 @@ class Cluster(list):
         """Waits until all are ready, and each sees as many voters and standbys as there can be."""
         hosts = hosts or self
         members = len(hosts) + len(witnesses)
-        voters, standbys = min(5, members if members % 2 else members - 1), min(2, len(hosts) - 1)
+        voters = min(5, members if members % 2 else members - 1)
+        standbys = min(2, len(hosts) - 1)
 
         def redundant():
             for host in hosts:
@@ -192,7 +193,7 @@ class Cluster(list):
             wait(arrived, host)
 
     def clients(self, hosts=None):
-        """For a `History`: each host's proxy, and a client of its relay."""
+        """The clients for a `History`: each host's proxy, and a client of its relay."""
         return [each for host in hosts or self for each in (host, SqlClient(host))]
 
     def check(self, history, hosts=None):

@@ -17,7 +17,7 @@ from harness.support import SCRIPTS, TIMEOUT, Process, free_ports, run, wait
 SERVERS = ("mariadb", "mysql", "postgres")
 OWN_PREFIX = "_basic_agent"
 VIOLATIONS = (sqlite3.IntegrityError, pymysql.IntegrityError, psycopg.IntegrityError)
-# Lost connections, deadlocks and lock timeouts.
+# The drivers raise these for lost connections, deadlocks and lock timeouts.
 INTERRUPTIONS = (pymysql.OperationalError, psycopg.OperationalError)
 ERRORS = (psycopg.Error, pymysql.Error)
 
@@ -92,7 +92,9 @@ class Server(Database):
     begin = "BEGIN"
 
     def __init__(self, engine, directory, zone="+00:00"):
-        self.engine, self.directory, self.zone = engine, directory, zone
+        self.engine = engine
+        self.directory = directory
+        self.zone = zone
         self.port = free_ports()
         self.url = self.url_as(self.admin)
         self.process = Process(directory.with_suffix(".log"))
@@ -122,11 +124,14 @@ class Server(Database):
 
 
 class Mysql(Server):
-    scheme, admin, account = "mysql", "root", "agent@'127.0.0.1'"
+    scheme = "mysql"
+    admin = "root"
+    account = "agent@'127.0.0.1'"
     auto_id = "BIGINT PRIMARY KEY AUTO_INCREMENT"
     block_users = ["LOCK TABLES users READ"]
     read_only = "--innodb-read-only"
-    shutdown_signal, crash_signal = signal.SIGTERM, signal.SIGKILL
+    shutdown_signal = signal.SIGTERM
+    crash_signal = signal.SIGKILL
 
     def options(self):
         return [f"--default-time-zone={self.zone}"]
@@ -175,12 +180,14 @@ class Mysql(Server):
 
 
 class Postgres(Server):
-    scheme, admin = "postgres", "postgres"
+    scheme = "postgres"
+    admin = "postgres"
     auto_id = "BIGSERIAL PRIMARY KEY"
     block_users = ["BEGIN", "LOCK TABLE users IN EXCLUSIVE MODE"]
     read_only = "--default-transaction-read-only=on"
     # SIGQUIT forces crash recovery like SIGKILL, but also ends the backends.
-    shutdown_signal, crash_signal = signal.SIGINT, signal.SIGQUIT
+    shutdown_signal = signal.SIGINT
+    crash_signal = signal.SIGQUIT
 
     def options(self):
         rules = self.directory.with_suffix(".hba")

@@ -120,7 +120,7 @@ class Port(Namespace):
         switch.ip(f"link set {name} master switch up")
 
     def route(self, other, mac):
-        # Being permanent, the entry lets no failure of ARP reveal a cut or delay its end.
+        # The entry is permanent, so that no failure of ARP reveals a cut or delays its end.
         self.ip(f"neighbour replace {other.address} lladdr {mac} dev eth0 nud permanent")
 
     def unplug(self):

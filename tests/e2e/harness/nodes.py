@@ -30,7 +30,7 @@ def account(port, action, name):
 
 
 class Node:
-    """Made by `Cluster.add`. Its methods, and those of its database, run in its network."""
+    """`Cluster.add` makes a node. Its methods, and those of its database, run in its network."""
 
     def __init__(self, name, directory, network, db, store, app):
         directory.mkdir()
@@ -171,7 +171,7 @@ class Node:
         return self.get("/v1/findings").json()["findings"]
 
     def runs(self, job):
-        """Newest first."""
+        """The runs of a job, newest first."""
         return {each["name"]: each for each in self.get("/v1/jobs").json()["jobs"]}[job]["runs"]
 
     def own(self):

@@ -33,7 +33,9 @@ class SqlClient:
     """Keeps a connection to a host's relay, as a pool does, and reports outcomes like a proxy."""
 
     def __init__(self, host):
-        self.name, self.db, self.connection = f"{host.name}-sql", host.db, None
+        self.name = f"{host.name}-sql"
+        self.db = host.db
+        self.connection = None
 
     def post(self, *statements, timeout=None):
         """Ignores the timeout: the agent must close a connection that leads to a lost writer."""

@@ -12,7 +12,7 @@ from harness.support import run, wait
 
 
 class NoDatabase:
-    """Also the defaults of the other stores."""
+    """The node has no database. The other stores inherit their defaults from this one."""
 
     status_path = "/v1/database"
     # Where the app runs, unless the settings say otherwise.
@@ -85,7 +85,7 @@ class Pages(NoDatabase):
         node.settings["app"]["command"] = sqlite_app(node.db.path, node.app_port)
 
     def drop_database(self):
-        """The app stays on the writer."""
+        """Removes the database from the node. The app still runs only on the writer."""
         self.node.db = None
         del self.node.settings["database"]
         self.node.settings["app"]["run_on"] = "writer"

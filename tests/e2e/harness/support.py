@@ -21,7 +21,8 @@ APPS = REPOSITORY / "tests/e2e/apps"
 BINARIES = Path(os.environ["BASIC_CLUSTER_BINARIES"])
 TIMEOUT = float(os.environ.get("DATABASE_TIMEOUT", 60))
 
-# Below the ports of the Rust suites and the kernel's ephemeral range. Each worker has its share.
+# The ports lie below those of the Rust suites and below the kernel's ephemeral range.
+# Each worker has its share.
 _SHARE = 2000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
 _FIRST = 10_000 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 PORTS = range(_FIRST, _FIRST + _SHARE)
@@ -176,7 +177,8 @@ class Response:
 def request(port, path, body=None, headers=None, method=None, timeout=TIMEOUT):
     """Sends by default a GET, or a POST if there is a body. A dict is sent as JSON."""
     if isinstance(body, dict):
-        body, headers = json.dumps(body), {"Content-Type": "application/json"} | (headers or {})
+        body = json.dumps(body)
+        headers = {"Content-Type": "application/json"} | (headers or {})
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)) as connection:
         connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
         response = connection.getresponse()

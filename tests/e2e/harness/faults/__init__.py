@@ -128,7 +128,7 @@ def power_cut(hosts, victim, rng):
 OF_NETWORK = [cut, cut_outgoing, cut_incoming, cut_pair, flap]
 OF_AGENT = [freeze_agent, kill_agent, wipe_agent, wipe_host]
 OF_SERVER = [freeze_database, kill_database]
-# These take out one host and leave the others alone, so the others must go on writing.
+# These faults take out only one host, so the others must go on writing.
 OF_ONE_HOST = [cut, *OF_AGENT, *OF_SERVER]
 
 

@@ -30,7 +30,9 @@ def _kill_once_grown(hosts, victim, statement, path):
         with suppress(OSError, http.client.HTTPException, AssertionError):
             victim.each(statement)
 
-    pids, limit, end = victim.network.pids(), size(path) + 2 * MIB, time.monotonic() + TIMEOUT
+    pids = victim.network.pids()
+    limit = size(path) + 2 * MIB
+    end = time.monotonic() + TIMEOUT
     with ThreadPoolExecutor(1) as pool:
         pool.submit(send)
         while size(path) < limit:
@@ -61,7 +63,8 @@ def inflict(hosts, history, rng, plan):
         for fault, role in plan:
             hosts.wait_redundant()
             roles = hosts.roles()
-            victim, others = roles[role], hosts.without(roles[role])
+            victim = roles[role]
+            others = hosts.without(roles[role])
             faults.log(f"{fault.__name__} of {victim.name}; the writer is {roles[0].name}")
             with fault(hosts, victim, rng):
                 if fault.__name__ != "power_cut":

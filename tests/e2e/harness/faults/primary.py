@@ -11,7 +11,7 @@ from harness.support import TIMEOUT, Process, parallel
 
 @contextmanager
 def freeze_agent(hosts, victim, rng):
-    """The server goes on running."""
+    """Stops only the agent. Its database server goes on running."""
     victim.agent.child.send_signal(signal.SIGSTOP)
     yield
     victim.agent.child.send_signal(signal.SIGCONT)
@@ -65,7 +65,8 @@ def power_cut(hosts, victim, rng):
 @contextmanager
 def hang_disk(hosts, victim, rng):
     """No sync of any of the host's processes returns."""
-    calls, tracer = "fsync,fdatasync", Process(hosts.directory / "strace.log")
+    calls = "fsync,fdatasync"
+    tracer = Process(hosts.directory / "strace.log")
     options = ["-f", "-qq", f"--trace={calls}", f"--inject={calls}:delay_enter=300s"]
     tracer.start("strace", *options, *(f"--attach={pid}" for pid in victim.network.pids()))
     try:
@@ -82,7 +83,7 @@ def lose_power(hosts):
 
 
 CRASHES = [kill_agent, kill_server, kill_host, wipe_host]
-# These take out one host and leave the others alone, so the others must go on writing.
+# These faults take out only one host, so the others must go on writing.
 OF_ONE_HOST = [faults.cut, freeze_agent, freeze_server, hang_disk, *CRASHES]
 FAULTS = [*faults.OF_NETWORK, freeze_agent, freeze_server, hang_disk, *CRASHES, power_cut]
 

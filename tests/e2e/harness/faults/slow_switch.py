@@ -11,8 +11,10 @@ import sys
 import time
 from contextlib import suppress
 
-TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
-# Further frames are dropped, as by a real switch.
+TUNSETIFF = 0x400454CA
+IFF_TAP = 0x0002
+IFF_NO_PI = 0x1000
+# The switch drops frames that do not fit into its queue, as a real one does.
 FRAMES_MAX = 20_000
 
 
@@ -24,7 +26,9 @@ def open_tap(name: str) -> int:
 
 def forward(taps: dict[bytes, int], delay: float, jitter: float) -> None:
     """Delays each frame, and keeps those of one direction in order. Other addresses get nothing."""
-    rng, numbers, sources = random.Random(1), itertools.count(), list(taps.values())
+    rng = random.Random(1)
+    numbers = itertools.count()
+    sources = list(taps.values())
     queue: list[tuple[float, int, int, bytes]] = []
     last_due: dict[tuple[int, int], float] = {}
     while True:

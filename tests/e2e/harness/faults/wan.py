@@ -13,8 +13,11 @@ class Wan:
     """Lets `source` reach the peer ports of `target`, with a delay in each direction."""
 
     def __init__(self, source, target, delay):
-        self.target, self.delay, self.is_cut = target, delay, False
-        self.sockets, self.listeners = [], []
+        self.target = target
+        self.delay = delay
+        self.is_cut = False
+        self.sockets = []
+        self.listeners = []
         with source.network:
             for node in target:
                 listener = socket.create_server(("127.0.0.1", free_ports()))

@@ -11,13 +11,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from harness.support import Process, free_ports, request, run, wait
 
-# Not in Python's ssl module.
+# Python's ssl module lacks this flag of OpenSSL.
 NO_CHECK_TIME = 0x200000
 
 
 def self_signed(directory, name, subject, clock="+0", days=30):
     """Returns the paths of a certificate and its key. `clock` shifts the time of issue."""
-    cert, key = directory / f"{name}.pem", directory / f"{name}.key"
+    cert = directory / f"{name}.pem"
+    key = directory / f"{name}.key"
     command = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=test"
     run(
         *("faketime", "-f", clock, *command.split(), "-days", days),
@@ -82,15 +83,21 @@ class Authority(ExitStack):
 
     def __init__(self, directory, nodes):
         super().__init__()
-        self.directory, self.nodes, self.turn = directory, nodes, itertools.count()
-        self.port, self.acme, self.management, self.http, self.dns, self.zone = (
-            free_ports() for _ in range(6)
-        )
+        self.directory = directory
+        self.nodes = nodes
+        self.turn = itertools.count()
+        self.port = free_ports()
+        self.acme = free_ports()
+        self.management = free_ports()
+        self.http = free_ports()
+        self.dns = free_ports()
+        self.zone = free_ports()
         self.cert, self.key = self_signed(directory, "acme", "IP:127.0.0.1")
         self.pebble = Process(directory / "pebble.log")
         # `fault(path, response)` may delay a successful response; `refusal(path)` replaces one.
         self.fault = self.refusal = lambda *_: None
-        self.accepted, self.validated_by = [], set()
+        self.accepted = []
+        self.validated_by = set()
         for node in nodes:
             node.http = free_ports()
             node.settings["proxy"].update(
@@ -118,7 +125,7 @@ class Authority(ExitStack):
         self.open_gateway()
 
     def start_pebble(self, lifetime=90 * 86400, bad_nonce_percent=0):
-        """It begins with a new root and without accounts."""
+        """Pebble begins with a new root and without accounts."""
         settings = {
             "listenAddress": f"127.0.0.1:{self.acme}",
             "managementListenAddress": f"127.0.0.1:{self.management}",

@@ -87,7 +87,9 @@ class Receiver(ThreadingHTTPServer):
     def __init__(self, port=None):
         super().__init__(("127.0.0.1", port or free_ports()), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
-        self.calls, self.tasks, self.rows = [], {}, {}
+        self.calls = []
+        self.tasks = {}
+        self.rows = {}
         self.script = lambda call: 200
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -118,13 +120,16 @@ class Relay:
     """Forwards a node's peer port, TCP and UDP, unless `cut` is set."""
 
     def __init__(self, node):
-        self.target, self.cut, self.closed = ("127.0.0.1", node.peer), False, False
+        self.target = ("127.0.0.1", node.peer)
+        self.cut = False
+        self.closed = False
         self.tcp = socket.create_server(("127.0.0.1", free_ports()))
         self.udp = socket.socket(type=socket.SOCK_DGRAM)
         self.udp.bind(self.tcp.getsockname())
         self.address = f"127.0.0.1:{self.tcp.getsockname()[1]}"
         node.settings["peer"]["advertise"] = self.address
-        self.pairs, self.sender = {}, None
+        self.pairs = {}
+        self.sender = None
         self.thread = threading.Thread(target=self.run)
         self.thread.start()
 
@@ -147,7 +152,8 @@ class Relay:
     def forward(self, ready):
         if ready is self.tcp:
             with ready.accept()[0] as accepted:
-                server, client = socket.create_connection(self.target), accepted.dup()
+                server = socket.create_connection(self.target)
+                client = accepted.dup()
             self.pairs |= {client: server, server: client}
             return
         data, sender = ready.recvfrom(65536)

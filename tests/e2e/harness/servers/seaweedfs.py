@@ -9,14 +9,17 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from harness.support import TIMEOUT, Process, free_ports, request, run, wait
 
-ACCESS_KEY, SECRET = "tester", "test-secret"
+ACCESS_KEY = "tester"
+SECRET = "test-secret"
 
 
 class SeaweedFS:
     def __init__(self, directory):
         directory.mkdir()
-        self.process, first = Process(directory / "weed.log"), free_ports(8)
-        self.port, self.filer = first, first + 2
+        self.process = Process(directory / "weed.log")
+        first = free_ports(8)
+        self.port = first
+        self.filer = first + 2
         credentials = [{"accessKey": ACCESS_KEY, "secretKey": SECRET}]
         identity = {"name": "tester", "credentials": credentials, "actions": ["Admin"]}
         (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
@@ -58,7 +61,9 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, storage, tls=None, address="127.0.0.1", network=None):
         with network or nullcontext():
             super().__init__((address, free_ports()), Forward)
-        self.storage, self.fault, self.chunks = storage, lambda method, path: None, []
+        self.storage = storage
+        self.fault = lambda method, path: None
+        self.chunks = []
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.url = f"{'https' if tls else 'http'}://{address}:{self.server_port}"
@@ -73,7 +78,8 @@ class Forward(BaseHTTPRequestHandler):
     def forward(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if fault := self.server.fault(self.command, self.path):
-            status, headers = fault[0], []
+            status = fault[0]
+            headers = []
             body = f"<Error><Code>{fault[1]}</Code><Message>injected</Message></Error>".encode()
         else:
             port = self.server.storage.port
@@ -82,7 +88,9 @@ class Forward(BaseHTTPRequestHandler):
                 response = link.getresponse()
                 if self.command == "PUT" and "/chunks/" in self.path and response.status == 200:
                     self.server.chunks.append((self.path, len(body)))
-                status, headers, body = response.status, response.getheaders(), response.read()
+                status = response.status
+                headers = response.getheaders()
+                body = response.read()
         # The agent may have been stopped.
         with suppress(ConnectionError):
             self.send_response(status)

@@ -45,7 +45,7 @@ def destroy(nodes):
 
 
 def start_without_tables(cluster):
-    """The first node, with an app that leaves the database alone."""
+    """Starts the first node, with an app that leaves the database alone."""
     cluster[0].app.start(BINARIES / "sample-server", "--port", cluster[0].app_port)
     cluster.start(nodes=1)
 

@@ -8,8 +8,12 @@ from datetime import datetime
 from harness.servers.authority import presented
 from harness.support import cluster_findings, wait
 
-WWW, SHOP = "www.example.test", "shop.example.test"
-NEW_ACCOUNT, NEW_ORDER, FINALIZE, DOWNLOAD = "/sign-me-up", "/order-plz", "/finalize", "/certZ"
+WWW = "www.example.test"
+SHOP = "shop.example.test"
+NEW_ACCOUNT = "/sign-me-up"
+NEW_ORDER = "/order-plz"
+FINALIZE = "/finalize"
+DOWNLOAD = "/certZ"
 
 
 def start(nodes):

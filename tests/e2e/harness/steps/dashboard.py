@@ -28,7 +28,9 @@ def target(name, seconds):
 
 class Dashboard:
     def __init__(self, page):
-        self.page, self.errors, self.accepted = page, [], "^$"
+        self.page = page
+        self.errors = []
+        self.accepted = "^$"
         self.dialog = page.get_by_role("dialog")
         page.set_default_timeout(TIMEOUT * 1000)
         page.on("pageerror", lambda error: self.errors.append(str(error)))

@@ -12,7 +12,8 @@ def try_dev(directory, agent, server=SERVER, user="ann"):
 
     Returns the output and the list of users. `agent` is the command that runs basic-agent.
     """
-    port, database = free_ports(24), "--database=sqlite:{node}.db"
+    port = free_ports(24)
+    database = "--database=sqlite:{node}.db"
     command = [*agent, "dev", f"--base-port={port}", database, "--", server, "--port={port}"]
     with background(directory / f"{user}.log", "env", "-C", directory, *command, database) as dev:
         wait(lambda: "dashboard: " in dev.log.read_text() or not dev.running)
@@ -21,7 +22,7 @@ def try_dev(directory, agent, server=SERVER, user="ann"):
             wait(lambda app=app: account(app, "login", user).expect(200))
         users = request(port + 22, "/api/v1/users").expect(200).text
         assert "WARN" not in dev.log.read_text()
-        # With --base-port, the file leads to the agents.
+        # The generated configuration file has the ports that --base-port chose.
         run("env", "-C", directory, *agent, "doctor", "--config=basic-agent-dev/agent.toml")
         dev.kill(signal.SIGINT)
         assert dev.child.returncode == 0

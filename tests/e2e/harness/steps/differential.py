@@ -20,7 +20,9 @@ class Pair:
     """A cluster whose app runs on the writer or on all nodes, and a plain directory."""
 
     def __init__(self, hosts, run_on):
-        self.hosts, self.run_on, self.plain = hosts, run_on, hosts.directory / "plain"
+        self.hosts = hosts
+        self.run_on = run_on
+        self.plain = hosts.directory / "plain"
         self.plain.mkdir()
         for host in hosts:
             if host.db:
@@ -78,7 +80,8 @@ def file_operation(rng, home):
     def file():
         return f"{folder()}/{rng.randrange(3)}"
 
-    seed, size = rng.getrandbits(32), rng.choice([0, 10, 5000, 300_000])
+    seed = rng.getrandbits(32)
+    size = rng.choice([0, 10, 5000, 300_000])
     return rng.choice(
         [
             ("write", file(), "wb", seed, size),
@@ -98,7 +101,8 @@ def file_operation(rng, home):
 
 def database_operation(rng, home, plain):
     name, other = rng.sample([f"{home}/{number}.db" for number in range(3)], 2)
-    key, body = rng.randrange(50), f"printf('%.{rng.choice([9, 3000, 90_000])}c', '{home[-1]}')"
+    key = rng.randrange(50)
+    body = f"printf('%.{rng.choice([9, 3000, 90_000])}c', '{home[-1]}')"
     insert = f"REPLACE INTO t VALUES ({key}, {body})"
     spill = ["PRAGMA cache_size = 1", "BEGIN IMMEDIATE", "UPDATE t SET body = body || body"]
     if not (plain / name).exists():
@@ -123,16 +127,19 @@ def database_operation(rng, home, plain):
 
 def run_seed(pair, seed, rounds, steps):
     """Three clients work at once, each on its own paths, and all on one database."""
-    hosts, has_databases = pair.hosts, pair.run_on == "writer"
+    hosts = pair.hosts
+    has_databases = pair.run_on == "writer"
     pair.hosts.start()
-    # Otherwise a deletion may empty the directory, which is another subject.
+    # The `keep` files stop a deletion from emptying the directory, which other tests cover.
     pair.run(hosts[0], "shell", "mkdir client0 client1 client2; echo | tee keep0 keep1 keep2")
     if has_databases:
         pair.run(hosts[0], "sql", SHARED, "PRAGMA journal_mode = WAL", TABLE)
     pair.wait_copied()
 
     def client(number, name):
-        rng, home, pending = random.Random(name), f"client{number}", 0
+        rng = random.Random(name)
+        home = f"client{number}"
+        pending = 0
         for _ in range(steps):
             if has_databases and rng.random() < 0.5:
                 operation = database_operation(rng, home, pair.plain)

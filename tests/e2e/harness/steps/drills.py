@@ -34,7 +34,8 @@ def corrupt(path):
 
 
 def check_standby(primary, engine, directory):
-    store, hosts = directory / "backups", primary[:2]
+    store = directory / "backups"
+    hosts = primary[:2]
     primary.configure("backup", dir=str(store), continuous=True)
     uploads = {host: with_uploads(host) for host in hosts}
     primary.start(*ITEMS, nodes=2)

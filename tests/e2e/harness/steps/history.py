@@ -12,7 +12,8 @@ from uuid import uuid4
 
 from harness.support import TIMEOUT, repeating, wait
 
-ACCOUNTS, BALANCE = ("a", "b", "c", "d", "e"), 1000
+ACCOUNTS = ("a", "b", "c", "d", "e")
+BALANCE = 1000
 # No key is an integer: on SQLite those could be generated, which implies a majority.
 TABLES = {
     "counters": "total INT NOT NULL",
@@ -30,7 +31,10 @@ SCHEMA = [
     "INSERT INTO counters VALUES ('visits', 0)",
     *(f"INSERT INTO accounts VALUES ('{account}', {BALANCE})" for account in ACCOUNTS),
 ]
-ACKNOWLEDGED, REJECTED, NOT_SENT, UNKNOWN = "acknowledged", "rejected", "not-sent", "unknown"
+ACKNOWLEDGED = "acknowledged"
+REJECTED = "rejected"
+NOT_SENT = "not-sent"
+UNKNOWN = "unknown"
 
 
 @dataclass
@@ -78,7 +82,9 @@ def wait_equal(hosts):
 
 class History:
     def __init__(self, seed=0, timeout=TIMEOUT):
-        self.seed, self.timeout, self.operations = seed, timeout, []
+        self.seed = seed
+        self.timeout = timeout
+        self.operations = []
 
     def clients(self, hosts):
         """Runs a client on each host. Yields a function that waits until all write successfully."""
@@ -100,7 +106,8 @@ class History:
 
     def transfer(self, host, rng):
         # Locking the accounts in order avoids deadlocks.
-        (debit, credit), amount = sorted(rng.sample(ACCOUNTS, 2)), rng.randint(-50, 50)
+        debit, credit = sorted(rng.sample(ACCOUNTS, 2))
+        amount = rng.randint(-50, 50)
         return self.submit(
             host,
             "transfers",
@@ -127,7 +134,8 @@ class History:
 
     def wait_acknowledged(self, hosts):
         """Waits until the client of each host has completed a write that it began after now."""
-        now, names = time.monotonic(), {host.name for host in hosts}
+        now = time.monotonic()
+        names = {host.name for host in hosts}
 
         def resumed():
             served = {each.host for each in self.having(ACKNOWLEDGED) if each.began > now}
@@ -148,7 +156,8 @@ class History:
             allowed = {ACKNOWLEDGED: [each.row], UNKNOWN: [each.row, None]}
             if stored not in allowed.get(each.outcome, [None]):
                 yield f"the database has {stored} for {each}"
-        (_, total), increments = tables["counters"]["visits"], len(tables["increments"])
+        _, total = tables["counters"]["visits"]
+        increments = len(tables["increments"])
         if total != increments:
             yield f"the counter is {total} after {increments} increments"
         expected = dict.fromkeys(ACCOUNTS, BALANCE)

@@ -28,6 +28,6 @@ class Journal:
         return path.read_text().splitlines() if path.exists() else []
 
     def is_running(self, name):
-        """Under the guard, so that a copy that starts does not take this probe for another copy."""
+        """The probe holds the guard, so that a starting copy does not take it for another copy."""
         probe = 'flock "$0.guard" flock -n "$0.lock" true || echo held'
         return "held" in run("sh", "-c", probe, self.path / name)

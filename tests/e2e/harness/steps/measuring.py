@@ -25,7 +25,7 @@ class Usage(NamedTuple):
 
     @classmethod
     def of(cls, processes):
-        """Since their start."""
+        """The usage of these processes since their start."""
         cpu = wakeups = 0
         for process in processes:
             for thread in Path(f"/proc/{process.child.pid}/task").iterdir():
@@ -47,7 +47,8 @@ class Load:
     """pgbench's TPC-B or SELECT on PostgreSQL; sysbench's oltp_read_write or _only on MariaDB."""
 
     def __init__(self, host, port, kind="writes"):
-        self.host, self.postgres = host, host.db.engine == "postgres"
+        self.host = host
+        self.postgres = host.db.engine == "postgres"
         if self.postgres:
             self.command = ["pgbench", f"postgres://postgres@127.0.0.1:{port}/app"]
             self.command += ["--select-only"] if kind == "reads" else []
@@ -69,5 +70,6 @@ class Load:
 
     def measure(self, processes):
         """Transactions per second, and what each costs these processes."""
-        before, rate = Usage.of(processes), self.rate()
+        before = Usage.of(processes)
+        rate = self.rate()
         return rate, Usage.of(processes).since(before, per=rate * SECONDS)

@@ -8,9 +8,12 @@ class Site:
     """A prefix of its own, with its key and credentials."""
 
     def __init__(self, storage, proxy, directory):
-        self.storage, self.proxy, self.prefix = storage, proxy, f"backups/{directory.name}"
+        self.storage = storage
+        self.proxy = proxy
+        self.prefix = f"backups/{directory.name}"
         self.url = f"s3://bucket/{self.prefix}"
-        self.key, self.credentials = directory / "key", directory / "credentials"
+        self.key = directory / "key"
+        self.credentials = directory / "credentials"
         for file in (self.key, self.credentials):
             file.touch(0o600)
         self.key.write_text("k" * 32)
@@ -29,7 +32,7 @@ class Site:
         return self.storage.sizes(f"{self.prefix}/{folder}")
 
     def backups(self):
-        """Oldest first."""
+        """The names of the backups, oldest first."""
         return sorted((key.split("/")[-1] for key in self.objects("backups")), key=time_of)
 
     def wait_fresh(self):

@@ -16,7 +16,8 @@ from urllib.parse import urlencode, urlsplit
 from harness.support import REPOSITORY, repeating, run, wait
 
 MANUAL = REPOSITORY / "agent/docs/recipes.md"
-PASSWORD, OFTEN = "correct-horse-1", "*/2 * * * * *"
+PASSWORD = "correct-horse-1"
+OFTEN = "*/2 * * * * *"
 
 
 def follow(host, title, **replacements):
@@ -94,7 +95,8 @@ def verify(hosts):
 
 class Browser:
     def __init__(self, site):
-        self.cookies, self.headers = SimpleCookie(), {"Host": site}
+        self.cookies = SimpleCookie()
+        self.headers = {"Host": site}
 
     def send(self, host, path, body=None, headers=None, port=None, **options):
         cookie = "; ".join(f"{name}={each.coded_value}" for name, each in self.cookies.items())

@@ -23,6 +23,6 @@ def assert_subset(recorded, current):
 
 
 def assert_values(database):
-    """The row with a value of each type."""
+    """Checks the row that has a value of each type."""
     (row,) = database.sql("SELECT id, price, picked, photo FROM items WHERE name = 'apple'")
     assert [*map(str, row[:3]), bytes(row[3])] == ["1", "1.25", "2024-02-29", b"\0\xff"]

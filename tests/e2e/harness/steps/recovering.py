@@ -8,8 +8,11 @@ from harness.support import run, wait
 
 
 def lose_and_recover(hosts, engine, directory, continuous):
-    old, store, key = hosts[0], directory / "backups", directory / "backup.key"
-    uploads, recovery_key = directory / "uploads", directory / "recovery.key"
+    old = hosts[0]
+    store = directory / "backups"
+    key = directory / "backup.key"
+    uploads = directory / "uploads"
+    recovery_key = directory / "recovery.key"
     key.touch(0o600)
     key.write_text("k" * 32)
     uploads.mkdir()
@@ -23,7 +26,7 @@ def lose_and_recover(hosts, engine, directory, continuous):
     (uploads / "note").write_text("kept")
     recovery_key.write_text(old.cli("backup recovery-key"))
     known = set(store.glob("*.backup"))
-    # The first may have begun earlier.
+    # The first new backup may have begun before the changes above.
     wait(lambda: len(set(store.glob("*.backup")) - known) >= 2)
     names = ["apple", "pear"]
     if continuous:

@@ -28,7 +28,8 @@ def start_shop(machine, engine):
 
     Returns the units that it needs.
     """
-    account, servers = f"shop:{DATABASE_PASSWORD}@127.0.0.1", []
+    account = f"shop:{DATABASE_PASSWORD}@127.0.0.1"
+    servers = []
     url = "sqlite:/home/shop/shop.db"
     if engine == "postgres":
         start_postgres(machine)
@@ -36,12 +37,14 @@ def start_shop(machine, engine):
             -c "CREATE ROLE shop LOGIN PASSWORD '{DATABASE_PASSWORD}'" \
             -c 'CREATE DATABASE shop OWNER shop'""")
         version = machine.sh("ls /etc/postgresql | sort -V | tail -n 1").strip()
-        url, servers = f"postgres://{account}:5432/shop", [f"postgresql@{version}-main"]
+        url = f"postgres://{account}:5432/shop"
+        servers = [f"postgresql@{version}-main"]
     elif engine == "mariadb":
         machine.sh(f"""systemctl enable --now mariadb
             mariadb -e "CREATE DATABASE shop;
                 GRANT ALL ON shop.* TO shop@'127.0.0.1' IDENTIFIED BY '{DATABASE_PASSWORD}'" """)
-        url, servers = f"mysql://{account}:3306/shop", ["mariadb"]
+        url = f"mysql://{account}:3306/shop"
+        servers = ["mariadb"]
     machine.sh("useradd --create-home shop")
     command = f"/opt/sample-server --port={SHOP} --database={url}"
     install_unit(machine, "shop", command, "/home/shop")
@@ -67,7 +70,8 @@ class Server:
     """One machine that runs sample-server, and how it was before any set-up."""
 
     def __init__(self, machine, engine):
-        self.machine, self.units = machine, start_shop(machine, engine)
+        self.machine = machine
+        self.units = start_shop(machine, engine)
         self.init = init(machine, SHOP)
         self.before = self.state()
 

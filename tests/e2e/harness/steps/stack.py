@@ -17,7 +17,9 @@ class Stack:
     """Records what clients were told, and which files were on all hosts."""
 
     def __init__(self, hosts):
-        self.hosts, self.history, self.files = hosts, History(timeout=20), set()
+        self.hosts = hosts
+        self.history = History(timeout=20)
+        self.files = set()
         self.journal = Journal(hosts.directory)
         for host in hosts:
             directories.replicate(host)
@@ -51,7 +53,7 @@ class Stack:
 
 @contextmanager
 def stack_of(directory, engine, topology):
-    """Its agents are not started yet."""
+    """Yields a stack whose agents are not started yet."""
     store = primary_store(engine) if topology == "primary" else ColocatedRows
     with hosts_of(directory, engine, store) as hosts:
         yield Stack(hosts)

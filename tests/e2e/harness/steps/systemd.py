@@ -5,7 +5,8 @@ import json
 from apps.applications import DATABASE_PASSWORD, PASSWORD
 from harness.support import wait
 
-PROXY, SHOP = 9402, 8080
+PROXY = 9402
+SHOP = 8080
 SESSION_KEY = "troubadour-3"
 SECRETS = (PASSWORD, DATABASE_PASSWORD, SESSION_KEY)
 
