@@ -1,4 +1,4 @@
-"""This agent on what the release ed93fce stored (`tests/fixtures/record_primary.py`).
+"""This agent on what the releases stored (`tests/fixtures/record_primary.py`).
 
 The data is at least two years old, unless a test sets the clock.
 """
@@ -16,8 +16,7 @@ from harness.support import REPOSITORY, run, wait, wait_no_findings
 
 pytestmark = pytest.mark.engines("sqlite", "mariadb", "postgres")
 
-FIXTURES = REPOSITORY / "tests/fixtures/ed93fce"
-RECORDED = json.loads((FIXTURES / "recorded.json").read_text())
+RECORDINGS = {"ed93fce": "ed93fce", "0f04d4a5": "0f04d4a5/primary"}
 PEER_PORT = 9500
 ITEMS = {"apple": APPLE, "pear": 20, "lime": 4}
 BACKED_UP = {
@@ -31,6 +30,16 @@ BACKED_UP = {
 MERGED = {name: data for name, data in BACKED_UP.items() if name != "offline.txt"} | {
     "late.txt": b"only on the writer\n"
 }
+
+
+@pytest.fixture(params=RECORDINGS)
+def recording(request):
+    return REPOSITORY / "tests/fixtures" / RECORDINGS[request.param]
+
+
+@pytest.fixture
+def recorded(recording, engine):
+    return json.loads((recording / "recorded.json").read_text())[engine]
 
 
 @pytest.fixture
@@ -57,15 +66,15 @@ def fresh(engine, request):
 
 
 @pytest.fixture
-def stopped(fresh, engine):
+def stopped(fresh, engine, recording, recorded):
     """The recorded cluster: its standby, writer and witness."""
     for host in fresh[:2]:
-        create_with_inodes(host.srv, RECORDED[engine]["inodes"][host.name])
-    archive = FIXTURES / f"{engine}.tar.gz"
+        create_with_inodes(host.srv, recorded["inodes"][host.name])
+    archive = recording / f"{engine}.tar.gz"
     run("tar", "-xzf", archive, "--overwrite", "--no-same-owner", "-C", fresh.directory)
     fresh.configure("peer", secret_file=str(fresh[0].data / "peer.secret"))
     if engine != "sqlite":
-        create_servers(*fresh[:2], engine)
+        create_servers(*fresh[:2], engine, recording, recorded["log_end"])
     return fresh
 
 
@@ -85,9 +94,8 @@ def create_with_inodes(disk, inodes):
         (disk / str(inodes[name])).rename(disk / name)
 
 
-def create_servers(standby, writer, engine):
+def create_servers(standby, writer, engine, recording, end):
     """Makes two data directories with the recorded tables and position, and the recorded files."""
-    end = RECORDED[engine]["log_end"]
     if engine == "postgres":
         writer.store.create()
         # The next file of the log, on the only timeline that this server has.
@@ -97,7 +105,7 @@ def create_servers(standby, writer, engine):
     with writer.network, writer.store.by_hand() as db:
         if engine == "mariadb":
             db.sql("CREATE DATABASE app", f"SET GLOBAL gtid_slave_pos = '{end}'", database=None)
-        db.load(FIXTURES / f"{engine}.sql")
+        db.load(recording / f"{engine}.sql")
     # Under an agent, MariaDB gives this file another name.
     (writer.store.data_dir / "ib_buffer_pool").unlink(missing_ok=True)
     run("cp", "-a", "--sparse=always", writer.store.data_dir, standby.store.data_dir)
@@ -166,9 +174,8 @@ def assert_rows(writer, engine, items):
         assert notes.sql("SELECT text FROM notes") == [("in a directory",)]
 
 
-def test_a_cluster_resumes_with_its_writer_rows_files_and_job_history(stopped, engine):
+def test_a_cluster_resumes_with_its_writer_rows_files_and_job_history(stopped, engine, recorded):
     standby, writer, witness = stopped
-    recorded = RECORDED[engine]
     before = identities(stopped)
     witness.start_witness()
     standby.start()
@@ -205,8 +212,7 @@ def test_a_cluster_resumes_with_its_writer_rows_files_and_job_history(stopped, e
 
 
 @pytest.mark.engines("sqlite")
-def test_the_trash_and_conflicts_are_restored_the_next_day(stopped, engine):
-    recorded = RECORDED[engine]
+def test_the_trash_and_conflicts_are_restored_the_next_day(stopped, engine, recorded):
     clock = clock_at(recorded["stopped_at"] + 25 * 3600) | {"NO_FAKE_STAT": "1"}
     for host in stopped:
         host.agent.start = partial(host.agent.start, env=clock)
@@ -239,11 +245,11 @@ def test_a_write_to_the_stopped_standby_is_noticed_by_its_page_digest(stopped, e
     stopped.wait_items([standby], **ITEMS, plum=5)
 
 
-def test_a_backup_restores_its_dump_and_files_into_a_new_cluster(fresh, engine):
+def test_a_backup_restores_its_dump_and_files_into_a_new_cluster(fresh, engine, recording):
     host = fresh[0]
     host.start()
     wait(lambda: host.get("/readyz").expect(200))
-    host.cli("restore --all", FIXTURES / f"{engine}.backup")
+    host.cli("restore --all", recording / f"{engine}.backup")
     assert_rows(host, engine, ITEMS)
     assert host.db.column("SELECT tag FROM tags") == ["水果"] * 3
     wait_files([host], BACKED_UP)

@@ -1,0 +1,247 @@
+"""This agent on what the release 0f04d4a5 stored (`tests/fixtures/record_sites.py`).
+
+The agents run on the recorded settings. The data is at least two years old, unless a test sets the
+clock.
+"""
+
+import json
+import shutil
+import sqlite3
+import ssl
+import sys
+from contextlib import ExitStack, closing
+
+import pytest
+
+from harness.nodes import AGENT
+from harness.servers.authority import presented
+from harness.steps.recorded import APPLE, clock_at
+from harness.support import REPOSITORY, Process, cluster_findings, request, run, wait
+
+FIXTURES = REPOSITORY / "tests/fixtures/0f04d4a5"
+RECORDED = json.loads((FIXTURES / "recorded.json").read_text())
+BUCKET_PORT = 9402
+ITEMS = ["apple", "pear", "fig", "lime"]
+LOCATIONS = {"bucket": "s3://bucket/shop", "directory": "/srv/storage"}
+
+
+class Recording(ExitStack):
+    """An unpacked site. Its programs see it at `/srv`, where it was recorded."""
+
+    def __init__(self, name, directory):
+        super().__init__()
+        self.name = name
+        self.recorded = RECORDED[name]
+        self.srv = directory / "srv"
+        self.srv.mkdir()
+        run("tar", "-xzf", FIXTURES / f"{name}.tar.gz", "-C", self.srv)
+
+    def confined(self, *command):
+        """A recorded process id must not mean a process of this machine."""
+        unshare = ("unshare", "--pid", "--mount-proc", "--kill-child")
+        script = 'mount --bind "$0" /srv && cd /srv && "$@"; exit'
+        return (*unshare, "sh", "-c", script, self.srv, *command)
+
+    def spawn(self, name, *command, env=None):
+        process = Process(self.srv.with_name(f"{name}.log"))
+        self.callback(process.kill)
+        process.start(*self.confined(*command), env=env)
+
+
+class RecordedNode:
+    def __init__(self, site, number, config="n{}.toml"):
+        self.site = site
+        self.name = f"n{number}"
+        self.home = site.srv / self.name
+        self.config = config.format(number)
+        self.peer, self.api, self.proxy, self.app, self.redis_port = (
+            9400 + 10 * number + offset for offset in range(5)
+        )
+
+    def start(self, env=None):
+        self.site.spawn(self.name, AGENT, "run", "--config", self.config, env=env)
+
+    def wait_ready(self):
+        wait(lambda: self.get("/readyz").expect(200))
+
+    def get(self, path):
+        return request(self.api, path)
+
+    def cli(self, words, *arguments, code=0):
+        command = (AGENT, *words.split(), *arguments, "--config", self.config)
+        return run(*self.site.confined(*command), code=code)
+
+    def redis(self, words):
+        return run("redis-cli", "-e", "-p", self.redis_port, *words.split()).split()
+
+    def column(self, query):
+        return column(self.home / "shop.db", query)
+
+    def wait_api_as_recorded(self):
+        """Fields and metrics may be added, but must not disappear or change their type."""
+
+        def compare():
+            for route, response in self.site.recorded["api"].items():
+                assert not shape(route, response) - shape(route, self.get(route).json())
+            metrics = self.get("/metrics").text
+            assert not [each for each in self.site.recorded["metrics"] if each not in metrics]
+
+        wait(compare)
+
+
+def column(file, query):
+    with closing(sqlite3.connect(file, timeout=30)) as database:
+        return [row[0] for row in database.execute(query)]
+
+
+def shape(path, value):
+    """The path of every field, and its type unless it is null."""
+    found = {path}
+    if value is not None:
+        found.add(f"{path}: {'number' if type(value) in (int, float) else type(value).__name__}")
+    if isinstance(value, dict):
+        found.update(*(shape(f"{path}.{name}", each) for name, each in value.items()))
+    if isinstance(value, list):
+        found.update(*(shape(f"{path}[]", each) for each in value))
+    return found
+
+
+@pytest.fixture
+def unpack(network, directory):
+    with ExitStack() as stack:
+        yield lambda name: stack.enter_context(Recording(name, directory))
+
+
+@pytest.fixture(params=LOCATIONS)
+def backed_up(request, unpack):
+    """A stopped node with its storage."""
+    site = unpack(request.param)
+    if site.name == "bucket":
+        serve_bucket(site)
+    return RecordedNode(site, 1)
+
+
+def serve_bucket(site):
+    site.spawn("bucket", sys.executable, FIXTURES.with_name("bucket.py"), BUCKET_PORT, "storage")
+    wait(request, BUCKET_PORT, "/bucket")
+
+
+def test_each_moment_of_a_continuous_backup_is_restored(backed_up):
+    rows = list(ITEMS)
+    for name, moment in backed_up.site.recorded["moments"].items():
+        rows.append(name)
+        backed_up.cli("restore --at", moment, "--to", name, LOCATIONS[backed_up.site.name])
+        target = backed_up.site.srv / name
+        (database,) = target.glob("database.*")
+        assert column(database, "SELECT name FROM items ORDER BY id") == rows
+        assert (target / "directories/uploads/note").read_text() == name
+
+
+def test_a_recovery_key_brings_a_lost_host_back(backed_up):
+    node = backed_up
+    shutil.rmtree(node.home)
+    node.home.mkdir()
+    for path in node.site.srv.iterdir():
+        if path.is_file() and path.name != "recovery.key":
+            path.unlink()
+    own = f"--id n9 --peer-listen 127.0.0.1:{node.peer} --data-dir /srv/n1/data"
+    node.cli(f"init {own} --yes --key-file recovery.key --recover", LOCATIONS[node.site.name])
+    node.start()
+    node.wait_ready()
+    assert node.column("SELECT name FROM items ORDER BY id") == [*ITEMS, "plum", "quince"]
+    assert node.column("SELECT amount FROM items WHERE name = 'apple'") == [APPLE]
+    assert (node.home / "uploads/note").read_text() == "quince"
+    assert node.get("/v1/data/notes/1").json() == {"text": "in the backup"}
+    assert node.cli("config get web/db.env --reveal") == "PASSWORD=hunter2\n"
+    assert node.redis("GET greeting") == ["hello"]
+
+
+def test_a_node_resumes_its_backups_in_the_same_storage(backed_up):
+    node = backed_up
+    before = node.site.recorded["api"]["/v1/backups"]
+    assert node.cli("backup recovery-key") == (node.site.srv / "recovery.key").read_text()
+    node.start()
+    node.wait_ready()
+
+    def has_continued():
+        report = node.get("/v1/backups").json()
+        assert report["last_success"] > before["last_success"]
+        assert report["restorable"][-1]["until"] > before["restorable"][-1]["until"]
+        assert before["files"][0] in report["files"]
+
+    wait(has_continued)
+    node.wait_api_as_recorded()
+
+
+def test_redis_and_a_table_without_a_key_resume_on_their_writer(unpack):
+    site = unpack("replicas")
+    writer, standby, witness = (RecordedNode(site, number) for number in (1, 2, 3))
+    for node in witness, standby, writer:
+        node.start()
+
+    def has_resumed(node):
+        node.get("/readyz").expect(200)
+        redis = node.get("/v1/safety").json()["redis"]
+        assert redis["writer"] == writer.name
+        assert redis["failover"]["standbys"] == [standby.name]
+        assert sorted(node.column("SELECT page FROM visits")) == list("aabbcc")
+
+    for node in writer, standby:
+        wait(has_resumed, node)
+    writer.wait_api_as_recorded()
+    before = site.recorded["api"]["/v1/safety"]["redis"]["failover"]
+    assert writer.get("/v1/safety").json()["redis"]["failover"]["term"] > before["term"]
+
+    wait(writer.cli, "database writer", standby.name)
+    wait(lambda: standby.get("/v1/safety").json()["redis"]["writer"] == standby.name)
+    assert wait(standby.redis, "LRANGE queue 0 -1") == ["one", "two", "three"]
+    assert standby.redis("GET greeting") == ["hello"]
+    # A node saves its data before it takes a new copy.
+    assert not [*site.srv.rglob("basic-agent-saved-*"), *site.srv.rglob("rows-*.jsonl")]
+    wait(lambda: cluster_findings(writer.api) == [])
+
+
+def test_a_certificate_is_served_without_its_authority(unpack):
+    site = unpack("certificate")
+    node = RecordedNode(site, 1)
+    node.start(env=clock_at(site.recorded["issued_at"] + 25 * 3600))
+    node.wait_ready()
+    certificate = ssl.PEM_cert_to_DER_cert(site.recorded["certificate"])
+    wait(lambda: presented(node.proxy, "shop.example.test") == certificate)
+    (before,) = site.recorded["api"]["/v1/certificates"]["items"]
+    (after,) = node.get("/v1/certificates").json()["items"]
+    assert before.items() <= after.items()
+    node.wait_api_as_recorded()
+
+
+@pytest.fixture
+def detected(unpack):
+    """The founder and a joining node, before their first start."""
+    site = unpack("detect")
+    return [RecordedNode(site, number, "n{}-agent/basic-agent.toml") for number in (1, 2)]
+
+
+def test_the_first_start_finishes_a_detected_set_up(detected):
+    first, second = detected
+    for node in detected:
+        node.start()
+        node.wait_ready()
+    # The app gets its variables from the recorded file.
+    response = wait(lambda: request(second.proxy, "/uploads/note").expect(200))
+    assert response.text == "n1" and response.headers["Server"].startswith("throwaway")
+    wait(lambda: (second.home / "uploads/note").read_text() == "n1")
+    wait(lambda: second.column("SELECT name FROM items") == ["n1"])
+    saved = second.site.srv / "n2-agent/basic-agent-data/before-join"
+    assert (saved / "directories/uploads/note").read_text() == "n2"
+    assert column(saved / "shop.db", "SELECT name FROM items") == ["n2"]
+    assert not list(first.site.srv.rglob("takeover.json"))
+
+
+def test_an_interrupted_set_up_is_refused_until_its_script_has_undone_it(detected):
+    node = detected[0]
+    script = f"{node.config}.undo"
+    refusal = node.cli(f"init --detect --yes --app 127.0.0.1:{node.app}", code=1)
+    assert "an earlier set-up was interrupted" in refusal and script in refusal
+    run(*node.site.confined("sh", script))
+    assert not list((node.site.srv / "n1-agent").iterdir())
+    assert node.column("SELECT name FROM items") == ["n1"]
