@@ -3,13 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::address::AppUrl;
+use super::config::Config;
 use super::conflict::Conflict;
 use super::key::KeyId;
 use super::origin::Origin;
 use super::origins::Origins;
 use super::problem::Problem;
 use super::schema::{api, app, database, peer, proxy, replication};
-use super::settings::Config;
 use super::value::ValueError;
 
 /// All conflicts, each with the origin of the key to change. Keys in `faulty` were refused already and are not

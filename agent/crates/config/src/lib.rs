@@ -16,6 +16,7 @@ mod autopilot;
 mod backup_key;
 mod check;
 mod collection;
+mod config;
 mod conflict;
 mod database;
 pub mod durations;
@@ -45,7 +46,6 @@ mod render;
 mod route;
 mod schema;
 mod secrets;
-mod settings;
 pub mod sink;
 mod sources;
 mod suggestion;
@@ -61,6 +61,11 @@ pub use application::{ApplicationConfig, JobSettings, RunOn, Schedule, Zone};
 pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::{read_backup_key, read_backup_secret};
 pub use collection::CollectionFault;
+pub use config::{
+    AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,
+    GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
+    ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
+};
 pub use conflict::Conflict;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 pub use environment::Environment;
@@ -88,11 +93,6 @@ pub use schema::KEYS;
 pub use schema::files::{FileSettings, ReloadSignal};
 pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
-pub use settings::{
-    AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,
-    GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
-    ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
-};
 pub use sources::Sources;
 pub use suggestion::Hint;
 pub use suggestion::nearest;

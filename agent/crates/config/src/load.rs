@@ -17,15 +17,15 @@ use self::reader::Reader;
 use super::application::ApplicationConfig;
 use super::autopilot::ScalingConfig;
 use super::check;
+use super::config::{
+    ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig, GossipConfig, LogConfig,
+    NodeConfig, PeerConfig, ProxyConfig, ReplicationConfig, RouteSettings, SyncConfig,
+};
 use super::layer::Layer;
 use super::origins::Origins;
 use super::problem::ConfigErrors;
 use super::schema;
 use super::secrets::PeerSecretSource;
-use super::settings::{
-    ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig, GossipConfig, LogConfig,
-    NodeConfig, PeerConfig, ProxyConfig, ReplicationConfig, RouteSettings, SyncConfig,
-};
 use super::sources::Sources;
 
 /// A configuration that may be started with.

@@ -2,10 +2,10 @@
 
 use bytesize::ByteSize;
 
+use crate::config::LogFormat;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::log_filter::LogFilter;
 use crate::log_store::{LogFiles, RedactPattern};
-use crate::settings::LogFormat;
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[&LEVEL, &FORMAT, &FILES, &STORE_MAX, &REDACT];
 

@@ -8,9 +8,9 @@ use basic_balancer::HashKey;
 use bytesize::ByteSize;
 use ipnet::IpNet;
 
+use crate::config::{AccessLogFormat, Affinity, Preference, Strategy};
 use crate::https::{Directory, Domain, Email};
 use crate::key::{AnyKey, Initial, Key, KeyId};
-use crate::settings::{AccessLogFormat, Affinity, Preference, Strategy};
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
     &LISTEN,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use basic_balancer::{Access, HashKey, Repeat};
 
+use crate::config::Strategy;
 use crate::family::Family;
 use crate::key::{Initial, Key, KeyId};
 use crate::route;
-use crate::settings::Strategy;
 
 /// The placeholder for any route's table.
 const TABLE: &str = "routes.\"/PATH\"";

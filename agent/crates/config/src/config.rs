@@ -1,4 +1,4 @@
-//! The settings as the rest of the agent sees them: typed, checked, complete.
+//! [`Config`] and its sections: typed, checked, complete.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
