@@ -10,18 +10,20 @@ use super::origin::Origin;
 use super::origins::Origins;
 use super::problem::Problem;
 use super::schema::{api, app, database, peer, proxy, replication};
+use super::settings::Settings;
 use super::value::ValueError;
 
 /// All conflicts, each with the origin of the key to change. Keys in `faulty` were refused already and are not
 /// compared with others.
 pub(super) fn conflicts(
-    config: &Config,
+    settings: &Settings,
     origins: &Origins,
     faulty: &[KeyId],
     secret_is_given: bool,
 ) -> Vec<Problem> {
+    let config = settings.config();
     let rules = [
-        same_addresses(config, origins),
+        same_addresses(settings),
         own_address(config),
         advertise(config),
         seeds(config),
@@ -101,9 +103,9 @@ fn absence(config: &Config) -> Vec<Found> {
     }]
 }
 
-fn same_addresses(config: &Config, origins: &Origins) -> Vec<Found> {
-    let mut listeners = listeners(config);
-    let http = origins.application.https.http_listen;
+fn same_addresses(settings: &Settings) -> Vec<Found> {
+    let mut listeners = listeners(settings);
+    let http = settings.https.http_listen;
     listeners.extend(http.map(|address| (proxy::HTTP_LISTEN.id(), address)));
     let mut found = Vec::new();
     for (i, (key, address)) in listeners.iter().enumerate() {

@@ -3,7 +3,7 @@
 //! `schema/` describes every key. Parsing, flags, `config show` and `config default` are derived from it, and
 //! [secrets](PeerSecret) are resolved in one place. The [`Sources`] are at most one TOML file, the `BASIC_AGENT_*`
 //! variables and the flags, each overriding the one before. The result is [`Loaded`]: typed settings, each with its
-//! [`Origin`].
+//! [`Origin`]. The agent computes with the internal `Settings`, which `settings.rs` converts from it.
 //!
 //! All errors are found in one pass, before anything is opened or bound, and reported together in [`ConfigErrors`].
 //! Overridden values are validated too.
@@ -46,6 +46,7 @@ mod render;
 mod route;
 mod schema;
 mod secrets;
+mod settings;
 pub mod sink;
 mod sources;
 mod suggestion;
@@ -93,6 +94,8 @@ pub use schema::KEYS;
 pub use schema::files::{FileSettings, ReloadSignal};
 pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
+#[doc(hidden)]
+pub use settings::{DatabaseSettings, DirectorySettings, ProcessSettings, Settings};
 pub use sources::Sources;
 pub use suggestion::Hint;
 pub use suggestion::nearest;

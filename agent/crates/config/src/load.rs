@@ -26,6 +26,7 @@ use super::origins::Origins;
 use super::problem::ConfigErrors;
 use super::schema;
 use super::secrets::PeerSecretSource;
+use super::settings::Settings;
 use super::sources::Sources;
 
 /// A configuration that may be started with.
@@ -61,7 +62,6 @@ impl Config {
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
-        reader.check_continuous(&config);
         if reader.is_witness {
             config
                 .node
@@ -69,6 +69,8 @@ impl Config {
                 .insert(crate::WITNESS_LABEL.to_owned(), true.to_string());
             config.app.weight = 0;
         }
+        let settings = Settings::new(&config, &reader.application);
+        reader.check_continuous(&settings);
         let Reader {
             mut problems,
             effective,
@@ -86,7 +88,7 @@ impl Config {
         };
         let peer_secret = PeerSecretSource::of(&sources.environment, &config);
         problems.extend(check::conflicts(
-            &config,
+            &settings,
             &origins,
             &faulty,
             peer_secret.is_given(),

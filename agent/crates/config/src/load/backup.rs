@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::reader::Reader;
-use crate::Config;
 use crate::autopilot::BackupConfig;
 use crate::offsite::OffsiteConfig;
 use crate::problem::ConfigErrors;
 use crate::schema::backup as keys;
+use crate::settings::Settings;
 use crate::sources::Sources;
 
 const DRILL_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
@@ -81,18 +81,20 @@ impl Reader {
     }
 
     /// A continuous backup needs a place, and one writer whose log orders all commits.
-    pub(super) fn check_continuous(&mut self, config: &Config) {
-        let (database, offsite) = (&config.database, &self.application.offsite);
-        let is_primary = database.primary().is_some() || database.replicates_pages();
+    pub(super) fn check_continuous(&mut self, settings: &Settings) {
+        let Settings {
+            database, offsite, ..
+        } = settings;
+        let is_primary = database.is_primary();
         let expected = if !offsite.continuous {
             return;
         } else if self.is_witness {
             "allowed on a witness, which has neither the database nor the files"
-        } else if database.url.is_some() && !is_primary {
+        } else if database.url().is_some() && !is_primary {
             "possible unless [database] topology is \"primary\": with \"per-node\" no single log holds all commits in order, and a \"shared\" server's log is not the agent's"
-        } else if !is_primary && !self.application.needs_writer() {
+        } else if !is_primary && !settings.needs_writer() {
             "possible without a writer; set [database] topology = \"primary\", or without a database [app] run_on = \"writer\""
-        } else if config.backup.dir.is_none() && offsite.url.is_none() {
+        } else if settings.backup.dir.is_none() && offsite.url.is_none() {
             "possible without [backup] dir or url"
         } else {
             return;

@@ -40,7 +40,9 @@ impl Reader {
         let log_max = self.required(&keys::LOG_MAX).as_u64();
         match (topology, &mut config.url, data_dir) {
             (TopologyName::Primary, Some(url), _) if url.parsed().endpoint().is_none() => {
-                (url.replicates_pages, self.application.run_on) = (true, RunOn::Writer);
+url.replicates_pages = true;
+self.has_pages = true;
+self.application.run_on = RunOn::Writer;
             }
             (TopologyName::Primary, Some(url), _) if !is_local_server(url) => self.refuse(
                 keys::URL.id(),
@@ -70,7 +72,6 @@ impl Reader {
         self.application.pauses_on_migrations =
             self.required(&keys::MIGRATIONS) == Migrations::Pause;
         self.application.redis = self.redis();
-        self.has_pages = config.replicates_pages();
         if self.application.needs_writer() {
             self.fence_writer(&mut config);
         }

@@ -10,6 +10,7 @@ mod refusals;
 mod reload;
 mod routes;
 mod secrets;
+mod settings;
 mod spellings;
 
 use std::ffi::OsString;

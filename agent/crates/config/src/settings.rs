@@ -1,0 +1,226 @@
+//! The settings that the agent computes with, and their conversion from the released types.
+//!
+//! [`Config`], [`Loaded`] and [`Topology`] are released, so they cannot gain a field or a variant. They carry the newer
+//! settings in `DatabaseUrl` and `Origins`, and report topology `primary` as [`Topology::Shared`]. Only this module
+//! interprets them. A program may change a `Config` before it passes it on, so [`Settings`] is never stored in one:
+//! each released function converts its arguments.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+
+use basic_sql::DatabaseUrl;
+
+use crate::{
+    ApplicationConfig, Config, HttpsConfig, JobSettings, Loaded, OffsiteConfig, PrimaryConfig,
+    RedisConfig, RunOn, Topology,
+};
+
+/// Every setting of one agent. It dereferences to [`Config`] for the sections that are complete there.
+#[derive(Debug, Clone)]
+#[doc(hidden)]
+pub struct Settings {
+    /// The app's database.
+    pub database: DatabaseSettings,
+    /// Whether `[database] migrations` is `pause`.
+    pub pauses_on_migrations: bool,
+    /// The Redis that the agent runs.
+    pub redis: Option<RedisConfig>,
+    /// Certificates through ACME, and the redirect to HTTPS.
+    pub https: HttpsConfig,
+    /// The jobs, by name.
+    pub jobs: BTreeMap<String, JobSettings>,
+    /// The replicated directories.
+    pub directories: DirectorySettings,
+    /// Which nodes run the app. [`DatabaseSettings::Pages`] implies the writer.
+    pub run_on: RunOn,
+    /// The processes of the app and the jobs.
+    pub process: ProcessSettings,
+    /// The subjects of findings about unreplicated state that are not reported. It can be reloaded.
+    pub dismiss: Vec<String>,
+    /// Off-site and continuous backups, and drills.
+    pub offsite: OffsiteConfig,
+    config: Config,
+}
+
+/// The app's database, and how it is replicated. Each `url` includes the password file.
+///
+/// With `auto_adopt`, a new node's own data gives way to the cluster's without an operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum DatabaseSettings {
+    /// The agent knows of no database.
+    None,
+    /// Topology `per-node`: each node has its own, and the agents replicate rows.
+    PerNode { url: DatabaseUrl, auto_adopt: bool },
+    /// Topology `shared`: all nodes use one that the agents neither run nor replicate.
+    Shared { url: DatabaseUrl },
+    /// Topology `primary` with PostgreSQL or MySQL: each agent runs a server, and one of them is the writer.
+    Server {
+        url: DatabaseUrl,
+        auto_adopt: bool,
+        server: PrimaryConfig,
+    },
+    /// Topology `primary` with SQLite: the agents replicate the writer's pages.
+    Pages { url: DatabaseUrl, auto_adopt: bool },
+}
+
+/// The replicated directories.
+#[derive(Debug, Clone)]
+#[doc(hidden)]
+pub struct DirectorySettings {
+    /// By the name that matches them between nodes.
+    pub paths: BTreeMap<String, PathBuf>,
+    /// Patterns of paths in them that are not replicated.
+    pub ignore: Vec<String>,
+    /// Whether `[app] wipes` is `replicate`.
+    pub replicates_wipes: bool,
+}
+
+/// How the processes of the app and the jobs are started.
+#[derive(Debug, Clone)]
+#[doc(hidden)]
+pub struct ProcessSettings {
+    /// Their user.
+    pub user: Option<String>,
+    /// The systemd unit that runs the app, with its suffix.
+    pub unit: Option<String>,
+    /// Their working directory.
+    pub working_dir: Option<PathBuf>,
+    /// A file of this host with variables for them.
+    pub environment_file: Option<PathBuf>,
+}
+
+impl Settings {
+    /// Converts the released types.
+    pub fn new(config: &Config, application: &ApplicationConfig) -> Self {
+        let application = application.clone();
+        Self {
+            database: DatabaseSettings::of(config),
+            pauses_on_migrations: application.pauses_on_migrations,
+            redis: application.redis,
+            https: application.https,
+            jobs: application.jobs,
+            directories: DirectorySettings {
+                paths: application.directories,
+                ignore: application.ignore,
+                replicates_wipes: application.replicates_wipes,
+            },
+            run_on: application.run_on,
+            process: ProcessSettings {
+                user: application.user,
+                unit: application.unit,
+                working_dir: application.working_dir,
+                environment_file: application.environment_file,
+            },
+            dismiss: application.dismiss,
+            offsite: application.offsite,
+            config: config.clone(),
+        }
+    }
+
+    /// For a released function or type that takes a [`Config`].
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Whether the app or a job runs only on the writer, which must then be chosen by majority.
+    pub fn needs_writer(&self) -> bool {
+        self.run_on == RunOn::Writer || !self.jobs.is_empty()
+    }
+
+    /// Whether the agent launches the app or a job.
+    pub fn launches_processes(&self) -> bool {
+        !self.launch.command.words().is_empty() || !self.jobs.is_empty()
+    }
+
+    /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
+    pub fn replicates_sqlite_files(&self) -> bool {
+        use DatabaseSettings::{PerNode, Server};
+        self.run_on == RunOn::Writer && !matches!(self.database, PerNode { .. } | Server { .. })
+    }
+}
+
+impl Deref for Settings {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.config
+    }
+}
+
+impl DatabaseSettings {
+    /// Converts the released `[database]`.
+    pub fn of(config: &Config) -> Self {
+        let database = &config.database;
+        let Some(url) = &database.url else {
+            return Self::None;
+        };
+        let auto_adopt = database.auto_adopt();
+        let url = url
+            .parsed()
+            .with_password_file(database.password_file.clone());
+        match (database.primary().cloned(), database.topology) {
+            (Some(server), _) => Self::Server {
+                url,
+                auto_adopt,
+                server,
+            },
+            (None, _) if database.replicates_pages() => Self::Pages { url, auto_adopt },
+            (None, Topology::PerNode) => Self::PerNode { url, auto_adopt },
+            (None, Topology::Shared) => Self::Shared { url },
+        }
+    }
+
+    /// How the agent connects to the database.
+    pub fn url(&self) -> Option<&DatabaseUrl> {
+        match self {
+            Self::None => None,
+            Self::PerNode { url, .. }
+            | Self::Shared { url }
+            | Self::Server { url, .. }
+            | Self::Pages { url, .. } => Some(url),
+        }
+    }
+
+    /// The database's file, if it is SQLite.
+    pub fn sqlite_file(&self) -> Option<&Path> {
+        self.url()?.sqlite_path().map(Path::new)
+    }
+
+    /// The server that the agent runs.
+    pub fn server(&self) -> Option<&PrimaryConfig> {
+        match self {
+            Self::Server { server, .. } => Some(server),
+            _ => None,
+        }
+    }
+
+    /// Whether the topology is `per-node`.
+    pub fn is_per_node(&self) -> bool {
+        matches!(self, Self::PerNode { .. })
+    }
+
+    /// Whether the topology is `primary`.
+    pub fn is_primary(&self) -> bool {
+        matches!(self, Self::Server { .. } | Self::Pages { .. })
+    }
+
+    /// Whether a new node's own data gives way to the cluster's without an operator.
+    pub fn auto_adopt(&self) -> bool {
+        match self {
+            Self::None | Self::Shared { .. } => false,
+            Self::PerNode { auto_adopt, .. }
+            | Self::Server { auto_adopt, .. }
+            | Self::Pages { auto_adopt, .. } => *auto_adopt,
+        }
+    }
+}
+
+impl Loaded {
+    /// The settings as they are now, with any change to [`Loaded::config`].
+    #[doc(hidden)]
+    pub fn settings(&self) -> Settings {
+        Settings::new(&self.config, self.application())
+    }
+}
