@@ -2,8 +2,6 @@
 
 mod fixtures;
 mod incompatible;
-#[rustfmt::skip]
-mod paths;
 mod rolling;
 
 use std::path::{Path, PathBuf};
