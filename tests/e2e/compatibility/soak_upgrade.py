@@ -1,14 +1,21 @@
-"""From RELEASED_AGENT to this agent and back. `scripts/soak database-upgrade` runs this."""
+"""From the releases to this agent. `scripts/soak database-upgrade` runs this."""
 
 import os
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from harness import caches
 from harness.nodes import AGENT, ITEMS
+from harness.servers.receivers import Receiver
 from harness.steps.history import SCHEMA, History
 from harness.steps.stack import TOPOLOGIES, stack_of
 from harness.support import wait
+
+
+def release(variable):
+    return Path(os.environ[variable])
 
 
 def roll(hosts, history, binary):
@@ -27,7 +34,8 @@ def roll(hosts, history, binary):
 
 
 def test_rolling_upgrade_and_back(hosts):
-    history, released = History(), Path(os.environ["RELEASED_AGENT"])
+    history = History()
+    released = release("RELEASED_AGENT")
     for host in hosts:
         host.binary = released
     hosts.start(*SCHEMA, *ITEMS, "CREATE VIEW names AS SELECT name FROM items")
@@ -39,30 +47,81 @@ def test_rolling_upgrade_and_back(hosts):
     roll(hosts, history, released)
 
 
+def upgrade_with_failovers(stack, released, after_change=lambda hosts: None):
+    """Upgrades the writer last. After each node, one agent of each version fails as the writer."""
+    hosts = stack.hosts
+    for host in hosts:
+        host.binary = released
+    stack.start()
+    after_change(hosts)
+    upgraded = []
+    for host in reversed(hosts.roles()):
+        with stack.history.clients(hosts.without(host)):
+            host.stop()
+            host.binary = AGENT
+            host.start()
+            hosts.wait_redundant()
+        upgraded.append(host)
+        after_change(hosts)
+        for victim in [host, *[each for each in hosts if each not in upgraded][:1]]:
+            victim.cli("database writer", victim.name)
+            hosts.wait_redundant()
+            with stack.history.clients(hosts.without(victim)):
+                victim.kill()
+                stack.work(hosts.without(victim))
+                victim.start()
+                hosts.wait_redundant()
+            after_change(hosts)
+    stack.check(hosts)
+
+
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 def test_a_mixed_cluster_fails_over(directory, engine, topology):
-    """From LAST_RELEASED_AGENT, with a directory and a job."""
+    """With a directory and a job."""
     with stack_of(directory, engine, topology) as stack:
-        hosts = stack.hosts
-        for host in hosts:
-            host.binary = Path(os.environ["LAST_RELEASED_AGENT"])
-        stack.start()
-        for host in reversed(hosts.roles()):
-            with stack.history.clients(hosts.without(host)):
-                host.stop()
-                host.binary = AGENT
-                host.start()
-                hosts.wait_redundant()
-            # Each version is the writer that fails, and takes over from the other.
-            for victim in {host, *[each for each in hosts if each.binary != AGENT][:1]}:
-                victim.cli("database writer", victim.name)
-                hosts.wait_redundant()
-                with stack.history.clients(hosts.without(victim)):
-                    victim.kill()
-                    stack.work(hosts.without(victim))
-                    victim.start()
-                    hosts.wait_redundant()
-        stack.check(hosts)
+        upgrade_with_failovers(stack, release("PREVIOUS_RELEASED_AGENT"))
         if (engine, topology) == ("postgres", "primary"):
             users = "SELECT usename FROM pg_stat_replication"
-            wait(lambda: hosts[0].db.column(users) == ["basic_agent_standby"] * 2)
+            wait(lambda: stack.hosts[0].db.column(users) == ["basic_agent_standby"] * 2)
+
+
+def test_the_last_release_upgrades_with_redis_and_alerts(directory, engine):
+    """The topology `primary`, also with a directory and a job."""
+    with stack_of(directory, engine, "primary") as stack, ExitStack() as cleanup:
+        caches.add_redis(stack.hosts)
+        stack.hosts.configure("alerts", interval="200ms", **{"for": "400ms"})
+        for rule in "announced", "silenced":
+            stack.hosts.configure(f"alert_rules.{rule}", metric="members", above=0)
+        receivers = []
+        for host in stack.hosts:
+            # The hosts share no loopback, so the receiver has an instance on each.
+            with host.network:
+                receivers.append(cleanup.enter_context(Receiver()))
+            host.settings["alert_receivers.hook"] = {"url": receivers[-1].url}
+        pushed = []
+
+        def after_change(hosts):
+            if not pushed:
+                hosts[0].cli("alerts silence silenced --for 1h")
+            caches.roles(hosts)
+            for host in hosts:
+                assert host.redis("LRANGE", "changes", 0, -1) == pushed
+                pushed.append(f"{len(pushed)} through {host.name}")
+                host.redis("RPUSH", "changes", pushed[-1])
+            wait(assert_alerts_agree, hosts)
+
+        upgrade_with_failovers(stack, release("LAST_RELEASED_AGENT"), after_change)
+        calls = [call for receiver in receivers for call in receiver.calls]
+        alerts = [alert for call in calls for alert in call.json["alerts"]]
+        announced = {(it["node"], it["state"]) for it in alerts if it["name"] == "announced"}
+        assert announced >= {(host.name, "firing") for host in stack.hosts}
+
+
+def assert_alerts_agree(hosts):
+    """Each agent lists both rules' alerts for every node, and knows of the silence."""
+    for host in hosts:
+        alerts = host.get("/v1/alerts").json()["alerts"]
+        for rule in "announced", "silenced":
+            own = [each for each in alerts if each["name"] == rule]
+            assert {each["node"] for each in own} == {other.name for other in hosts}, alerts
+            assert {bool(each.get("silenced_by")) for each in own} == {rule == "silenced"}, own
