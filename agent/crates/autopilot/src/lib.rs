@@ -16,11 +16,11 @@ pub mod inspection;
 pub mod jobs;
 pub mod offsite;
 pub mod placement;
-pub mod process;
 pub mod safety;
 pub mod scaling;
 pub mod supervisor;
-pub mod systemd;
+
+pub use basic_os::{process, systemd};
 
 /// How long another agent may take to report its state.
 const CALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -20,6 +20,9 @@ use tracing::info;
 use crate::jobs::Jobs;
 use crate::supervisor::Supervisor;
 
+// The reaper enforces the lease that the writer grants.
+const _: () = assert!(basic_os::process::reaper::LEASE.as_nanos() == Lease::DURATION.as_nanos());
+
 const HAS_STOPPED: &str = "placement.has-stopped";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);

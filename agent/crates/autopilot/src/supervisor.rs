@@ -18,13 +18,13 @@ use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
 use basic_balancer::probe::{AppHealth, Probe};
+use basic_os::unit::{self, Unit};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
-use crate::process::unit::{self, Unit};
 use crate::process::{Lease, Options, Process, User};
 
 const BACKOFF: RetryPolicy =

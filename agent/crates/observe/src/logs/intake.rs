@@ -1,14 +1,13 @@
-//! The bounded queue of lines that await storage, and the splitting of a byte stream into lines.
+//! The bounded queue of lines that await storage.
 //!
 //! The queue is process-wide, like the `tracing` subscriber, so it also holds the lines logged before the store opens.
 
 use std::time::Duration;
 use std::{io, mem};
 
+use basic_os::lines::LINE_BYTES_MAX;
 use parking_lot::{Condvar, Mutex};
 
-/// The longest line that is stored whole. One more byte is kept until then, as the sign of truncation.
-pub(super) const LINE_BYTES_MAX: usize = 16 << 10;
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// The memory that a queued line takes besides its text.
 const LINE_OVERHEAD: usize = 64;
@@ -24,34 +23,6 @@ static NOT_EMPTY: Condvar = Condvar::new();
 pub fn append(source: &str, line: &[u8]) {
     if QUEUE.lock().push(source, line) {
         NOT_EMPTY.notify_one();
-    }
-}
-
-/// Splits chunks into lines in bounded memory, skipping the end of an overlong line.
-#[derive(Debug, Default)]
-pub struct Lines {
-    partial: Vec<u8>,
-}
-
-impl Lines {
-    /// Passes each line that `chunk` completes to `emit`.
-    pub fn push(&mut self, chunk: &[u8], mut emit: impl FnMut(&[u8])) {
-        for (index, part) in chunk.split(|byte| *byte == b'\n').enumerate() {
-            if index > 0 {
-                self.finish(&mut emit);
-            }
-            let free = LINE_BYTES_MAX + 1 - self.partial.len();
-            self.partial
-                .extend_from_slice(&part[..part.len().min(free)]);
-        }
-    }
-
-    /// Passes the last line to `emit` if it has no line break.
-    pub fn finish(&mut self, emit: impl FnOnce(&[u8])) {
-        if !self.partial.is_empty() {
-            emit(&self.partial);
-            self.partial.clear();
-        }
     }
 }
 
@@ -108,6 +79,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::logs::Lines;
 
     #[test]
     fn a_flood_is_counted_and_leaves_space_for_the_agent() {

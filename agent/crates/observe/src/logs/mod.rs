@@ -29,9 +29,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::fan_out;
+pub use basic_os::lines::Lines;
 pub use clean::redact;
 pub(crate) use intake::OwnLines;
-pub use intake::{Lines, append};
+pub use intake::append;
 pub use merge::parse_cursor;
 pub use search::Search;
 

@@ -8,10 +8,11 @@ use std::{io, mem, thread};
 
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{LogStoreConfig, Printable};
+use basic_os::lines::LINE_BYTES_MAX;
 use regex::Regex;
 
 use super::clean::{self, MASK};
-use super::intake::{LINE_BYTES_MAX, Queue};
+use super::intake::Queue;
 use super::store::{Line, Store};
 use super::tail::Tail;
 use super::{AGENT, APP, Shared};

@@ -18,12 +18,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::unit::Unit;
+use crate::unit::Unit;
 
 /// The exit code of a command that SIGKILL ended.
 pub(super) const KILLED: i32 = 128 + 9;
 /// How long a leased command may run after the last [`RENEW`].
-pub(crate) const LEASE: Duration = basic_writer::Lease::DURATION;
+#[doc(hidden)]
+pub const LEASE: Duration = Duration::from_secs(3);
 /// What the caller writes to the socket.
 pub(super) const RENEW: u8 = 0;
 pub(super) const STOP: u8 = 1;

@@ -6,7 +6,6 @@
 //! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
 pub mod reaper;
-pub(crate) mod unit;
 mod user;
 
 use std::io::{self, PipeReader, Read as _, Write as _};
@@ -15,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, thread};
 
-use basic_agent_observe::logs::Lines;
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,30 +23,35 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::lines::Lines;
+use crate::unit::Unit;
+
 pub use user::User;
 
 /// How long the last output may take once the reaper has exited.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time of the last renewal.
-pub(crate) type Lease = watch::Receiver<tokio::time::Instant>;
+#[doc(hidden)]
+pub type Lease = watch::Receiver<tokio::time::Instant>;
 
 /// How a command is run.
 #[derive(Clone, Debug)]
-pub(crate) struct Options {
-    pub(crate) stop_timeout: Duration,
+#[doc(hidden)]
+pub struct Options {
+    pub stop_timeout: Duration,
     /// It is stopped with SIGINT instead of SIGTERM.
-    pub(crate) interrupt: bool,
-    pub(crate) user: Option<User>,
+    pub interrupt: bool,
+    pub user: Option<User>,
     /// It is killed unless this keeps changing.
-    pub(crate) lease: Option<Lease>,
-    pub(crate) directory: Option<PathBuf>,
+    pub lease: Option<Lease>,
+    pub directory: Option<PathBuf>,
     /// This systemd service runs in place of the command.
-    pub(crate) unit: Option<String>,
+    pub unit: Option<String>,
 }
 
 impl Options {
-    pub(crate) fn new(stop_timeout: Duration) -> Self {
+    pub fn new(stop_timeout: Duration) -> Self {
         Self {
             stop_timeout,
             interrupt: false,
@@ -85,7 +88,8 @@ impl Process {
         Self::spawn_with(words, variables, Options::new(stop_timeout), on_line)
     }
 
-    pub(crate) fn spawn_with(
+    #[doc(hidden)]
+    pub fn spawn_with(
         words: &[String],
         variables: Vec<(String, String)>,
         options: Options,
@@ -163,7 +167,8 @@ impl Process {
     }
 
     /// The command's pid; `None` if it could not be executed.
-    pub(crate) async fn pid(&mut self) -> Option<Pid> {
+    #[doc(hidden)]
+    pub async fn pid(&mut self) -> Option<Pid> {
         if self.pid.is_none() {
             self.pid = Pid::from_raw(self.socket.read_i32().await.ok()?);
         }
@@ -181,7 +186,7 @@ impl Process {
         if code.is_none() {
             // The reaper was killed, so it has not cleaned up.
             if let Some(name) = &self.unit {
-                unit::Unit::find(name).await.kill().await;
+                Unit::find(name).await.kill().await;
             } else if let Some(pid) = self.pid().await {
                 let _ = kill_process_group(pid, Signal::KILL);
             }
@@ -197,7 +202,8 @@ impl Process {
     }
 
     /// Like [`Process::stop`], and returns the exit code.
-    pub(crate) async fn end(&mut self) -> i32 {
+    #[doc(hidden)]
+    pub async fn end(&mut self) -> i32 {
         let _ = self.socket.write_u8(reaper::STOP).await;
         self.wait().await
     }
@@ -214,7 +220,8 @@ pub fn is_executable(program: &str) -> bool {
 }
 
 /// On Linux this still works after a package upgrade has replaced the file.
-pub(crate) fn own_binary() -> io::Result<PathBuf> {
+#[doc(hidden)]
+pub fn own_binary() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") {
         Ok("/proc/self/exe".into())
     } else {

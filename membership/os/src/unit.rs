@@ -15,13 +15,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A service, and the sockets that would start it again.
 #[derive(Clone, Debug)]
-pub(crate) struct Unit {
+pub struct Unit {
     name: String,
     sockets: Vec<String>,
 }
 
 impl Unit {
-    pub(crate) async fn find(name: &str) -> Self {
+    pub async fn find(name: &str) -> Self {
         let triggers = property(name, "TriggeredBy").await.unwrap_or_default();
         let sockets = triggers
             .split_whitespace()
@@ -33,7 +33,7 @@ impl Unit {
     }
 
     /// Returns its main process, or 0.
-    pub(super) async fn start(&self) -> io::Result<i32> {
+    pub(crate) async fn start(&self) -> io::Result<i32> {
         // The agent has a backoff of its own, so systemd's limit on starts must not apply.
         let _ = self.change(&["reset-failed"]).await;
         self.change(&["start"]).await?;
@@ -41,13 +41,13 @@ impl Unit {
     }
 
     /// Whether it runs or is about to, as between the two halves of a restart.
-    pub(crate) async fn is_active(&self) -> io::Result<bool> {
+    pub async fn is_active(&self) -> io::Result<bool> {
         let state = property(&self.name, "ActiveState,Job").await?;
         Ok(!matches!(state.as_str(), "inactive" | "failed"))
     }
 
     /// Waits until it has ended without being restarted. Returns its exit code.
-    pub(super) async fn exit(&self) -> i32 {
+    pub(crate) async fn exit(&self) -> i32 {
         while self.is_active().await.unwrap_or(true) {
             sleep(POLL_INTERVAL).await;
         }
@@ -56,13 +56,13 @@ impl Unit {
     }
 
     /// Stops it in its own way, and kills it after `limit`.
-    pub(crate) async fn stop(&self, limit: Duration) {
+    pub async fn stop(&self, limit: Duration) {
         if !matches!(timeout(limit, self.change(&["stop"])).await, Ok(Ok(()))) {
             self.kill().await;
         }
     }
 
-    pub(super) async fn kill(&self) {
+    pub(crate) async fn kill(&self) {
         let killing = async {
             // With a stop job queued, `Restart=` does not start it again.
             let _ = self.change(&["stop", "--no-block"]).await;
@@ -80,7 +80,7 @@ impl Unit {
 }
 
 /// Signals a service's main process, which systemd may have replaced since the start.
-pub(crate) fn signal(name: &str, signal: i32) -> io::Result<()> {
+pub fn signal(name: &str, signal: i32) -> io::Result<()> {
     let status = std::process::Command::new("systemctl")
         .args([
             "kill",
