@@ -1,10 +1,27 @@
 //! What Basic Agent needs of the operating system. This crate is internal: only the items that other crates
 //! re-export are stable.
+//!
+//! - `program`: the only way to run another program, and `account`: as whom it runs.
+//! - `process`: a long-lived program whose descendants cannot outlive the agent. `lines` splits its output.
+//! - `unit`: services of systemd. `systemd` reports the agent's own state to it.
+//! - `atomic`: files that are replaced atomically, and the only sync of a directory.
+//! - `saved`: copies of data that the agent has replaced.
+//! - `backoff`: the delay between attempts.
+//!
+//! It depends on none of our crates, and knows nothing of the cluster or the configuration.
 
 #[doc(hidden)]
+pub mod account;
+#[doc(hidden)]
 pub mod atomic;
+#[doc(hidden)]
+pub mod backoff;
 pub mod lines;
 pub mod process;
+#[doc(hidden)]
+pub mod program;
+#[doc(hidden)]
+pub mod saved;
 pub mod systemd;
 #[doc(hidden)]
 pub mod unit;

@@ -1,4 +1,4 @@
-//! `[app] unit`: starts, watches and stops a systemd service through `systemctl`.
+//! Starts, watches and stops a systemd service through `systemctl`.
 //!
 //! `systemctl start --wait` would need a D-Bus daemon, which servers may lack, so the state is polled.
 
@@ -6,8 +6,9 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
+
+use crate::program::{Failure, Program};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long systemd may take to respond, and killed processes to exit.
@@ -22,7 +23,7 @@ pub struct Unit {
 
 impl Unit {
     pub async fn find(name: &str) -> Self {
-        let triggers = property(name, "TriggeredBy").await.unwrap_or_default();
+        let triggers = query(name, "TriggeredBy").await.unwrap_or_default();
         let sockets = triggers
             .split_whitespace()
             .filter(|unit| unit.ends_with(".socket"));
@@ -37,12 +38,12 @@ impl Unit {
         // The agent has a backoff of its own, so systemd's limit on starts must not apply.
         let _ = self.change(&["reset-failed"]).await;
         self.change(&["start"]).await?;
-        Ok(property(&self.name, "MainPID").await?.parse().unwrap_or(0))
+        Ok(query(&self.name, "MainPID").await?.parse().unwrap_or(0))
     }
 
     /// Whether it runs or is about to, as between the two halves of a restart.
     pub async fn is_active(&self) -> io::Result<bool> {
-        let state = property(&self.name, "ActiveState,Job").await?;
+        let state = query(&self.name, "ActiveState,Job").await?;
         Ok(!matches!(state.as_str(), "inactive" | "failed"))
     }
 
@@ -51,7 +52,7 @@ impl Unit {
         while self.is_active().await.unwrap_or(true) {
             sleep(POLL_INTERVAL).await;
         }
-        let code = property(&self.name, "ExecMainStatus").await;
+        let code = query(&self.name, "ExecMainStatus").await;
         code.ok().and_then(|code| code.parse().ok()).unwrap_or(1)
     }
 
@@ -66,7 +67,7 @@ impl Unit {
         let killing = async {
             // With a stop job queued, `Restart=` does not start it again.
             let _ = self.change(&["stop", "--no-block"]).await;
-            let _ = systemctl(&["kill", "--signal=KILL", "--", &self.name]).await;
+            let _ = call(&["kill", "--signal=KILL", "--", &self.name]).await;
             self.change(&["stop"]).await
         };
         let _ = timeout(RESPONSE_TIMEOUT, killing).await;
@@ -75,43 +76,41 @@ impl Unit {
     async fn change(&self, words: &[&str]) -> io::Result<()> {
         let units = self.sockets.iter().chain([&self.name]).map(String::as_str);
         let words = Vec::from_iter(words.iter().copied().chain(["--"]).chain(units));
-        systemctl(&words).await.map(drop)
+        call(&words).await.map(drop)
     }
 }
 
 /// Signals a service's main process, which systemd may have replaced since the start.
 pub fn signal(name: &str, signal: i32) -> io::Result<()> {
-    let status = std::process::Command::new("systemctl")
-        .args([
-            "kill",
-            "--kill-who=main",
-            &format!("--signal={signal}"),
-            "--",
-            name,
-        ])
-        .status()?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("systemctl cannot signal {name}"))),
+    let signal = format!("--signal={signal}");
+    let kill = systemctl(&["kill", "--kill-who=main", &signal, "--", name]);
+    if kill.command().status()?.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("systemctl cannot signal {name}")))
     }
 }
 
-async fn property(unit: &str, name: &str) -> io::Result<String> {
-    let words = ["show", "--value", "--property", name, "--", unit];
-    timeout(RESPONSE_TIMEOUT, systemctl(&words)).await?
+/// The value of a unit's property, such as `ActiveState`. It blocks.
+pub fn property(unit: &str, name: &str) -> Result<String, Failure> {
+    Ok(systemctl(&show(unit, name)).run()?.trim().to_owned())
 }
 
-async fn systemctl(words: &[&str]) -> io::Result<String> {
-    let mut command = Command::new("systemctl");
-    command.arg("--no-ask-password").args(words);
-    let output = command
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output()
-        .await?;
-    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(io::Error::other(text(&output.stderr))),
-    }
+async fn query(unit: &str, name: &str) -> io::Result<String> {
+    timeout(RESPONSE_TIMEOUT, call(&show(unit, name))).await?
+}
+
+fn show<'a>(unit: &'a str, name: &'a str) -> [&'a str; 6] {
+    ["show", "--value", "--property", name, "--", unit]
+}
+
+async fn call(words: &[&str]) -> io::Result<String> {
+    let running = systemctl(words).spawn(Stdio::null(), Stdio::piped())?;
+    Ok(running.finish().await?.trim().to_owned())
+}
+
+fn systemctl(words: &[&str]) -> Program {
+    let mut systemctl = Program::new("systemctl");
+    systemctl.arg("--no-ask-password").args(words);
+    systemctl
 }

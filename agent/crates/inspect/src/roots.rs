@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::app::{App, Usage};
 use crate::names::{self, file_name};
@@ -59,20 +58,17 @@ pub struct Account {
 impl Account {
     /// Looks up a name or a number.
     pub fn find(key: &str) -> Option<Self> {
-        let output = Command::new("getent").args(["passwd", "--", key]).output();
-        let entry = String::from_utf8(output.ok()?.stdout).ok()?;
-        let fields: Vec<_> = entry.trim_end().split(':').collect();
-        let &[name, _, user, group, _, home, shell] = fields.as_slice() else {
-            return None;
-        };
-        let user = user.parse().ok()?;
-        let has_no_shell = shell.ends_with("/nologin") || shell.ends_with("/false");
+        let account = basic_os::account::Account::find(key).ok()??;
+        let user = account.user;
+        let has_no_shell = account.shell.ends_with("nologin") || account.shell.ends_with("false");
         Some(Self {
-            name: name.to_owned(),
+            is_for_service: user != 0
+                && account.name != "nobody"
+                && (user < FIRST_PERSON || has_no_shell),
+            name: account.name,
             user,
-            group: group.parse().ok()?,
-            home: home.into(),
-            is_for_service: user != 0 && name != "nobody" && (user < FIRST_PERSON || has_no_shell),
+            group: account.group,
+            home: account.home,
         })
     }
 

@@ -12,8 +12,8 @@ use std::{fs, io};
 use basic_agent_config::{KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_inspect::installation::Installation;
-use basic_agent_inspect::roots::Account;
 use basic_agent_peer::Connector;
+use basic_os::account::Account;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -79,7 +79,7 @@ pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
     let url = loaded.config.database.url.as_ref().map(|url| url.parsed());
     let beside = url.and_then(|url| Some(Path::new(url.sqlite_path()?).parent()?.to_owned()));
     let owned = |path: &PathBuf| {
-        let owner = Account::find(&path.metadata().ok()?.uid().to_string())?;
+        let owner = Account::find(&path.metadata().ok()?.uid().to_string()).ok()??;
         Some((path.clone(), owner.name))
     };
     let directories = loaded.application().directories.values().chain(&beside);

@@ -24,6 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::lines::Lines;
+use crate::program::{Program, is_setting};
 use crate::unit::Unit;
 
 pub use user::User;
@@ -40,10 +41,10 @@ pub type Lease = watch::Receiver<tokio::time::Instant>;
 #[doc(hidden)]
 pub struct Options {
     pub stop_timeout: Duration,
-    /// It is stopped with SIGINT instead of SIGTERM.
+    /// The command is stopped with SIGINT instead of SIGTERM.
     pub interrupt: bool,
     pub user: Option<User>,
-    /// It is killed unless this keeps changing.
+    /// The command is killed unless this keeps changing.
     pub lease: Option<Lease>,
     pub directory: Option<PathBuf>,
     /// This systemd service runs in place of the command.
@@ -71,7 +72,7 @@ pub struct Process {
     _renewing: JoinSet<()>,
     pid: Option<Pid>,
     unit: Option<String>,
-    /// Closes at the end of the output.
+    /// This channel closes at the end of the output.
     output: mpsc::Receiver<()>,
 }
 
@@ -109,9 +110,6 @@ impl Process {
         {
             return Err(io::Error::other("this node may no longer be the writer"));
         }
-        // The reaper may be killed together with the agent. This covers only the command's main process.
-        let orphaned = ["setpriv", "--pdeathsig=KILL", "--"].into_iter();
-        let dies_with_reaper = lease.is_some() && is_executable("setpriv");
         let (socket, theirs) = UnixStream::pair()?;
         let (reader, writer) = io::pipe()?;
         let (reading, output) = mpsc::channel(1);
@@ -121,27 +119,32 @@ impl Process {
                 read_lines(reader, on_line);
                 drop(reading);
             })?;
-        let inherited = env::vars_os().filter(|(name, _)| {
-            name != "NOTIFY_SOCKET" && !name.as_encoded_bytes().starts_with(b"BASIC_AGENT_")
-        });
-        let mut reaper = Command::new(own_binary()?);
-        if let Some(directory) = directory {
-            reaper.current_dir(directory);
-        }
-        let reaper = reaper
-            .arg0("basic-agent")
+        let mut reaper = Program::new(own_binary()?);
+        reaper
             .args(["reap", &stop_timeout.as_millis().to_string()])
             .args(interrupt.then_some("--interrupt"))
             .args(lease.as_ref().map(|_| "--leased"))
             .args(unit.iter().flat_map(|unit| ["--unit", unit]))
             .arg("--")
-            .args(user.iter().flat_map(User::prefix))
-            .args(orphaned.filter(|_| dies_with_reaper))
-            .args(words)
-            .env_clear()
-            .envs(inherited)
-            .envs(user.iter().flat_map(User::variables))
-            .envs(variables)
+            .inherit(|name| name != "NOTIFY_SOCKET" && !is_setting(name));
+        if let Some((path, arguments)) = words.split_first() {
+            let mut command = Program::new(path);
+            if let Some(User(account)) = &user {
+                command.user(account.user, account.group);
+                reaper.env("HOME", &account.home);
+                reaper.envs([("USER", &account.name), ("LOGNAME", &account.name)]);
+            }
+            // The reaper may be killed together with the agent. The signal covers only the command's main process.
+            if lease.is_some() && is_executable("setpriv") {
+                command.parent_death_signal("KILL");
+            }
+            reaper.args(command.args(arguments).words());
+        }
+        if let Some(directory) = directory {
+            reaper.directory(directory);
+        }
+        let reaper = Command::from(reaper.envs(variables).command())
+            .arg0("basic-agent")
             .stdin(OwnedFd::from(theirs.into_std()?))
             .stdout(writer.try_clone()?)
             .stderr(writer)
@@ -230,7 +233,8 @@ pub fn own_binary() -> io::Result<PathBuf> {
 }
 
 fn read_lines(mut reader: PipeReader, mut on_line: impl FnMut(&[u8])) {
-    let (mut lines, mut buffer) = (Lines::default(), [0; 8192]);
+    let mut lines = Lines::default();
+    let mut buffer = [0; 8192];
     loop {
         match reader.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::program::Program;
 use crate::unit::Unit;
 
 /// The exit code of a command that SIGKILL ended.
@@ -49,7 +50,7 @@ pub async fn run_with(
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let mut socket = caller()?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut children = Children::spawn(Command::new(program).args(arguments))?;
+    let mut children = Children::spawn(Program::new(program).args(arguments))?;
     let _ = socket.write_i32(children.main.as_raw_pid()).await;
     let stop = Notify::new();
     let lease = lease(&mut socket, is_leased, &stop);
@@ -77,7 +78,8 @@ pub async fn run_with(
 pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io::Result<i32> {
     let (mut reader, mut writer) = caller()?.into_split();
     let mut terminate = signal(SignalKind::terminate())?;
-    let (unit, stop) = (Unit::find(name).await, Notify::new());
+    let unit = Unit::find(name).await;
+    let stop = Notify::new();
     let running = async {
         let lifetime = async {
             let pid = unit.start().await?;
@@ -127,7 +129,7 @@ pub async fn init() -> io::Result<i32> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let mut children =
-        Children::spawn(Command::new(env::current_exe()?).args(env::args_os().skip(1)))?;
+        Children::spawn(Program::new(env::current_exe()?).args(env::args_os().skip(1)))?;
     loop {
         let received = tokio::select! {
             code = children.main_exit() => return Ok(code),
@@ -147,9 +149,13 @@ struct Children {
 }
 
 impl Children {
-    fn spawn(command: &mut Command) -> io::Result<Self> {
+    fn spawn(program: &Program) -> io::Result<Self> {
         let exits = signal(SignalKind::child())?;
-        let child = command.stdin(Stdio::null()).process_group(0).spawn()?;
+        let child = program
+            .command()
+            .stdin(Stdio::null())
+            .process_group(0)
+            .spawn()?;
         Ok(Self {
             main: Pid::from_child(&child),
             code: None,
@@ -187,7 +193,8 @@ impl Children {
         for (signal, limit) in [(stop, timeout), (Signal::KILL, KILL_TIMEOUT)] {
             group = group.filter(|group| kill_process_group(*group, signal).is_ok());
             // Many servers take a second SIGTERM as a demand to exit at once.
-            let (began, mut signalled) = (Instant::now(), HashSet::new());
+            let mut signalled = HashSet::new();
+            let began = Instant::now();
             while began.elapsed() < limit {
                 let remain = self.reap();
                 group = group.filter(|group| test_kill_process_group(*group).is_ok());
