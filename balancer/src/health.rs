@@ -10,6 +10,8 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use basic_os::backoff::Backoff;
+
 use crate::balancer::FailureKind;
 use crate::config::EjectionConfig;
 
@@ -184,10 +186,8 @@ impl Health {
         if rested && !was_out {
             self.ejections = 0;
         }
-        let duration = config
-            .duration_base
-            .saturating_mul(1 << self.ejections.min(31))
-            .min(config.duration_max);
+        let backoff = Backoff::new(config.duration_base, config.duration_max);
+        let duration = backoff.delay_after(self.ejections);
         self.ejections = self.ejections.saturating_add(1);
         self.ejection = Some(Ejection {
             reason,

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use basic_os::backoff::Backoff;
+
 use crate::name::NodeId;
 
 /// The outcome of a graceful leave.
@@ -28,7 +30,7 @@ pub struct LeaveReport {
 pub(crate) struct Confirmations {
     waiting: BTreeMap<NodeId, SocketAddr>,
     informed: Vec<NodeId>,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Confirmations {
@@ -36,7 +38,7 @@ impl Confirmations {
         Confirmations {
             waiting: peers.into_iter().collect(),
             informed: Vec::new(),
-            backoff: BACKOFF_MIN,
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
         }
     }
 
@@ -64,9 +66,7 @@ impl Confirmations {
 
     /// The next retry delay, with exponential backoff.
     pub(crate) fn backoff(&mut self) -> Duration {
-        let backoff = self.backoff;
-        self.backoff = (backoff * 2).min(BACKOFF_MAX);
-        backoff
+        self.backoff.advance()
     }
 
     pub(crate) fn report(mut self, took: Duration) -> LeaveReport {

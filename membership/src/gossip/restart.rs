@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use basic_os::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
@@ -68,10 +69,9 @@ impl Driver {
         self.shared
             .journal
             .count(|counters| counters.gossip_restarts += 1);
-        let mut backoff = RESTART_BACKOFF_MIN;
+        let mut backoff = Backoff::new(RESTART_BACKOFF_MIN, RESTART_BACKOFF_MAX);
         let started = loop {
-            self.sleep_unless_stopped(backoff).await?;
-            backoff = (backoff * 2).min(RESTART_BACKOFF_MAX);
+            self.sleep_unless_stopped(backoff.advance()).await?;
             match self.start_next_incarnation().await {
                 Ok(started) => break started,
                 Err(error) => {

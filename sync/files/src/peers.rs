@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_os::backoff::Backoff;
 use futures_util::future::{join, join_all};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -118,7 +119,7 @@ impl Directories {
                     });
             }
         };
-        let mut backoff = Backoff::default();
+        let mut reconnection = Reconnection::new();
         loop {
             let calling = async {
                 let mut stream = self.open_stream(node, address, &Hello::Calls).await?;
@@ -129,7 +130,7 @@ impl Directories {
                 let names = names.await?;
                 // An agent that does not know this protocol closes the connection, but so does one that is just
                 // starting or stopping.
-                if names.is_err() && backoff.is_long() {
+                if names.is_err() && reconnection.is_slow() {
                     note_names(&[]);
                     return Ok(Link::Unsupported);
                 }
@@ -142,12 +143,12 @@ impl Directories {
             };
             let ended: io::Result<Link> = calling.await;
             set(ended.unwrap_or_else(|error| Link::Down(error.to_string())));
-            backoff.wait().await;
+            reconnection.wait().await;
         }
     }
 
     async fn keep_following(&self, tree: &Arc<Tree>, node: &str, address: SocketAddr) {
-        let mut backoff = Backoff::default();
+        let mut reconnection = Reconnection::new();
         loop {
             let following = async {
                 let mut progress = tree.progress.subscribe();
@@ -169,7 +170,7 @@ impl Directories {
             if let Err(error) = following.await {
                 debug!(node, directory = tree.name, %error, "a directory's feed ended");
             }
-            backoff.wait().await;
+            reconnection.wait().await;
         }
     }
 
@@ -186,29 +187,30 @@ impl Directories {
     }
 }
 
-/// Doubles while attempts fail at once.
-#[derive(Default)]
-struct Backoff {
-    delay: Duration,
+/// A backoff that doubles while attempts fail at once.
+struct Reconnection {
+    backoff: Backoff,
     attempted: Option<Instant>,
 }
 
-impl Backoff {
-    fn is_long(&self) -> bool {
-        self.delay == BACKOFF_MAX
+impl Reconnection {
+    fn new() -> Self {
+        Self {
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            attempted: None,
+        }
+    }
+
+    fn is_slow(&self) -> bool {
+        self.backoff.delay() == BACKOFF_MAX
     }
 
     async fn wait(&mut self) {
-        let has_lasted = self
-            .attempted
-            .is_some_and(|at| at.elapsed() > 2 * BACKOFF_MAX);
-        let doubled = if has_lasted {
-            Duration::ZERO
-        } else {
-            2 * self.delay
-        };
-        self.delay = doubled.clamp(BACKOFF_MIN, BACKOFF_MAX);
-        sleep(self.delay).await;
+        match self.attempted {
+            Some(at) if at.elapsed() <= 2 * BACKOFF_MAX => self.backoff.double(),
+            _ => self.backoff.reset(),
+        }
+        sleep(self.backoff.delay()).await;
         self.attempted = Some(Instant::now());
     }
 }

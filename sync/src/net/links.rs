@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use basic_os::backoff::Backoff;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, ReadHalf, WriteHalf};
@@ -283,14 +284,14 @@ struct LaneTask {
 impl LaneTask {
     /// Keeps the live lane connected while the peer is in the list.
     async fn run_live(self, mut queue: mpsc::Receiver<Message>) {
-        let mut backoff = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             match self.connect(Lane::Live).await {
                 Ok((reader, writer)) => {
                     let started = Instant::now();
                     let ended = self.live(reader, writer, &mut queue).await;
                     if started.elapsed() >= STABLE_AFTER {
-                        backoff = RETRY_MIN;
+                        backoff.reset();
                     }
                     self.record_down(&ended);
                     if self
@@ -309,10 +310,10 @@ impl LaneTask {
             while queue.try_recv().is_ok() {}
             // Always wait the minimum backoff, however often the peer reconnects.
             sleep(jittered(RETRY_MIN)).await;
-            backoff = match timeout(jittered(backoff - RETRY_MIN), self.back.notified()).await {
-                Ok(()) => RETRY_MIN,
-                Err(_) => (backoff * 2).min(RETRY_MAX),
-            };
+            let rest = jittered(backoff.advance() - RETRY_MIN);
+            if timeout(rest, self.back.notified()).await.is_ok() {
+                backoff.reset();
+            }
         }
     }
 

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::backoff::Backoff;
+
 use super::ahead::AheadRecord;
 use super::bootstrap::ServingSnapshot;
 use super::expiry::Expiries;
@@ -83,8 +85,8 @@ pub struct Replica {
     pub(super) early: Vec<Output>,
     /// Whether pushes were released for a transaction that is not yet durable.
     pushed_early: bool,
-    /// The length of the latest backoff after losing a transaction that was already pushed.
-    early_pause: Duration,
+    /// The backoff after losing a transaction that was already pushed.
+    early_pause: Backoff,
     /// The end of that backoff.
     early_from: Duration,
     pub(super) replies: Vec<Output>,
@@ -141,6 +143,8 @@ impl Replica {
             settled,
         } = load(storage, &config)?;
         let mut random = SplitMix64(seed);
+        let longest = config.early_pause.max(EARLY_PUSH_BACKOFF_MAX);
+        let early_pause = Backoff::new(config.early_pause, longest);
         let mut replica = Self {
             opened_under: header.origin,
             latest_epoch: header.origin.epoch,
@@ -172,7 +176,7 @@ impl Replica {
             sum: None,
             early: Vec::new(),
             pushed_early: false,
-            early_pause: Duration::ZERO,
+            early_pause,
             early_from: Duration::ZERO,
             replies: Vec::new(),
             messages: Vec::new(),
@@ -344,13 +348,11 @@ impl Replica {
 
     /// Starts a backoff during which pushes wait for durability.
     fn back_off_early_pushes(&mut self) {
-        let first = self.config.early_pause;
         let good_for = self.now.elapsed.saturating_sub(self.early_from);
-        self.early_pause = match good_for < EARLY_PUSH_BACKOFF_MAX {
-            true => (2 * self.early_pause).clamp(first, first.max(EARLY_PUSH_BACKOFF_MAX)),
-            false => first,
-        };
-        self.early_from = self.now.elapsed + self.early_pause;
+        if good_for >= EARLY_PUSH_BACKOFF_MAX {
+            self.early_pause.reset();
+        }
+        self.early_from = self.now.elapsed + self.early_pause.advance();
     }
 
     /// Takes the changes collected since the last call, in feed order. Call it when the transaction is durable.

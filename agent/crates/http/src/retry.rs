@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use basic_os::backoff::Backoff;
+
 /// The retry limit and backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
@@ -65,9 +67,8 @@ impl RetryPolicy {
     /// The backoff before retry number `retry`, counted from 1. `random` must be uniform over all
     /// of `u64`.
     pub fn delay(&self, retry: u32, random: u64) -> Duration {
-        let doublings = retry.saturating_sub(1).min(31);
-        let longest = self.longest.max(self.interval);
-        let delay = self.interval.saturating_mul(1 << doublings).min(longest);
+        let backoff = Backoff::new(self.interval, self.longest.max(self.interval));
+        let delay = backoff.delay_after(retry.saturating_sub(1));
         // An `f64` has 53 bits of precision.
         let part = (random >> 11) as f64 / (1_u64 << 53) as f64;
         delay.saturating_add(delay.mul_f64(part / 2.0))

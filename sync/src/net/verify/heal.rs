@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_os::backoff::Backoff;
 use bytes::Bytes;
 use tokio::time::sleep;
 use tracing::{error, info};
@@ -41,9 +42,9 @@ impl Verifier {
     /// Runs for as long as the replica's runtime does.
     pub(in crate::net) async fn heal(self, storage: Arc<dyn Storage>, links: Arc<Links>) {
         let mut pending = BTreeSet::new();
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            sleep(backoff).await;
+            sleep(backoff.advance()).await;
             let found = storage.take_corrupt_keys().into_iter().map(Bytes::from);
             pending.extend(found.take(PENDING_MAX - pending.len()));
             if !pending.is_empty() {
@@ -55,8 +56,8 @@ impl Verifier {
                 documents: pending.len(),
                 table: storage.corrupt_table(),
             });
-            backoff = match pending.first() {
-                None => BACKOFF_MIN,
+            match pending.first() {
+                None => backoff.reset(),
                 Some(key) => {
                     let first = String::from_utf8_lossy(key);
                     error!(
@@ -64,9 +65,8 @@ impl Verifier {
                         ?first,
                         "corrupt documents are withheld until a peer has an up-to-date copy"
                     );
-                    BACKOFF_MAX.min(backoff * 2)
                 }
-            };
+            }
         }
     }
 
