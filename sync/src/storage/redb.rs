@@ -604,7 +604,7 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Reader for Tables<T> {
 
 fn create_marker(directory: &Path, marker: &Path) -> io::Result<()> {
     fs::File::create(marker)?.sync_all()?;
-    fs::File::open(directory)?.sync_all()
+    basic_os::atomic::sync_directory(directory)
 }
 
 fn open_error(path: PathBuf, error: DatabaseError) -> OpenError {

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
+use basic_os::atomic::sync_parent;
 use serde::{Deserialize, Serialize};
 
 use super::rows::row_json;
@@ -106,7 +107,7 @@ impl Journal {
         }
         writer.flush()?;
         file.sync_all()?;
-        Ok(File::open(self.path.with_file_name(""))?.sync_all()?)
+        Ok(sync_parent(&self.path)?)
     }
 
     /// The oldest entries, and an error if there are more than fit in a response.

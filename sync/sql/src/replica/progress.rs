@@ -12,6 +12,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use basic_os::atomic::replace_unsynced;
 use serde::{Deserialize, Serialize};
 
 use super::{Head, Replica};
@@ -102,9 +103,11 @@ impl Replica {
         }
         progress.saved_at = Some(now);
         let path = self.progress_path();
-        let temporary = path.with_extension("new");
-        std::fs::write(&temporary, serde_json::to_vec(&new)?)?;
-        std::fs::rename(temporary, path)?;
+        replace_unsynced(
+            &path,
+            &path.with_extension("new"),
+            &serde_json::to_vec(&new)?,
+        )?;
         self.progress.saved = new;
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use basic_os::{atomic, saved};
 use serde_json::{Value as Json, json};
 use tempfile::NamedTempFile;
 
@@ -52,25 +53,12 @@ impl SavedFile {
         let Some(path) = self.persist(MIGRATED)? else {
             return Ok(None);
         };
-        let mut files = Vec::new();
-        for entry in std::fs::read_dir(directory)? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(MIGRATED) {
-                let metadata = entry.metadata()?;
-                let age = metadata.modified()?.elapsed().unwrap_or_default();
-                files.push((age, metadata.len(), entry.path()));
-            }
-        }
-        files.sort();
-        let mut newer_bytes = 0;
-        for (newer, (age, bytes, path)) in files.into_iter().enumerate() {
-            if age > MIGRATED_AGE_MIN
-                && (newer >= MIGRATED_FILES_MAX || newer_bytes > MIGRATED_BYTES_MAX)
-            {
-                std::fs::remove_file(path)?;
-            }
-            newer_bytes += bytes;
-        }
+        let mut files = saved::list(&directory, MIGRATED)?;
+        files.sort_by_key(|file| file.age);
+        saved::evict(&files, |file, newer| {
+            file.age > MIGRATED_AGE_MIN
+                && (newer.count >= MIGRATED_FILES_MAX || newer.bytes > MIGRATED_BYTES_MAX)
+        })?;
         Ok(Some(path))
     }
 
@@ -90,7 +78,7 @@ impl SavedFile {
         file.persist(&path)
             .map_err(|error| error.error)?
             .sync_all()?;
-        std::fs::File::open(&self.directory)?.sync_all()?;
+        atomic::sync_directory(&self.directory)?;
         tracing::info!(file = %path.display(), "saved rows or definitions before replacing them");
         Ok(Some(path))
     }

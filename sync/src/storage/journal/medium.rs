@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use basic_os::atomic::sync_directory;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::segment::BLOCK_BYTES;
@@ -90,7 +91,7 @@ impl Medium for Directory {
             segment.fill()?;
         }
         segment.file.sync_all()?;
-        File::open(&self.path)?.sync_all()?;
+        sync_directory(&self.path)?;
         Ok(Box::new(segment))
     }
 
@@ -104,7 +105,7 @@ impl Medium for Directory {
         file.sync_all()?;
         // Rename only after the zeros are durable, or the old content could pass as the new segment's.
         fs::rename(self.name(old), self.name(id))?;
-        File::open(&self.path)?.sync_all()?;
+        sync_directory(&self.path)?;
         Ok(Box::new(SegmentFile { file, reserved }))
     }
 
