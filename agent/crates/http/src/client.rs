@@ -200,6 +200,8 @@ fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Stdio;
+
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
@@ -230,16 +232,15 @@ mod tests {
             return;
         }
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _child = tokio::process::Command::new(std::env::current_exe().unwrap())
+        let _child = basic_os::program::Program::new(std::env::current_exe().unwrap())
             .arg(NAME)
-            .env_clear()
+            .inherit(|_| false)
             .env(NAME, "child")
             .env(
                 "HTTPS_PROXY",
                 format!("http://u:p%40@{}", proxy.local_addr().unwrap()),
             )
-            .kill_on_drop(true)
-            .spawn()
+            .spawn(Stdio::null(), Stdio::null())
             .unwrap();
         let (mut stream, _) = proxy.accept().await.unwrap();
         let mut head = String::new();

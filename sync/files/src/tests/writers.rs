@@ -3,9 +3,9 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
+use basic_os::program::Program;
 use rustix::fs::{FlockOperation, flock};
 
 use super::{Cluster, until};
@@ -89,11 +89,11 @@ async fn a_change_without_a_close_event_is_copied_or_pending() {
     cluster.upload(0, "empty", "").await;
     let changes: [fn(&Path) -> io::Result<()>; 3] = [
         |root| {
-            let mut truncate = Command::new("perl");
+            let mut truncate = Program::new("perl");
             truncate
                 .args(["-e", "truncate($ARGV[0], 3) or die"])
                 .arg(root.join("file"));
-            truncate.status().map(|status| assert!(status.success()))
+            Ok(truncate.run().map(drop)?)
         },
         |root| fs::hard_link(root.join("empty"), root.join("link")),
         |root| {

@@ -5,7 +5,9 @@
 
 use std::fs::File;
 use std::io::{Seek as _, Write as _};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use basic_os::program::Program;
 
 use super::{Scope, ask, listed, program};
 use crate::DatabaseUrl;
@@ -74,7 +76,8 @@ fn dump_with(
     let collation = db.scalar("SELECT @@collation_database", &[])?.text();
     let collation = Dialect::Mysql.quote(&collation);
     writeln!(file, "ALTER DATABASE DEFAULT COLLATE {collation};")?;
-    program::run(command.args(["--", &url.name]).stdout(file.try_clone()?))?;
+    command.args(["--", &url.name]);
+    program::run(&command, Stdio::null(), file.try_clone()?)?;
     Ok(omitted)
 }
 
@@ -118,16 +121,20 @@ fn feed(url: &DatabaseUrl, dump: &mut File) -> Result<()> {
     command.args(["--binary-mode", "--comments"]);
     command.args(is_mariadb.then_some("--loose-skip-print-query-on-error"));
     command.arg(format!("--database={}", url.name));
-    program::run(command.stdin(dump.try_clone()?).stdout(Stdio::null())).map(drop)
+    program::run(&command, dump.try_clone()?, Stdio::null()).map(drop)
 }
 
 /// Also returns whether the server is MariaDB. A program for the other product or for an older
 /// version would silently skip what it does not know.
-fn client(url: &DatabaseUrl, mariadb: &str, mysql: &str) -> Result<(Command, bool)> {
+fn client(url: &DatabaseUrl, mariadb: &str, mysql: &str) -> Result<(Program, bool)> {
     let server = ask(url, "SELECT VERSION()")?;
     let is_mariadb = server.contains("MariaDB");
     let name = if is_mariadb { mariadb } else { mysql };
-    let own = program::run(program::command(name.as_ref()).arg("--version"))?;
+    let own = program::run(
+        program::command(name.as_ref()).arg("--version"),
+        Stdio::null(),
+        Stdio::piped(),
+    )?;
     if !suits(&own, &server) {
         let message = format!("{name} is older than the server, {server}, or of another product");
         let error = Error::new(Code::Server, message);

@@ -5,7 +5,9 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use basic_os::program::Program;
 
 use super::{Scope, ask, program};
 use crate::DatabaseUrl;
@@ -30,7 +32,7 @@ pub(super) fn dump(url: &DatabaseUrl, scope: Scope, file: &File) -> Result<()> {
         command.arg("--exclude-table-data=_basic_agent.*");
     }
     command.args(["--no-publications", "--no-subscriptions"]);
-    program::run(command.stdout(file.try_clone()?)).map(drop)
+    program::run(&command, Stdio::null(), file.try_clone()?).map(drop)
 }
 
 /// With `before`, the database is saved there and emptied first.
@@ -45,11 +47,11 @@ pub(super) fn load(url: &DatabaseUrl, dump: &File, before: Option<&File>) -> Res
         command.args(["-c", EMPTY]);
     }
     command.args(["--file=-", "-c", UNINSTALL]);
-    program::run(command.stdin(dump.try_clone()?).stdout(Stdio::null())).map(drop)
+    program::run(&command, dump.try_clone()?, Stdio::null()).map(drop)
 }
 
 /// Prefers the server's own version: an older `pg_dump` refuses, and a newer one may write SQL that it rejects.
-fn client(name: &str, url: &DatabaseUrl) -> Result<Command> {
+fn client(name: &str, url: &DatabaseUrl) -> Result<Program> {
     let major = ask(
         url,
         "SELECT (current_setting('server_version_num')::int / 10000)::text",

@@ -2,7 +2,9 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use basic_os::program::{Failure, Program};
 
 use crate::DatabaseUrl;
 use crate::error::{Code, Error, Result};
@@ -15,41 +17,46 @@ const CA_BUNDLES: [&str; 3] = [
 ];
 const MESSAGE_CHARS_MAX: usize = 300;
 
-/// A command without the agent's variables, which may hold the cluster secret.
-pub(super) fn command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.env_clear().env("LC_ALL", "C").stdin(Stdio::null());
-    for name in ["PATH", "LD_LIBRARY_PATH"] {
-        command.envs(env::var_os(name).map(|value| (name, value)));
-    }
-    command
+/// A program without the agent's variables, which may hold the cluster secret.
+pub(super) fn command(path: &Path) -> Program {
+    let mut program = Program::new(path);
+    program
+        .inherit(|name| name == "PATH" || name == "LD_LIBRARY_PATH")
+        .env("LC_ALL", "C");
+    program
 }
 
-/// Returns the output, unless it was redirected.
-pub(super) fn run(command: &mut Command) -> Result<String> {
-    let name = Path::new(command.get_program()).file_name();
-    let name = name.unwrap_or_default().display().to_string();
-    let failure = |cause: String| {
-        Error::new(Code::Server, format!("{name} {cause}")).next(
+/// Returns the output, if that is piped.
+pub(super) fn run(
+    program: &Program,
+    input: impl Into<Stdio>,
+    output: impl Into<Stdio>,
+) -> Result<String> {
+    program.run_with(input, output).map_err(|failure| {
+        let message = format!("{} {}", program.name(), describe(failure));
+        Error::new(Code::Server, message).next(
             "install the database's client programs, or set [database] install_url to an administrator's account",
         )
-    };
-    let output = command.output().map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => failure("was not found".to_owned()),
-        _ => failure(format!("cannot be run: {error}")),
-    })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    })
+}
+
+fn describe(failure: Failure) -> String {
+    match failure {
+        Failure::Start(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            "was not found".to_owned()
+        }
+        Failure::Exit { status, errors, .. } => {
+            // Other lines may quote a statement with its rows.
+            let is_error = |line: &&str| line.contains("ERROR") || line.contains("error: ");
+            let line = errors.lines().find(is_error).or(errors.lines().last());
+            let cause = line.map_or_else(
+                || status.to_string(),
+                |line| line.chars().take(MESSAGE_CHARS_MAX).collect(),
+            );
+            format!("failed: {cause}")
+        }
+        failure => format!("cannot be run: {failure}"),
     }
-    let errors = String::from_utf8_lossy(&output.stderr);
-    // Other lines may quote a statement with its rows.
-    let is_error = |line: &&str| line.contains("ERROR") || line.contains("error: ");
-    let line = errors.lines().find(is_error).or(errors.lines().last());
-    let cause = line.map_or_else(
-        || output.status.to_string(),
-        |line| line.chars().take(MESSAGE_CHARS_MAX).collect(),
-    );
-    Err(failure(format!("failed: {cause}")))
 }
 
 /// The CA certificates that the server's must chain to.

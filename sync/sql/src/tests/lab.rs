@@ -3,10 +3,11 @@
 use std::cell::Cell;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_os::program::Program;
 use tempfile::TempDir;
 
 use crate::engine::{self, Dialect, Engine, joined};
@@ -106,10 +107,11 @@ impl Server {
             .unwrap();
         let log = server.directory.path().join("log");
         let keys = server.directory.path().join("keys");
-        let mut command = Command::new(concat!(
+        let mut command = Program::new(concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../scripts/database-server"
-        ));
+        ))
+        .command();
         command
             .arg(engine)
             .arg(server.directory.path())
@@ -284,7 +286,8 @@ impl Drop for Server {
     fn drop(&mut self) {
         let signal = self.pick("KILL", "QUIT", "");
         if let Some(process) = &mut self.process {
-            Command::new("sh")
+            Program::new("sh")
+                .command()
                 .args(["-c", &format!("kill -{signal} {}", process.id())])
                 .status()
                 .unwrap();
@@ -302,13 +305,7 @@ fn follow_migrations(mut nodes: [Node; 3]) -> [Node; 3] {
 }
 
 fn output(program: &str, arguments: &[&str]) -> String {
-    let output = Command::new(program)
-        .args(arguments)
-        .stderr(Stdio::inherit())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{program} failed");
-    String::from_utf8(output.stdout).unwrap()
+    Program::new(program).args(arguments).run().unwrap()
 }
 
 /// An ordinary connection, in another time zone than the agent's. `AUTO` stands for a generated key.

@@ -5,27 +5,18 @@
 //! the last line of standard error.
 
 use std::io;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, ChildStderr, Command};
-use tokio::time::timeout;
-
 use basic_agent_config::CommandLine;
+use basic_os::program::{Failure, Program, last_lines};
 
 /// How long a command may run.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// How long to read standard error after the command exits. A leftover child process may keep it
-/// open.
-const STDERR_LIMIT: Duration = Duration::from_millis(500);
-/// How many trailing bytes of standard error are kept.
+/// How many trailing bytes of standard error an error may quote.
 const STDERR_KEPT: usize = 4096;
 /// Maximum characters per line of standard error shown in an error.
 const LINE_MAX: usize = 300;
-/// The prefix of environment variables that may hold the agent's secrets.
-const OWN_VARIABLES: &str = "BASIC_AGENT_";
 
 /// A configured command.
 #[derive(Debug)]
@@ -99,134 +90,42 @@ impl CommandHook {
     /// # Errors
     /// [`CommandError`].
     pub async fn deliver(&self, input: &[u8]) -> Result<(), CommandError> {
-        let program = || self.program();
-        let mut child = self
-            .command()
-            .spawn()
-            .map_err(|source| CommandError::Start {
+        let mut command = Program::new(&self.program);
+        command.args(&self.arguments).without_settings();
+        let line = [input, b"\n"].concat();
+        let delivered = command.deliver(&line, self.time_limit).await;
+        delivered.map_err(|failure| self.explain(failure))
+    }
+
+    fn explain(&self, failure: Failure) -> CommandError {
+        let program = self.program();
+        match failure {
+            Failure::Start(source) => CommandError::Start {
+                program,
                 setting: self.setting,
-                program: program(),
                 source,
-            })?;
-        let stdin = child.stdin.take();
-        let stderr = child.stderr.take();
-        let mut last_line = LastLine::default();
-        let running = async {
-            let feeding = async {
-                if let Some(mut stdin) = stdin {
-                    // The command need not read its input, so write errors are ignored.
-                    let _ = stdin.write_all(input).await;
-                    let _ = stdin.write_all(b"\n").await;
-                }
-            };
-            let waiting =
-                async { tokio::join!(feeding, ended(&mut child, stderr, &mut last_line)).1 };
-            timeout(self.time_limit, waiting).await
-        };
-        match running.await {
-            Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(CommandError::Failed {
-                program: program(),
+            },
+            Failure::Exit { status, errors, .. } => CommandError::Failed {
+                program,
                 status,
-                last_line: last_line.text(self.error_lines),
-            }),
-            Ok(Err(source)) => Err(CommandError::Wait {
-                program: program(),
-                source,
-            }),
-            Err(_) => {
-                kill_group(&mut child).await;
-                Err(CommandError::TimedOut {
-                    program: program(),
-                    limit: self.time_limit,
-                    last_line: last_line.text(self.error_lines),
-                })
-            }
+                last_line: self.excerpt(&errors),
+            },
+            Failure::TimedOut { errors } => CommandError::TimedOut {
+                program,
+                limit: self.time_limit,
+                last_line: self.excerpt(&errors),
+            },
+            Failure::Wait(source) => CommandError::Wait { program, source },
         }
     }
 
-    fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
-        command
-            .args(&self.arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .kill_on_drop(true);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with(OWN_VARIABLES) {
-                command.env_remove(name);
-            }
-        }
-        command
-    }
-}
-
-/// Waits for the child to exit. Reads its standard error meanwhile, and briefly afterwards.
-async fn ended(
-    child: &mut Child,
-    stderr: Option<ChildStderr>,
-    last_line: &mut LastLine,
-) -> io::Result<ExitStatus> {
-    let Some(mut stderr) = stderr else {
-        return child.wait().await;
-    };
-    let status = {
-        let mut reading = std::pin::pin!(last_line.read(&mut stderr));
-        tokio::select! {
-            status = child.wait() => {
-                // The last output may still be in the pipe.
-                let _ = timeout(STDERR_LIMIT, reading).await;
-                Some(status)
-            }
-            () = &mut reading => None,
-        }
-    };
-    match status {
-        Some(status) => status,
-        None => child.wait().await,
-    }
-}
-
-/// Kills the child's process group. The child must not have been reaped, or its pid could have been
-/// reused.
-async fn kill_group(child: &mut Child) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok());
-    if let Some(pid) = pid.and_then(Pid::from_raw) {
-        // The group may have just exited.
-        let _ = kill_process_group(pid, Signal::KILL);
-    }
-    let _ = child.wait().await;
-}
-
-/// The tail of a command's standard error.
-#[derive(Debug, Default)]
-struct LastLine {
-    tail: Vec<u8>,
-}
-
-impl LastLine {
-    async fn read(&mut self, stderr: &mut ChildStderr) {
-        let mut buffer = [0; 1024];
-        while let Ok(count @ 1..) = stderr.read(&mut buffer).await {
-            self.tail.extend(buffer.iter().take(count));
-            let surplus = self.tail.len().saturating_sub(STDERR_KEPT);
-            self.tail.drain(..surplus);
-        }
-    }
-
-    fn text(&self, count: usize) -> String {
-        let stderr = String::from_utf8_lossy(&self.tail);
-        let lines: Vec<_> = stderr
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.is_empty())
-            .collect();
-        let last = lines[lines.len().saturating_sub(count)..].join(" ");
-        last.replace(char::is_control, " ")
+    fn excerpt(&self, errors: &str) -> String {
+        let start = errors.ceil_char_boundary(errors.len().saturating_sub(STDERR_KEPT));
+        let last = last_lines(&errors[start..], self.error_lines).join(" ");
+        let printable = last.replace(char::is_control, " ");
+        printable
             .chars()
-            .take(count * LINE_MAX)
+            .take(self.error_lines * LINE_MAX)
             .collect()
     }
 }
@@ -242,6 +141,8 @@ fn stderr_suffix(last_line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use rustix::process::{Pid, Signal};
 
     use super::*;
 
