@@ -9,6 +9,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_os::atomic::sync_directory;
+
 /// How one kind of segment is stored.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Layout {
@@ -99,7 +101,7 @@ impl Segments {
         let mut file = open_truncated(&path, 0)?;
         file.write_all(header)?;
         if self.layout.is_durable {
-            File::open(&self.directory)?.sync_all()?;
+            sync_directory(&self.directory)?;
         }
         self.all.retain(|segment| segment.path != path);
         self.all.push_back(Segment {

@@ -10,6 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use basic_agent_config::Config;
+use basic_os::atomic::sync_parent;
+use basic_os::backoff::Backoff;
 use basic_primary::Primary;
 use basic_sql::{Database, Error, State};
 use tokio::time::sleep;
@@ -61,25 +63,25 @@ async fn note_service(database: &Database, mark: &Path) {
 }
 
 fn set(mark: &Path) {
-    let directory = mark.parent().unwrap_or(mark);
-    let written = File::create(mark).and_then(|_| File::open(directory)?.sync_all());
+    let written = File::create(mark).and_then(|_| sync_parent(mark));
     if let Err(error) = written {
         warn!(%error, path = %mark.display(), "cannot record that the database has served");
     }
 }
 
 async fn adopt_when_blocked(database: &Database, primary: Option<&Primary>, mark: &Path) {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         while database.report().state != Some(State::Blocked) {
             sleep(POLL_INTERVAL).await;
         }
         match adopt_if_new(database, primary, mark).await {
             Ok(()) => return,
-            Err(error) => warn!(%error, ?backoff, "cannot adopt the cluster's data yet"),
+            Err(error) => {
+                warn!(%error, backoff = ?backoff.delay(), "cannot adopt the cluster's data yet")
+            }
         }
-        sleep(backoff).await;
-        backoff = BACKOFF_MAX.min(2 * backoff);
+        sleep(backoff.advance()).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use basic_membership::NodeId;
+use basic_os::backoff::Backoff;
 use basic_sync::model::Dot;
 use basic_sync::protocol::Status;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -38,7 +39,7 @@ pub(super) async fn confirmed(
     let mut status = shared.replica.status();
     let mut members = shared.cluster.watch();
     let deadline = Instant::now() + shared.config.task_timeout;
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, STATUS_INTERVAL);
     let mut poll_at = Instant::now();
     loop {
         status.mark_unchanged();
@@ -58,8 +59,8 @@ pub(super) async fn confirmed(
                 std::future::pending::<()>().await;
             },
             Ok(()) = members.changed() => {}
-            () = sleep(backoff), if backoff < STATUS_INTERVAL => {
-                backoff *= 2;
+            () = sleep(backoff.delay()), if backoff.delay() < STATUS_INTERVAL => {
+                backoff.double();
                 shared.replica.refresh_status().await;
             }
             () = sleep_until(poll_at), if is_indirect => {}

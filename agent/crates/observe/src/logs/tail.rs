@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use basic_os::atomic::replace_unsynced;
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
@@ -138,8 +139,11 @@ impl Tail {
             .collect();
         let write = || {
             let temporary = self.checkpoint.with_extension("tmp");
-            fs::write(&temporary, serde_json::to_vec(&positions)?)?;
-            fs::rename(temporary, &self.checkpoint)
+            replace_unsynced(
+                &self.checkpoint,
+                &temporary,
+                &serde_json::to_vec(&positions)?,
+            )
         };
         if positions != self.saved && write().is_ok() {
             self.saved = positions;

@@ -163,9 +163,10 @@ mod tests {
         }
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
-        let child = std::process::Command::new(env::current_exe().unwrap())
+        let child = basic_os::program::Program::new(env::current_exe().unwrap())
             .args([NAME, "--nocapture"])
             .env(NAME, "child")
+            .command()
             .stderr(writer)
             .output()
             .unwrap();

@@ -5,10 +5,12 @@
 //! to return to, so the file that it replaced is kept as `.NAME.original`. The empty files `.NAME.absent` and
 //! `.NAME.created` stand for these two if there was no file.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+
+use basic_os::atomic;
 
 /// A target file. All methods block.
 pub(super) struct Swap(PathBuf);
@@ -97,13 +99,7 @@ impl Swap {
     /// Writes `path` atomically, with the target's owner and mode, so that the app can still read it.
     fn write(&self, path: &Path, content: &[u8], secret: bool) -> io::Result<()> {
         // The name is fixed, so that a file left by a crash does not stay in the app's directory.
-        let leftover = self.sibling("new");
-        optional(fs::remove_file(&leftover))?;
-        let directory = path.parent().unwrap_or(path);
-        let temporary = tempfile::Builder::new()
-            .prefix(leftover.file_name().unwrap_or_default())
-            .rand_bytes(0)
-            .tempfile_in(directory)?;
+        let temporary = atomic::draft(&self.sibling("new"))?;
         let mut file = temporary.as_file();
         file.write_all(content)?;
         if let Some(old) = optional(fs::metadata(&self.0))? {
@@ -115,9 +111,7 @@ impl Swap {
         } else if !secret {
             file.set_permissions(Permissions::from_mode(0o644))?;
         }
-        file.sync_all()?;
-        temporary.persist(path)?;
-        File::open(directory)?.sync_all()
+        atomic::persist(temporary, path)
     }
 }
 
