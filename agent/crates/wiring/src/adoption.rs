@@ -78,7 +78,7 @@ async fn adopt_when_blocked(database: &Database, primary: Option<&Primary>, mark
         match adopt_if_new(database, primary, mark).await {
             Ok(()) => return,
             Err(error) => {
-                warn!(%error, backoff = ?backoff.delay(), "cannot adopt the cluster's data yet")
+                warn!(%error, backoff = ?backoff.delay(), "cannot adopt the cluster's data yet");
             }
         }
         sleep(backoff.advance()).await;
