@@ -8,7 +8,6 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 
 use crate::CliError;
-use crate::database::TIMEOUT;
 use crate::flags::{ClientArgs, FormatArgs};
 use crate::output::Output;
 use crate::table::{Cell, Table};
@@ -64,7 +63,8 @@ impl Directories {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let client = Client::new(self.client.api(environment)?).with_timeout(TIMEOUT);
+        let client = Client::new(self.client.api(environment)?)
+            .with_timeout(basic_agent_backup::DATABASE_TIMEOUT);
         let root = Target::new("/v1/directories");
         let attributed = |target: Target| {
             let target = target.optional("by", user().as_deref());

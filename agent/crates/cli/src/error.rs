@@ -7,11 +7,11 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use basic_agent_backup::ArchiveError;
 use basic_agent_config::{ConfigErrors, Printable, SecretError, UrlFault};
 use basic_agent_observe::telemetry::TelemetryError;
 use basic_agent_peer::CertificateFileError;
 
-use super::backup::ArchiveError;
 use super::client::ClientError;
 use super::document::DocumentError;
 use super::launch::LaunchError;
@@ -136,6 +136,18 @@ pub enum CliError {
         /// What is wrong with it.
         source: Box<dyn Error + Send + Sync>,
     },
+}
+
+impl From<basic_agent_backup::Error> for CliError {
+    fn from(error: basic_agent_backup::Error) -> Self {
+        use basic_agent_backup::Error;
+        match error {
+            Error::Archive(error) => error.into(),
+            Error::Client(error) => error.into(),
+            Error::Config(error) => error.into(),
+            Error::Failed(error) => Self::Agent(error),
+        }
+    }
 }
 
 impl CliError {

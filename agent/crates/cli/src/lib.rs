@@ -77,7 +77,7 @@ use clap::{Parser, Subcommand};
 
 use basic_agent_config::{Environment, Loaded, PeerSecret};
 
-pub use backup::ArchiveError;
+pub use basic_agent_backup::ArchiveError;
 pub use client::{ClientError, EventError, Refusal};
 pub use document::DocumentError;
 pub use error::CliError;

@@ -4,7 +4,9 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write};
 use std::time::{Duration, Instant};
 
+use basic_agent_backup::Console;
 use basic_agent_config::Printable;
+pub(super) use basic_agent_config::counted;
 use bytesize::ByteSize;
 
 use super::CliError;
@@ -42,11 +44,6 @@ pub(super) enum Colour {
     Bad,
     /// Of less interest than the rest.
     Faint,
-}
-
-/// A number with a noun whose plural ends in "s".
-pub(super) fn counted(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 impl Output {
@@ -135,19 +132,6 @@ impl Output {
         io::stdin().read_line(&mut reply).is_ok() && reply.trim() == "yes"
     }
 
-    /// Shows the progress in bytes on a terminal.
-    pub(super) fn progress(&mut self, verb: &str, bytes: u64, of: Option<u64>) {
-        self.show(|| match of {
-            Some(of) => format!("{verb} {} of {}", ByteSize(bytes), ByteSize(of)),
-            None => format!("{verb} {}", ByteSize(bytes)),
-        });
-    }
-
-    /// Shows the progress through a collection's documents.
-    pub(super) fn count(&mut self, verb: &str, collection: &str, documents: u64) {
-        self.show(|| format!("{verb} {documents} documents, now in {collection}"));
-    }
-
     fn show(&mut self, text: impl FnOnce() -> String) {
         let Some(progress) = &mut self.progress else {
             return;
@@ -157,17 +141,6 @@ impl Output {
             progress.shown = Some(Instant::now());
             let _ = write!(self.remarks, "\r\u{1b}[K{}", text());
             let _ = self.remarks.flush();
-        }
-    }
-
-    /// Erases the progress line.
-    pub(super) fn end_progress(&mut self) {
-        let shown = self
-            .progress
-            .as_mut()
-            .and_then(|progress| progress.shown.take());
-        if shown.is_some() {
-            let _ = write!(self.remarks, "\r\u{1b}[K");
         }
     }
 
@@ -184,6 +157,33 @@ impl Output {
             format!("\u{1b}[{code}m{text}\u{1b}[0m")
         } else {
             text.to_owned()
+        }
+    }
+}
+
+impl Console for Output {
+    fn remark(&mut self, text: &str) {
+        Self::remark(self, text);
+    }
+
+    fn progress(&mut self, verb: &str, bytes: u64, of: Option<u64>) {
+        self.show(|| match of {
+            Some(of) => format!("{verb} {} of {}", ByteSize(bytes), ByteSize(of)),
+            None => format!("{verb} {}", ByteSize(bytes)),
+        });
+    }
+
+    fn count(&mut self, verb: &str, collection: &str, documents: u64) {
+        self.show(|| format!("{verb} {documents} documents, now in {collection}"));
+    }
+
+    fn end_progress(&mut self) {
+        let shown = self
+            .progress
+            .as_mut()
+            .and_then(|progress| progress.shown.take());
+        if shown.is_some() {
+            let _ = write!(self.remarks, "\r\u{1b}[K");
         }
     }
 }

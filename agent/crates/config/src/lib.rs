@@ -83,7 +83,7 @@ pub use name::{ClusterName, NodeName};
 pub use offsite::{OffsiteConfig, StorageUrl};
 pub use origin::Origin;
 pub use origins::Origins;
-pub use printable::Printable;
+pub use printable::{Printable, counted};
 pub use probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 pub use problem::{ConfigErrors, Fault, FileError, Problem};
 pub use redis::{RedisConfig, RedisUrl};

@@ -3,20 +3,21 @@
 use std::path::PathBuf;
 
 use basic_agent_api_types::data::Collections;
+use basic_agent_backup::file::{ArchiveError, Destination, Survey, key, moment};
+use basic_agent_backup::{Console as _, DATABASE_TIMEOUT};
+use basic_agent_config::Environment;
 use basic_sync::backup::{BackupKey, Reader, Sealer};
 use clap::{Args, Subcommand};
 
-use super::super::client::{Client, Download, Target};
-use super::super::flags::{ClientArgs, FormatArgs};
-use super::super::output::Output;
-use super::super::{CliError, block_on};
-use super::destination::Destination;
 use super::drill::Drill;
+use super::recovery::PrintKey;
+use super::render;
 use super::storage::{List, Release};
-use super::survey::{Survey, moment};
 use super::verify::Verify;
-use super::{ArchiveError, key};
-use basic_agent_config::Environment;
+use crate::client::{Client, Download, Target};
+use crate::flags::{ClientArgs, FormatArgs};
+use crate::output::Output;
+use crate::{CliError, block_on};
 
 /// Flags of `backup`.
 #[derive(Debug, Args)]
@@ -35,7 +36,7 @@ enum Action {
     /// List this node's scheduled backups.
     List(List),
     /// Print the key with which `init --recover` reaches and decrypts the backups. Needs no agent.
-    RecoveryKey(super::recovery_key::Print),
+    RecoveryKey(PrintKey),
     /// Let another cluster store its backups under an off-site prefix, after the one that owned it was lost. Deletes no backup.
     Release(Release),
     /// Read a whole backup, verify its checksums and summarise its contents. Needs no agent.
@@ -105,7 +106,7 @@ impl Take {
         let collections = Some(collections.as_str()).filter(|names| !names.is_empty());
         let target = Target::new("/v1/backup").optional("collections", collections);
         // The response begins once the database has been read.
-        let client = client.with_timeout(crate::database::TIMEOUT);
+        let client = client.with_timeout(DATABASE_TIMEOUT);
         let stream = client.download(target).await?;
         let copied = self.copy(stream, key, &mut sink, output).await;
         output.end_progress();
@@ -121,11 +122,11 @@ impl Take {
         survey.print_omitted(output);
         match (&self.output, self.format.json) {
             (Some(path), _) if path.as_os_str() == "-" => {
-                output.remark(survey.line(&name));
+                output.remark(render::line(&survey, &name));
                 Ok(())
             }
-            (_, true) => output.document(survey.json(&name).as_bytes()),
-            (_, false) => output.text(&format!("{}\n", survey.line(&name))),
+            (_, true) => output.document(render::json(&survey, &name).as_bytes()),
+            (_, false) => output.text(&format!("{}\n", render::line(&survey, &name))),
         }
     }
 

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use basic_agent_config::Environment;
 use clap::Args;
 
-use super::super::CliError;
-use super::super::flags::FormatArgs;
-use super::super::output::Output;
-use super::source::Source;
-use super::storage::Settings;
+use super::render;
+use super::storage::access;
+use crate::CliError;
+use crate::flags::FormatArgs;
+use crate::output::Output;
 
 /// Flags of `backup verify`.
 #[derive(Debug, Args)]
@@ -33,25 +33,14 @@ impl Verify {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let settings = Settings {
-            config: self.config.clone(),
-            key_file: self.key_file.as_deref(),
-            environment,
-        };
-        let file = settings.locate(&self.file, output).await?;
-        let source = Source::open(&file.path, file.key.as_ref())?;
-        let survey = source.survey(file.key.is_some(), |_, source| {
-            output.progress("checked", source.position(), Some(source.length()));
-            Ok(())
-        });
-        output.end_progress();
-        let survey = survey?;
+        let access = access(self.config.clone(), self.key_file.clone(), environment);
+        let survey = access.locate(&self.file, output).await?.verify(output)?;
         let name = self.file.to_string_lossy();
         if self.format.json {
-            return output.document(survey.json(&name).as_bytes());
+            return output.document(render::json(&survey, &name).as_bytes());
         }
-        output.text(&format!("{}\n", survey.line(&name)))?;
+        output.text(&format!("{}\n", render::line(&survey, &name)))?;
         survey.print_omitted(output);
-        survey.print_collections(output)
+        render::print_collections(&survey, output)
     }
 }

@@ -23,13 +23,11 @@ use super::flags::{ClientArgs, FormatArgs, file_or_default};
 use super::output::Output;
 use super::user::user;
 use super::{CliError, block_on, service};
+use basic_agent_backup::DATABASE_TIMEOUT;
 use basic_agent_config::durations::parse_duration;
 use basic_agent_config::{Config, Environment, Sources};
 use basic_agent_wiring::database::settings;
 use basic_agent_wiring::primary;
-
-/// Some commands read or rewrite the whole database.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// Flags of `database`.
 #[derive(Debug, Args)]
@@ -163,7 +161,7 @@ impl Database {
             let installed = Some(service::CONFIG.into()).filter(|file: &PathBuf| file.is_file());
             return shell(&self.config(environment, installed)?, arguments);
         }
-        let client = Client::new(self.client.api(&environment)?).with_timeout(TIMEOUT);
+        let client = Client::new(self.client.api(&environment)?).with_timeout(DATABASE_TIMEOUT);
         let online = block_on(self.online(&client, output));
         let stopped = matches!(
             online,

@@ -5,7 +5,8 @@ use std::io::{IsTerminal as _, stdin};
 use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use basic_agent_autopilot::continuous::Location;
+use basic_agent_backup::continuous::Location;
+use basic_agent_backup::restore::Recovery;
 use basic_agent_config::{Loaded, Topology};
 use basic_agent_inspect::coverage::Inspector;
 use basic_agent_inspect::installation::Installation;
@@ -16,7 +17,6 @@ use basic_membership::replace::replace;
 use super::plan::Plan;
 use super::undo::{Undo, line};
 use super::{DetectError, Origin, Request, Result, about, launch, refuse, restore, units, verify};
-use crate::backup::Recovery;
 use crate::output::{Output, shown};
 use crate::service::{self, Service};
 use crate::settings::sqlite_file;
@@ -96,7 +96,7 @@ impl Chores {
             }
             restore::check_host(node, &plan)?;
             if keeps_place(recovery, node) {
-                block_on(recovery.require_silence())?;
+                block_on(async { Ok(recovery.require_silence().await?) })?;
             }
         }
         let mut this = Self {
@@ -333,7 +333,7 @@ impl Chores {
         takeover.write(data_dir).map_err(about(data_dir))?;
         restore::run(&recovery, node, &mut self.undo, output)?;
         if keeps_place(&recovery, node) {
-            block_on(recovery.release())?;
+            block_on(async { Ok(recovery.release().await?) })?;
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ mod verify;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use basic_agent_backup::restore::Recovery;
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
 use basic_agent_inspect::app::Hidden;
 use basic_agent_wiring::choices::Choices;
@@ -39,7 +40,6 @@ pub(super) use chores::Chores;
 pub(super) use undo::Undo;
 
 use crate::CliError;
-use crate::backup::Recovery;
 use crate::output::Output;
 use crate::setup::{NewNode, flag};
 use client::Client;

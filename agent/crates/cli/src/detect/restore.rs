@@ -13,6 +13,7 @@ use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use basic_agent_backup::restore::Recovery;
 use basic_agent_config::Topology;
 use basic_agent_inspect::roots::Account;
 use jiff::Timestamp;
@@ -24,7 +25,6 @@ use super::client::Client;
 use super::plan::Plan;
 use super::undo::Undo;
 use super::{DetectError, Result, about, refuse};
-use crate::backup::Recovery;
 use crate::output::Output;
 use crate::settings::sqlite_file;
 use crate::setup::{NewNode, quoted};
@@ -87,7 +87,7 @@ pub(super) fn run(
         set_aside(&redis.data_dir, &time, undo, output)?;
     }
 
-    let rebuilt = block_on(recovery.rebuild(config, output))?;
+    let rebuilt = block_on(async { Ok(recovery.rebuild(config, output).await?) })?;
     let is_rebuilt = rebuilt.is_some();
     let has_server = config.database.url.is_some() && sqlite_file(&node.loaded).is_none();
     if has_server && server.is_none() && config.database.topology != Topology::Shared {
@@ -96,14 +96,18 @@ pub(super) fn run(
     }
     let loader = Loader::start(node, undo)?;
     if let Some(rebuilt) = rebuilt {
-        block_on(rebuilt.restore_files(loader.api, output))?;
+        block_on(async { Ok(rebuilt.restore_files(loader.api, output).await?) })?;
     }
     let is_shared = config.database.topology == Topology::Shared;
     for arguments in recovery.restores(is_shared, is_rebuilt) {
         loader.restore(node, &arguments)?;
     }
     if redis.is_some() {
-        block_on(recovery.restore_redis(loader.api, is_shared, output))?;
+        block_on(async {
+            Ok(recovery
+                .restore_redis(loader.api, is_shared, output)
+                .await?)
+        })?;
     }
     loader.stop()?;
     if let Some((server, previous)) = server.zip(previous)

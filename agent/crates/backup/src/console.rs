@@ -1,0 +1,16 @@
+//! The way from a long operation to the operator who waits for it.
+
+/// Shows messages and progress. A failure to show them does not fail the operation.
+pub trait Console {
+    /// Shows one line.
+    fn remark(&mut self, text: &str);
+
+    /// Shows the progress in bytes.
+    fn progress(&mut self, verb: &str, bytes: u64, of: Option<u64>);
+
+    /// Shows the progress through a collection's documents.
+    fn count(&mut self, verb: &str, collection: &str, documents: u64);
+
+    /// Erases the progress.
+    fn end_progress(&mut self);
+}

@@ -1,0 +1,199 @@
+//! Downloads the streams of the database and the files, up to a moment.
+
+use std::fs::File;
+use std::io::{Seek as _, Write};
+use std::path::Path;
+
+use basic_primary::LogCursor;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use jiff::Timestamp;
+
+use super::capture::{self, DATABASE, FILES, MARK, Mark};
+use super::pieces::{self, Chain, MARK_DISTANCE_MAX, Piece};
+use super::{Storage, other};
+use crate::storage::{CONCURRENCY, Error, Result};
+
+/// The spans that a refusal names.
+const SPANS_LISTED: usize = 5;
+
+/// A continuous backup up to one moment. Its files have no names, so they vanish with the process.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Fetched<W = File> {
+    /// It has all that was acknowledged before this moment, and nothing from after the one asked for.
+    pub moment: Timestamp,
+    /// The input of [`basic_primary::replay`].
+    pub database: W,
+    /// Where that ends.
+    pub end: LogCursor,
+    /// The input of [`basic_directories::ReplayedFiles::read`], if the cluster had directories.
+    pub files: Option<File>,
+    /// What it lacks, in words.
+    pub omitted: Vec<String>,
+}
+
+impl Storage {
+    /// Stores the streams in the directory `scratch`. `progress` gets their bytes so far.
+    ///
+    /// # Errors
+    /// If that time cannot be restored, the storage fails, or an object is missing or corrupt.
+    pub async fn fetch(
+        &self,
+        time: Timestamp,
+        scratch: &Path,
+        progress: impl FnMut(u64),
+    ) -> Result<Fetched> {
+        let database = tempfile::tempfile_in(scratch)?;
+        let mut fetched = self.fetch_to(time, database, scratch, progress).await?;
+        fetched.database.rewind()?;
+        Ok(fetched)
+    }
+
+    /// The same, with the database's stream written to `database`.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub async fn fetch_to<W: Write>(
+        &self,
+        time: Timestamp,
+        mut database: W,
+        scratch: &Path,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Fetched<W>> {
+        let (chains, time) = (self.chains().await?, time.as_millisecond());
+        let (chain, last) = choose(&chains, time).map_err(other)?;
+        let (mut files, mut bytes, mut found) = (tempfile::tempfile_in(scratch)?, 0, None);
+        let read = |piece| async move {
+            Ok::<_, Error>((piece, self.read_piece(&chain.name, piece).await?))
+        };
+        let mut pieces = (stream::iter(chain.path_to(last)).map(read)).buffered(CONCURRENCY);
+        while let Some((piece, content)) = pieces.try_next().await? {
+            let corrupt = || Error::Corrupt(format!("log/{}/{piece}", chain.name));
+            let mut frames = capture::frames(&content).ok_or_else(corrupt)?;
+            if piece == last {
+                let (count, mark) = last_mark(&frames, time).ok_or_else(corrupt)?;
+                frames.truncate(count);
+                found = Some(mark);
+            }
+            for (kind, content) in frames {
+                match kind {
+                    DATABASE => database.write_all(content)?,
+                    FILES => files.write_all(content)?,
+                    MARK => {}
+                    _ => return Err(other("a newer agent wrote this backup")),
+                }
+                bytes += content.len() as u64;
+            }
+            progress(bytes);
+        }
+        let mark = found.ok_or_else(|| Error::Corrupt(last.to_string()))?;
+        files.rewind()?;
+        Ok(Fetched {
+            moment: Timestamp::from_millisecond(mark.began.unwrap_or(mark.time)).map_err(other)?,
+            database,
+            end: mark.database,
+            files: Some(files).filter(|_| mark.files.is_some()),
+            omitted: (mark.files.into_iter().flat_map(|files| files.omitted))
+                .chain(mark.omits_redis.then(|| crate::schedule::REDIS.to_owned()))
+                .collect(),
+        })
+    }
+}
+
+/// The last mark up to `time`, and the number of frames before it. `None` also if a later one is unreadable.
+fn last_mark(frames: &[(u8, &[u8])], time: i64) -> Option<(usize, Mark)> {
+    let marks = (frames.iter().enumerate().rev()).filter(|(_, (kind, _))| *kind == MARK);
+    for (count, (_, json)) in marks {
+        let mark: Mark = serde_json::from_slice(json).ok()?;
+        if mark.time <= time {
+            return Some((count, mark));
+        }
+    }
+    None
+}
+
+/// The piece with the last mark up to `time`, or why that time cannot be restored.
+fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
+    let spans = pieces::join(chains.iter().flat_map(Chain::marks));
+    let covers = |chain: &Chain| {
+        pieces::join(chain.marks())
+            .iter()
+            .any(|it| it.contains(time))
+    };
+    let near = chains.iter().filter_map(|chain| {
+        let (reach, piece) = chain.first_piece_at(time)?;
+        (time - reach <= MARK_DISTANCE_MAX).then_some((reach, chain, piece))
+    });
+    // After a clock was set back, two chains have that time. The later one may hold the mistake.
+    let near = Vec::from_iter(near);
+    let best = near.iter().find(|(_, chain, _)| covers(chain));
+    let best = best.or(near.iter().max_by_key(|(reach, ..)| *reach));
+    if let Some((_, chain, piece)) = best.filter(|_| spans.iter().any(|it| it.contains(time))) {
+        // The other cluster counts also if it has a gap at that time.
+        let mut others = chains
+            .iter()
+            .filter(|it| it.owner != chain.owner && !it.owner.is_empty());
+        let surrounds = |other: &Chain| {
+            let own = chains.iter().filter(|it| it.owner == other.owner);
+            other.marks().any(|span| span.from <= time)
+                && own.flat_map(Chain::marks).any(|span| span.until >= time)
+        };
+        return match others.any(surrounds) {
+            false => Ok((chain, *piece)),
+            true => Err(
+                "two clusters have stored that time there; each needs a directory of its own"
+                    .to_owned(),
+            ),
+        };
+    }
+    let lost = pieces::join(chains.iter().flat_map(|chain| chain.lost.iter().copied()));
+    let cause = match spans.first().zip(spans.last()) {
+        _ if lost.iter().any(|span| span.contains(time)) => {
+            "a piece of the log before that time is missing from the storage"
+        }
+        None => return Err("there is no continuous backup yet".to_owned()),
+        Some((first, last)) if time < first.from || time > last.until => {
+            "that time is outside the backup"
+        }
+        Some(_) => "the backup has a gap at that time",
+    };
+    let mut nearest = spans;
+    nearest.sort_by_key(|span| span.from.abs_diff(time).min(span.until.abs_diff(time)));
+    nearest.truncate(SPANS_LISTED);
+    let nearest = pieces::describe(&pieces::join(nearest)).into_iter();
+    let nearest = nearest.map(|span| format!("; {} to {} can be restored", span.from, span.until));
+    Err(cause.to_owned() + &String::from_iter(nearest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::pieces::tests::chain;
+    use super::*;
+
+    fn chosen(chains: &[Chain], second: i64) -> Result<(&str, u64), String> {
+        choose(chains, second * 1000).map(|(chain, piece)| (&*chain.name, piece.number))
+    }
+
+    #[test]
+    fn a_repeated_time_selects_its_first_occurrence() {
+        let (before, after) = ([(10_000, 12_800), (13_800, 15_800)], (11_500, 13_500));
+        let one = [chain("a", "x", &[before[0], before[1], after])];
+        assert_eq!(chosen(&one, 13), Ok(("a", 1)));
+        let two = [chain("a", "x", &before), chain("b", "x", &[after])];
+        assert_eq!(chosen(&two, 13), Ok(("a", 1)));
+    }
+
+    #[test]
+    fn the_times_after_a_jump_into_the_future_can_be_restored() {
+        let marks = [(10_000, 12_000), (900_000, 902_000), (20_000, 22_000)];
+        assert_eq!(chosen(&[chain("a", "x", &marks)], 21), Ok(("a", 3)));
+    }
+
+    #[test]
+    fn another_cluster_does_not_fill_a_gap() {
+        let own = chain("a", "x", &[(10_000, 20_000), (90_000, 99_000)]);
+        let chains = [own, chain("b", "y", &[(40_000, 50_000)])];
+        assert!(chosen(&chains, 45).unwrap_err().contains("two clusters"));
+        assert_eq!(chosen(&chains, 15), Ok(("a", 1)));
+    }
+}

@@ -1,0 +1,285 @@
+//! The process of a drill: restores the newest backup, and the continuous one, in the scratch directory.
+//!
+//! It only reads the storage. The agent watches the disk, and removes the directory.
+
+use std::error::Error;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufReader, Seek as _, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::counted;
+use basic_directories::{ArchiveCheck, ReplayedFiles, check_archive};
+use basic_primary::{Launcher, check_dump, check_sqlite};
+use basic_sync::backup::{Item, Scratch};
+use jiff::Timestamp;
+
+use super::{Outcome, Plan, PlannedDatabase};
+use crate::continuous::{Location, Storage};
+use crate::file::{Source, Survey, key};
+use crate::storage::Repository;
+
+/// The outcome must fit in one line of output, of 16 KiB.
+const LINES_MAX: usize = 16;
+const LINE_CHARS_MAX: usize = 200;
+const ERROR_CHARS_MAX: usize = 800;
+const NICENESS: i32 = 5;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+struct Worker {
+    plan: Plan,
+    launcher: Launcher,
+    /// A directory in the scratch directory that no other user can enter.
+    private: PathBuf,
+    checked: Vec<String>,
+    skipped_database: bool,
+}
+
+/// Carries out the plan in this process. `launcher` runs the scratch server.
+pub async fn work(plan: Plan, launcher: Launcher) -> Outcome {
+    // The live server goes first. A drill that cannot yield is still valid.
+    let _ = rustix::process::nice(NICENESS);
+    let mut worker = Worker {
+        private: plan.scratch.join("private"),
+        plan,
+        launcher,
+        checked: Vec::new(),
+        skipped_database: false,
+    };
+    let result = worker.run().await;
+    let mut outcome = Outcome::default();
+    let lines = worker.checked.iter().take(LINES_MAX);
+    outcome.checked = lines.map(|line| shorten(line, LINE_CHARS_MAX)).collect();
+    outcome.skipped_database = worker.skipped_database;
+    outcome.error = (result.err()).map(|error| shorten(&error.to_string(), ERROR_CHARS_MAX));
+    outcome
+}
+
+impl Worker {
+    async fn run(&mut self) -> Result {
+        self.scheduled().await?;
+        let Some(moment) = self.plan.moment else {
+            return Ok(());
+        };
+        let failed = |error| format!("the continuous backup up to {moment:.0}: {error}").into();
+        self.continuous(moment).await.map_err(failed)
+    }
+
+    async fn scheduled(&mut self) -> Result {
+        self.clear()?;
+        let ((location, config), download) = (self.plan.storage(), self.private.join("download"));
+        let (path, name) = match &location {
+            Location::Bucket(url) => {
+                let repository = Repository::open(&config, url)?;
+                let catalog = repository.catalog().await?;
+                // It may be the newest, and `restore` refuses to choose.
+                if let Some(error) = catalog.unreadable.first() {
+                    return Err(error.to_string().into());
+                }
+                let newest = catalog.files().into_iter().next();
+                let name = newest.ok_or("there is no backup")?.file.name;
+                (repository.download(&name, File::create_new(&download)?, |_, _| {})).await?;
+                (download.clone(), format!("{url}/backups/{name}"))
+            }
+            Location::Directory(directory) => {
+                let path = directory.join(&self.plan.name);
+                (path.clone(), path.display().to_string())
+            }
+        };
+        let key = config.key_file.as_deref().map(key::read).transpose()?;
+        let source = Source::open(&path, key.as_ref())?;
+        let (database, mut files) = (
+            self.private.join("database"),
+            tempfile::tempfile_in(&self.private)?,
+        );
+        let redis = self.private.join("redis.rdb");
+        let survey = self.unpack(
+            source,
+            [
+                &File::create_new(&database)?,
+                &files,
+                &File::create_new(&redis)?,
+            ],
+        )?;
+        if path == download {
+            fs::remove_file(download)?;
+        }
+        self.checked.push(format!("backup: {name}"));
+        let writes = survey.totals.writes;
+        (self.checked).push(format!("documents: {writes} writes loaded into a store"));
+        if survey.directories {
+            self.files(&mut files)?;
+        }
+        drop(files);
+        if survey.redis {
+            let checked = basic_primary::redis::check_snapshot(&redis).await?;
+            self.checked.push(format!("Redis: {checked}"));
+            fs::remove_file(redis)?;
+        }
+        self.database(survey.database.then_some(&database)).await?;
+        self.omitted(&survey.notes.omitted);
+        Ok(())
+    }
+
+    async fn continuous(&mut self, moment: Timestamp) -> Result {
+        self.clear()?;
+        let (location, config) = self.plan.storage();
+        let storage = Storage::open(&location, &config)?;
+        let fetched = storage.fetch(moment, &self.private, |_| {}).await?;
+        let settings = self.plan.database.as_ref().map(PlannedDatabase::settings);
+        let (stream, scratch) = (fetched.database, &self.plan.scratch);
+        let replayed = basic_primary::replay(settings, stream, &fetched.end, scratch).await?;
+        let moment = fetched.moment;
+        (self.checked).push(format!("continuous backup: replayed up to {moment:.0}"));
+        if let Some(stream) = fetched.files {
+            let (stream, mut unchecked) = (BufReader::new(stream), Vec::new());
+            for (name, path) in &replayed.sqlite_files {
+                unchecked.extend(check_file(name, path)?);
+            }
+            let mut found = ReplayedFiles::read(stream, [].into(), &self.private)?.check()?;
+            found.databases = replayed.sqlite_files.len() as u64;
+            self.note_files(&found, &unchecked);
+            self.clear()?;
+        }
+        self.database(replayed.database.as_deref()).await?;
+        self.omitted(&[fetched.omitted, replayed.omitted].concat());
+        Ok(())
+    }
+
+    /// Verifies every frame, loads the documents, and writes the other parts.
+    fn unpack(
+        &self,
+        mut source: Source,
+        [mut database, mut files, mut redis]: [&File; 3],
+    ) -> Result<Survey> {
+        let (mut survey, mut documents) = (Survey::default(), Scratch::new(&self.private)?);
+        while let Some(piece) = source.next_piece()? {
+            survey.note(&piece);
+            database.write_all(&piece.frame.attachment()?.unwrap_or_default())?;
+            files.write_all(&piece.frame.files()?.unwrap_or_default())?;
+            redis.write_all(&piece.frame.redis()?.unwrap_or_default())?;
+            if let Item::Writes(writes) = &piece.item {
+                documents.take_in(writes)?;
+            }
+        }
+        Ok(survey)
+    }
+
+    fn files(&mut self, archive: &mut File) -> Result {
+        archive.rewind()?;
+        let (copy, mut unchecked) = (self.private.join("file.sqlite"), Vec::new());
+        let found = check_archive(BufReader::new(archive), &copy, |name| {
+            check_file(name, &copy).map(|remarks| unchecked.extend(remarks))
+        })?;
+        self.note_files(&found, &unchecked);
+        Ok(())
+    }
+
+    fn note_files(&mut self, found: &ArchiveCheck, unchecked: &[String]) {
+        let mut parts = vec![format!("files: {} equal to their hashes", found.matching)];
+        if found.differing > 0 {
+            parts.push(format!("{} changed while they were read", found.differing));
+        }
+        if found.databases > 0 {
+            parts.push(format!(
+                "{} opened with SQLite and checked",
+                found.databases
+            ));
+        }
+        self.checked.push(parts.join(", "));
+        self.remarks("not checked", unchecked);
+    }
+
+    async fn database(&mut self, backup: Option<&Path>) -> Result {
+        let Some(database) = &self.plan.database else {
+            return Ok(());
+        };
+        let (settings, backup) = (database.settings(), backup.ok_or("it has no database")?);
+        let (is_sqlite, dump) = (settings.url.endpoint().is_none(), self.private.join("dump"));
+        if database.is_primary() {
+            fs::rename(backup, &dump)?;
+        } else {
+            let file = File::create_new(&dump)?;
+            basic_sql::extract_dump(BufReader::new(File::open(backup)?), &file)?;
+            let has_dump = file.metadata()?.len() > 0;
+            if !is_sqlite || !has_dump {
+                let cause = match has_dump {
+                    true => "the agent runs no server in this topology",
+                    false => "the backup has only the replicated rows",
+                };
+                (self.checked).push(format!("database: read, but NOT LOADED, because {cause}"));
+                self.skipped_database = true;
+                return Ok(());
+            }
+        }
+        let checked = match is_sqlite {
+            true => check_sqlite(&dump),
+            false => {
+                check_dump(
+                    &settings,
+                    File::open(dump)?,
+                    &self.plan.scratch,
+                    &self.launcher,
+                )
+                .await
+            }
+        };
+        let checked = checked.map_err(|it| format!("the database cannot be restored: {it}"))?;
+        let (engine, tables) = (checked.engine, counted(checked.tables, "table"));
+        self.checked
+            .push(match (is_sqlite, checked.omitted.is_empty()) {
+                (true, true) => format!("database: {engine}'s integrity check passed on {tables}"),
+                (true, false) => format!("database: opened with {engine}"),
+                (false, _) => {
+                    format!("database: loaded into a new {engine} server, and read {tables}")
+                }
+            });
+        let label = if is_sqlite {
+            "not checked"
+        } else {
+            "not restored"
+        };
+        self.remarks(label, &checked.omitted);
+        Ok(())
+    }
+
+    fn omitted(&mut self, omitted: &[String]) {
+        self.remarks("not in the backup", omitted);
+    }
+
+    fn remarks(&mut self, label: &str, remarks: &[String]) {
+        if !remarks.is_empty() {
+            (self.checked).push(format!("{label}: {}", remarks.join("; ")));
+        }
+    }
+
+    /// Frees the space of the last step.
+    fn clear(&self) -> io::Result<()> {
+        if self.private.exists() {
+            fs::remove_dir_all(&self.private)?;
+        }
+        DirBuilder::new().mode(0o700).create(&self.private)
+    }
+}
+
+/// Checks the copy of a SQLite file in the app's directories, and returns what it could not check.
+fn check_file(name: &str, copy: &Path) -> io::Result<Vec<String>> {
+    let about = |what| format!("the SQLite file {name}: {what}");
+    let checked = check_sqlite(copy).map_err(|error| io::Error::other(about(error.message)))?;
+    Ok(checked.omitted.into_iter().map(about).collect())
+}
+
+/// Also drops what follows the words with which MySQL quotes a row, because every reader sees the result.
+fn shorten(text: &str, chars_max: usize) -> String {
+    let quotes = [" near '", "Duplicate entry"].into_iter();
+    let end = quotes
+        .filter_map(|it| Some(text.find(it)? + it.len()))
+        .min();
+    let kept = text[..end.unwrap_or(text.len())].chars().take(chars_max);
+    let kept = String::from_iter(kept);
+    match kept.len() < text.len() {
+        true => kept + "…",
+        false => kept,
+    }
+}

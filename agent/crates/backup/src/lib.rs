@@ -1,0 +1,43 @@
+//! Backups and restores. This crate is internal to Basic Agent, and its paths may change in any release.
+//!
+//! In the agent:
+//!
+//! - [`storage`]: the objects in a bucket or a directory.
+//! - [`schedule`]: takes the scheduled backups.
+//! - [`continuous`]: ships the writer's log.
+//! - [`drill`]: restores the backups on trial.
+//! - [`safety`]: sums up how safe the data is.
+//!
+//! In a command's process:
+//!
+//! - `file`: reads and writes backup files.
+//! - `restore`: brings their data back.
+//!
+//! Each store writes its own part of a backup: see `basic_sync::backup`, and the dumps and archives of `basic_sql`,
+//! `basic_primary` and `basic_directories`.
+
+mod console;
+pub mod continuous;
+pub mod drill;
+mod error;
+#[doc(hidden)]
+pub mod file;
+#[doc(hidden)]
+pub mod restore;
+pub mod safety;
+pub mod schedule;
+pub mod storage;
+
+use std::time::Duration;
+
+#[doc(hidden)]
+pub use console::Console;
+#[doc(hidden)]
+pub use error::{Error, unusable};
+pub use file::ArchiveError;
+
+/// How long an agent may take to read or replace the whole database.
+#[doc(hidden)]
+pub const DATABASE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// How long another agent may take to report its state.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);

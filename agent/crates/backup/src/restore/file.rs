@@ -1,0 +1,224 @@
+//! Restores a backup file into a running cluster.
+//!
+//! By default the agent merges the backup as if a peer had sent it: lost data returns with its original versions,
+//! and newer writes and deletions are kept. With `--as-new`, the backup overwrites the current data
+//! ([`super::rollback`]). `--all` merges too, but only into a new cluster, and with the whole database.
+//!
+//! Every mode verifies the whole file before sending anything. The database goes first, because it is the part that
+//! the agent may refuse.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use basic_agent_api_types::{Attribution, BACKUP_TYPE};
+use basic_agent_client::{Client, ClientError, Response, Target};
+use basic_sync::backup::Sealer;
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::attachments::{Attachments, Report};
+use super::preflight::Receiver;
+use super::rollback::{self, Done};
+use crate::file::{ArchiveError, Located, Survey};
+use crate::{Console, Error};
+
+/// The timeout for sending one frame, and for the response after the last.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reserved collections that no restore brings back.
+const NEVER_RESTORED: [(&str, &str); 6] = [
+    ("agent.state.tokens", "access tokens; create new ones"),
+    ("agent.state.links", "links to other clusters"),
+    ("agent.state.splits", "traffic splits"),
+    ("agent.state.silences", "alert silences"),
+    (
+        "agent.state.acme",
+        "certificates; a new cluster orders its own",
+    ),
+    (
+        "agent.members",
+        "registered servers and operator actions on nodes",
+    ),
+];
+/// Those that only a merge brings back.
+const ONLY_MERGED: [(&str, &str); 2] = [
+    (
+        "agent.proxy",
+        "load-balancing overrides; --merge restores missing ones",
+    ),
+    (
+        "agent.tenants",
+        "tenants' limits; --merge restores missing ones",
+    ),
+];
+
+/// A backup file, the agent that receives it, and the flags of `restore`.
+pub struct FileRestore<'a> {
+    pub file: &'a Located,
+    pub all: bool,
+    pub force: bool,
+    pub as_new: bool,
+    pub delete_newer: bool,
+    pub words: &'a Attribution,
+    pub client: &'a Client,
+}
+
+/// What the backup held, and what the restore did with it.
+pub struct Outcome {
+    pub survey: Survey,
+    pub report: Report,
+    pub documents: Documents,
+}
+
+/// What the restore did to the documents.
+pub enum Documents {
+    /// The agent has merged them, and this is its response.
+    Merged(Response),
+    RolledBack(Done),
+}
+
+impl FileRestore<'_> {
+    pub async fn run(&self, output: &mut dyn Console) -> Result<Outcome, Error> {
+        let (survey, unpacked) = if self.as_new {
+            let (survey, unpacked) = rollback::unpack(self.file.open()?, output)?;
+            (survey, Some(unpacked))
+        } else {
+            (self.file.verify(output)?, None)
+        };
+        let attachments = Attachments {
+            file: &self.file.path,
+            key: self.file.key.as_ref(),
+            words: self.words,
+            client: self.client,
+        };
+        let mut report = Report::default();
+        if self.all || survey.database || survey.directories || survey.redis {
+            report = self.restore_app(&survey, &attachments, output).await?;
+        }
+        let skipped = NEVER_RESTORED.iter().filter(|_| self.all || self.as_new);
+        let skipped = skipped.chain(ONLY_MERGED.iter().filter(|_| self.as_new));
+        let skipped = skipped.filter(|(name, _)| survey.collections.contains_key(*name));
+        (report.omitted).extend(skipped.map(|(_, what)| (*what).to_owned()));
+        survey.print_omitted(output);
+        let documents = if let Some(unpacked) = unpacked {
+            let done = rollback::execute(
+                &unpacked,
+                &survey.manifest,
+                self.delete_newer,
+                self.words,
+                self.client,
+                output,
+            );
+            Documents::RolledBack(done.await?)
+        } else {
+            let sent = self.send(output).await;
+            output.end_progress();
+            Documents::Merged(sent?)
+        };
+        Ok(Outcome {
+            survey,
+            report,
+            documents,
+        })
+    }
+
+    /// Checks the cluster, and restores the database, Redis and the files.
+    async fn restore_app(
+        &self,
+        survey: &Survey,
+        attachments: &Attachments<'_>,
+        output: &mut dyn Console,
+    ) -> Result<Report, Error> {
+        let (receiver, mut report) = (Receiver::read(attachments.client).await?, Report::default());
+        if !self.force {
+            receiver.check_directories(survey)?;
+        }
+        if self.all && !self.force {
+            receiver.check_new(survey, attachments.client).await?;
+        }
+        if receiver.lacks_secret(survey) {
+            let what = "the content of secret files, which needs the old cluster's secret";
+            report.omitted.push(what.to_owned());
+        }
+        let overwrites = self.all || self.as_new;
+        let deletes = self.delete_newer || (self.all && self.force);
+        if survey.database && overwrites {
+            report.note_database(attachments.database(self.all, deletes).await?, output);
+        } else if survey.database {
+            // A merge fills an empty database, and does not fail for any other.
+            let restored = match &receiver.status.database {
+                Some(database) if database.tables == 0 => {
+                    let restored = attachments.database(true, false).await;
+                    report.has_failed = restored.as_ref().is_err_and(|it| !is_refusal(it));
+                    restored.map_err(|error| error.to_string())
+                }
+                Some(_) => Err("its rows are not merged; --as-new restores them".to_owned()),
+                None => Err("this node has none".to_owned()),
+            };
+            match restored {
+                Ok(restored) => report.note_database(restored, output),
+                Err(cause) => report.omitted.push(format!("the database: {cause}")),
+            }
+        }
+        if survey.redis && !overwrites {
+            let what = "the data in Redis, which is not merged; --as-new restores it";
+            report.omitted.push(what.to_owned());
+        } else if survey.redis && !Receiver::has_redis(attachments.client).await? {
+            (report.omitted).push("the data in Redis: this node has no [redis]".to_owned());
+        } else if survey.redis {
+            report.note_redis(attachments.redis(self.all, deletes).await?, output);
+        }
+        if survey.directories && receiver.directories.is_empty() {
+            (report.omitted).push("the files: this node has no directories".to_owned());
+        } else if survey.directories {
+            report.note_files(attachments.files(overwrites).await?, output);
+            if self.delete_newer {
+                output.remark("--delete-newer does not delete files in directories");
+            }
+        }
+        Ok(report)
+    }
+
+    /// Decrypts the file and uploads it.
+    async fn send(&self, output: &mut dyn Console) -> Result<Response, Error> {
+        let mut source = self.file.open()?;
+        let mut sealer = Sealer::plain();
+        let (bytes, taken) = mpsc::channel(2);
+        let client = self.client;
+        let target = Target::new("/v1/restore")
+            .optional("by", self.words.by.as_deref())
+            .optional("why", self.words.why.as_deref());
+        let mut response = pin!(client.upload(target, BACKUP_TYPE, taken));
+        let mut next = Some(Bytes::copy_from_slice(&sealer.header()));
+        while let Some(piece) = next {
+            tokio::select! {
+                // The agent responded early, so stop sending.
+                response = &mut response => return Ok(response?),
+                sent = timeout(IDLE_TIMEOUT, bytes.send(piece)) => match sent {
+                    Ok(Ok(())) => {}
+                    // The connection has closed; the response explains why.
+                    Ok(Err(_)) => break,
+                    Err(_) => return Err(client.gave_up(IDLE_TIMEOUT).into()),
+                },
+            }
+            output.progress("sent", source.position(), Some(source.length()));
+            next = match source.next_piece()? {
+                Some(piece) => {
+                    let frame = sealer.frame(piece.frame.kind, piece.frame.packed());
+                    Some(frame.map_err(ArchiveError::Stream)?)
+                }
+                None => None,
+            };
+        }
+        drop(bytes);
+        let waited = timeout(IDLE_TIMEOUT, response).await;
+        let silent = |_| Err::<Response, ClientError>(client.gave_up(IDLE_TIMEOUT));
+        Ok(waited.unwrap_or_else(silent)?)
+    }
+}
+
+/// Whether the agent has left the database alone on purpose, as it does if that has rows.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error, Error::Client(ClientError::Refused { refusal }) if refusal.code() == "invalid")
+}

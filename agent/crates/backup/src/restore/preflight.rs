@@ -1,0 +1,108 @@
+//! Checks that a cluster can take a backup, before a restore changes anything.
+
+use basic_agent_api_types::data::Collections;
+use basic_agent_api_types::safety::Safety;
+use basic_agent_api_types::status::Status;
+use basic_agent_client::{Client, ClientError, Target};
+use basic_directories::{DirectoryReport, DirectoryStatus};
+
+use crate::Error;
+use crate::file::Survey;
+
+/// Why the cluster cannot take the backup as it is.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}; nothing was changed\n  next: {next}")]
+pub(super) struct Unfit {
+    cause: String,
+    next: &'static str,
+}
+
+impl From<Unfit> for Error {
+    fn from(unfit: Unfit) -> Self {
+        Self::Failed(Box::new(unfit))
+    }
+}
+
+/// The state of the node that receives a restore.
+pub struct Receiver {
+    pub(super) status: Status,
+    pub(super) directories: Vec<DirectoryStatus>,
+}
+
+impl Receiver {
+    pub(super) async fn read(client: &Client) -> Result<Self, Error> {
+        let status: Status = client.get(Target::new("/v1/status")).await?.json()?;
+        let report = match client.get(Target::new("/v1/directories")).await {
+            // It has no directories, or is older than they are.
+            Err(ClientError::Refused { refusal })
+                if matches!(refusal.status().as_u16(), 404 | 409) =>
+            {
+                DirectoryReport::default()
+            }
+            response => response?.json()?,
+        };
+        let own = (report.nodes.into_iter()).find(|node| node.node == status.own_id);
+        let directories = own.map(|own| own.directories).unwrap_or_default();
+        Ok(Self {
+            status,
+            directories,
+        })
+    }
+
+    pub(super) async fn has_redis(client: &Client) -> Result<bool, Error> {
+        match client.get(Target::new("/v1/safety")).await {
+            // It is older than that route.
+            Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Ok(false),
+            response => Ok(response?.json::<Safety>()?.redis.is_some()),
+        }
+    }
+
+    /// Fails if the backup has a directory that this node lacks.
+    pub(super) fn check_directories(&self, survey: &Survey) -> Result<(), Unfit> {
+        self.require_directories(survey.notes.directories.iter())
+    }
+
+    pub(super) fn require_directories<'a>(
+        &self,
+        mut names: impl Iterator<Item = &'a String>,
+    ) -> Result<(), Unfit> {
+        let is_missing = |name: &&String| self.directories.iter().all(|own| own.name != **name);
+        match names.find(is_missing) {
+            Some(name) => Err(Unfit {
+                cause: format!("the backup has the directory {name:?}, and this node does not"),
+                next: "add it to [app] directories, or skip it with --force; with --all, that also replaces any data that the cluster has",
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the backup has secret files that none of this cluster's keys decrypts.
+    pub(super) fn lacks_secret(&self, survey: &Survey) -> bool {
+        let keys = &self.status.keys;
+        !survey.keys.is_empty() && !keys.iter().any(|key| survey.keys.contains(key))
+    }
+
+    /// Fails unless this is a new cluster with the old one's secret. The agent checks the database.
+    pub(super) async fn check_new(&self, survey: &Survey, client: &Client) -> Result<(), Error> {
+        let collections: Collections = client.get(Target::new("/v1/data")).await?.json()?;
+        let mut documents = collections.items.iter().filter(|it| it.documents);
+        let has_data = |what| Unfit {
+            cause: format!("the cluster already has data, in the {what}"),
+            next: "--force overwrites its database and files after saving them, and --merge restores only what is missing",
+        };
+        if let Some(collection) = documents.find(|it| !it.name.starts_with("agent.")) {
+            Err(has_data(format!("collection {:?}", collection.name)).into())
+        } else if let Some(directory) = self.directories.iter().find(|it| it.files > 0) {
+            Err(has_data(format!("directory {:?}", directory.name)).into())
+        } else if self.lacks_secret(survey) {
+            Err(Error::from(Unfit {
+                cause:
+                    "the backup has secret files, and this cluster's secret does not decrypt them"
+                        .to_owned(),
+                next: "start the node with an empty data directory and the old cluster's secret, or go on without those files with --force, which also replaces any rows that the cluster has",
+            }))
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! `init --recover`: chooses the backup, and reads its settings and documents. Changes nothing on this host.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use basic_agent_api_types::Attribution;
+use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
+use basic_agent_wiring::choices::Choices;
+use basic_membership::replace::replace;
+use basic_sync::backup::{Frame, Sealer};
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use tempfile::TempDir;
+use toml_edit::{DocumentMut, value};
+
+use super::attachments::{Report, Uploads};
+use super::rebuild::client_at;
+use super::recovery_key::RecoveryKey;
+use crate::continuous::{Location, Storage};
+use crate::file::{ArchiveError, Source, Survey, key, newest, split_name, url};
+use crate::storage::Repository;
+use crate::{Console, Error, unusable};
+
+/// A cluster whose log is this recent may still run.
+const RECENT: SignedDuration = SignedDuration::from_secs(60);
+/// A running cluster stores its log twice in this time.
+const SILENCE: Duration = Duration::from_secs(7);
+
+/// The backup that a new cluster starts from.
+pub struct Recovery {
+    /// Its node's settings, with the access to the storage that has worked here.
+    pub choices: Choices,
+    /// As `restore` takes it.
+    pub backup: PathBuf,
+    pub location: Location,
+    /// The time to restore from the continuous backup, instead of the backup's database and files.
+    pub moment: Option<Timestamp>,
+    pub(super) offsite: OffsiteConfig,
+    /// Private. It has the key, the credentials, and the backup's documents and Redis.
+    pub(super) scratch: TempDir,
+}
+
+impl Recovery {
+    /// Chooses the newest backup in `place`, or the one that it names. Flags for `[backup]` override the recovery key.
+    pub async fn open(
+        place: &Path,
+        key: &Path,
+        at: Option<Timestamp>,
+        flags: &[FlagValue],
+        output: &mut dyn Console,
+    ) -> Result<Self, Error> {
+        let scratch = tempfile::tempdir().map_err(unusable)?;
+        let offsite = access(RecoveryKey::read(key)?, flags, scratch.path())?;
+        let (location, named) = locate(place)?;
+        let mut recovery = Recovery {
+            choices: Choices::default(),
+            backup: place.to_owned(),
+            location,
+            moment: at,
+            offsite,
+            scratch,
+        };
+        let mut survey = recovery.read_documents(named.clone()).await?;
+        recovery.take_settings(&survey)?;
+        match (at, named) {
+            (Some(time), _) => recovery.require_restorable(time).await?,
+            (None, Some(_)) => {}
+            (None, None) => {
+                let is_newer = |time: &Timestamp| Some(*time) >= time_of(&recovery.backup);
+                recovery.moment = recovery.newest_moment().await?.filter(is_newer);
+            }
+        }
+        if recovery.moment.is_some() {
+            // The replay reports the other databases that it does not bring back.
+            (survey.notes.omitted).retain(|it| !it.ends_with(" on the same server"));
+        }
+        survey.print_omitted(output);
+        Ok(recovery)
+    }
+
+    /// The arguments of each `restore` that brings the data back. A shared database may have outlived the hosts.
+    pub fn restores(&self, is_shared: bool, is_rebuilt: bool) -> Vec<Vec<OsString>> {
+        let with_key = |words: &[&str], place: OsString| {
+            let key = ["--key-file".into(), self.key_file().into(), place];
+            Vec::from_iter(words.iter().map(OsString::from).chain(key))
+        };
+        let backup = self.backup.clone().into();
+        match self.moment {
+            _ if is_rebuilt => vec![vec![self.documents().into()]],
+            Some(time) => vec![
+                with_key(
+                    &["--yes", "--at", &time.to_string()],
+                    self.location.to_string().into(),
+                ),
+                vec![self.documents().into()],
+            ],
+            None if is_shared => vec![with_key(&[], backup)],
+            None => vec![with_key(&["--all", "--force"], backup)],
+        }
+    }
+
+    /// Restores the backup's snapshot of Redis, unless one of [`Recovery::restores`] has.
+    pub async fn restore_redis(
+        &self,
+        api: SocketAddr,
+        is_shared: bool,
+        output: &mut dyn Console,
+    ) -> Result<(), Error> {
+        let snapshot = File::open(self.snapshot()).map_err(unusable)?;
+        if self.moment.is_none() && !is_shared || snapshot.metadata().map_err(unusable)?.len() == 0
+        {
+            return Ok(());
+        }
+        let uploads = Uploads {
+            words: &Attribution::default(),
+            client: &client_at(api),
+        };
+        Report::default().note_redis(uploads.redis(snapshot).await?, output);
+        if self.moment.is_some() {
+            output.remark(&format!(
+                "Redis is as of the scheduled backup {}, because the continuous backup does not have it",
+                self.backup.display()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails if a cluster still stores its log there.
+    pub async fn require_silence(&self) -> Result<(), Error> {
+        let before = self.newest_moment().await?;
+        if before.is_some_and(|time| Timestamp::now().duration_since(time) < RECENT) {
+            tokio::time::sleep(SILENCE).await;
+            if self.newest_moment().await? != before {
+                return Err(unusable(format!(
+                    "a cluster still stores its backups in {}. Stop it, or give the new one another place with --set backup.url or backup.dir",
+                    self.location
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the new cluster store its backups where the lost one did.
+    pub async fn release(&self) -> Result<(), Error> {
+        if let Location::Bucket(url) = &self.location {
+            let repository = Repository::open(&self.offsite, url).map_err(unusable)?;
+            repository.release().await.map_err(unusable)?;
+        }
+        Ok(())
+    }
+
+    fn key_file(&self) -> PathBuf {
+        self.offsite.key_file.clone().unwrap_or_default()
+    }
+
+    fn documents(&self) -> PathBuf {
+        self.scratch.path().join("documents.backup")
+    }
+
+    /// Empty if the backup has no Redis.
+    fn snapshot(&self) -> PathBuf {
+        self.scratch.path().join("redis.rdb")
+    }
+
+    /// Chooses the backup, and copies its documents and its snapshot of Redis.
+    async fn read_documents(&mut self, named: Option<String>) -> Result<Survey, Error> {
+        let mut file = self.scratch.path().join("download");
+        match &self.location {
+            Location::Bucket(url) => {
+                let repository = Repository::open(&self.offsite, url).map_err(unusable)?;
+                let name = match named {
+                    Some(name) => name,
+                    None => newest(&repository, url).await?,
+                };
+                let download = File::create(&file).map_err(unusable)?;
+                (repository.download_documents(&name, download).await).map_err(unusable)?;
+                self.backup = format!("{url}/backups/{name}").into();
+            }
+            _ if named.is_some() => file.clone_from(&self.backup),
+            _ => {
+                self.backup = newest_file(&self.backup)?;
+                file.clone_from(&self.backup);
+            }
+        }
+        let (path, mut sealer) = (self.documents(), Sealer::plain());
+        let unwritable = |source| ArchiveError::Unwritable {
+            path: path.clone(),
+            source,
+        };
+        let mut copy = File::create(&path).map_err(unwritable)?;
+        copy.write_all(&sealer.header()).map_err(unwritable)?;
+        let mut snapshot = File::create(self.snapshot()).map_err(unwritable)?;
+        let source = Source::open(&file, Some(&key::read(&self.key_file())?))?;
+        Ok(source.survey(true, |piece, _| {
+            // `open` prints the notes that apply.
+            let is_notes = matches!(piece.frame.notes(), Ok(Some(_)));
+            if is_notes || Frame::is_app_data(piece.frame.packed()) {
+                return Ok(());
+            } else if let Some(chunk) = piece.frame.redis().map_err(ArchiveError::Stream)? {
+                return snapshot.write_all(&chunk).map_err(unwritable);
+            }
+            let frame = sealer.frame(piece.frame.kind, piece.frame.packed());
+            (copy.write_all(&frame.map_err(ArchiveError::Stream)?)).map_err(unwritable)
+        })?)
+    }
+
+    fn take_settings(&mut self, survey: &Survey) -> Result<(), Error> {
+        let lacking = || {
+            unusable(format!(
+                "{} has no settings: it was taken by hand or by an earlier release, or could not read them. Name another backup, or set the node up with `init` and run `restore --all`",
+                self.backup.display()
+            ))
+        };
+        let json = survey.notes.settings.as_ref().ok_or_else(lacking)?;
+        let mut choices: Choices = serde_json::from_str(json).map_err(|_| lacking())?;
+        let mut settings: DocumentMut = choices.settings.parse().map_err(|_| lacking())?;
+        let (access, backup) = (RecoveryKey::of(&self.offsite)?, &mut settings["backup"]);
+        if let (Location::Bucket(url), Some(backup)) = (&self.location, backup.as_table_mut()) {
+            backup.remove("endpoint");
+            backup.extend(access.endpoint.map(|it| ("endpoint", value(it))));
+            backup["url"] = value(url.to_string());
+            backup["region"] = value(&self.offsite.region);
+            let path = backup.get("credentials_file").and_then(|it| it.as_str());
+            (choices.files).extend(path.map(str::to_owned).zip(access.credentials));
+        }
+        choices.settings = settings.to_string();
+        self.choices = choices;
+        Ok(())
+    }
+
+    /// The first and the last second of each span of the continuous backup, oldest first.
+    async fn spans(&self) -> Result<Vec<(Timestamp, Timestamp)>, Error> {
+        let storage = Storage::open(&self.location, &self.offsite).map_err(unusable)?;
+        let spans = storage.restorable().await.map_err(unusable)?.into_iter();
+        let spans = spans.map(|span| Ok((span.from.parse()?, span.until.parse()?)));
+        spans.collect::<Result<_, jiff::Error>>().map_err(unusable)
+    }
+
+    async fn newest_moment(&self) -> Result<Option<Timestamp>, Error> {
+        Ok(self.spans().await?.last().map(|(_, until)| *until))
+    }
+
+    async fn require_restorable(&self, time: Timestamp) -> Result<(), Error> {
+        let spans = self.spans().await?;
+        if (spans.iter()).any(|(from, until)| (*from..=*until).contains(&time)) {
+            return Ok(());
+        }
+        let known = spans.first().zip(spans.last());
+        Err(unusable(match known {
+            None => "there is no continuous backup; leave out --at".to_owned(),
+            Some(((from, _), (_, until))) => format!(
+                "{time} is outside the continuous backup, or in a gap; it spans {from} to {until}"
+            ),
+        }))
+    }
+}
+
+/// Settings that reach the storage, with their files in `scratch`.
+fn access(key: RecoveryKey, flags: &[FlagValue], scratch: &Path) -> Result<OffsiteConfig, Error> {
+    let file = |name: &str, content: Option<String>| {
+        let path = scratch.join(name);
+        let written = content.map(|content| replace(&path, content.as_bytes()));
+        io::Result::Ok(written.transpose()?.map(|()| path.display().to_string()))
+    };
+    let settings = [
+        ("key_file", file("key", Some(key.key)).map_err(unusable)?),
+        (
+            "credentials_file",
+            file("credentials", key.credentials).map_err(unusable)?,
+        ),
+        ("endpoint", key.endpoint),
+        ("region", key.region),
+    ];
+    let names = settings.each_ref().map(|it| format!("backup.{}=", it.0));
+    let is_access =
+        |it: &&FlagValue| it.flag == SET && names.iter().any(|name| it.value.starts_with(name));
+    let own = (settings.into_iter()).filter_map(|(name, value)| {
+        Some(FlagValue {
+            flag: SET.to_owned(),
+            value: format!("backup.{name}={}", value?),
+        })
+    });
+    let sources = Sources {
+        flags: own.chain(flags.iter().filter(is_access).cloned()).collect(),
+        ..Sources::default()
+    };
+    Ok(sources.offsite()?)
+}
+
+/// Where the backups are, and the name of one if `place` has it.
+fn locate(place: &Path) -> Result<(Location, Option<String>), Error> {
+    if let Some(text) = place.to_str().filter(|text| text.starts_with("s3://")) {
+        let (prefix, name) = split_name(text);
+        let url = url(prefix).map_err(unusable)?;
+        return Ok((Location::Bucket(url), name.map(str::to_owned)));
+    }
+    let mut path = (place.canonicalize())
+        .map_err(|error| unusable(format!("cannot read {}: {error}", place.display())))?;
+    let name = path.file_name().filter(|_| !path.is_dir());
+    let name = name.map(|name| name.display().to_string());
+    if name.is_some() {
+        path.pop();
+    }
+    Ok((Location::Directory(path), name))
+}
+
+fn newest_file(directory: &Path) -> Result<PathBuf, Error> {
+    let unreadable = |error| unusable(format!("cannot read {}: {error}", directory.display()));
+    let paths = fs::read_dir(directory).and_then(|entries| {
+        (entries.map(|entry| Ok(entry?.path()))).collect::<io::Result<Vec<_>>>()
+    });
+    let timed =
+        (paths.map_err(unreadable)?.into_iter()).filter_map(|path| Some((time_of(&path)?, path)));
+    let none = || unusable(format!("there is no backup in {}", directory.display()));
+    timed.max().map(|(_, path)| path).ok_or_else(none)
+}
+
+/// When a scheduled backup began, by its name.
+fn time_of(backup: &Path) -> Option<Timestamp> {
+    let name = backup.to_str()?.trim_end_matches(".backup");
+    let time = DateTime::strptime("%Y%m%dT%H%M%SZ", name.rsplit('-').next()?).ok()?;
+    TimeZone::UTC.to_timestamp(time).ok()
+}

@@ -1,0 +1,234 @@
+//! Whether the data is safe: how many hosts may fail, the cluster's newest backup, and the last change of writer.
+//!
+//! Backups and changes of writer are records of the replicated store, so every node knows them without asking.
+
+mod redundancy;
+mod schedules;
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::safety::{BackupState, Safety};
+use basic_agent_config::WITNESS_LABEL;
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::records::{RecordError, Records, Table};
+use basic_agent_wiring::writer::Writer;
+use basic_membership::{AnnouncedState, Cluster, Member, MemberState};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::drill::Drills;
+use crate::schedule::Backups;
+use redundancy::Live;
+use schedules::Schedule;
+
+/// By node.
+const SCHEDULES: Table = Table::new("agent.state.backup-schedules");
+/// Its only key is [`LAST`].
+const TAKEOVERS: Table = Table::new("agent.state.takeovers");
+const LAST: &str = "last";
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Publishes this node's part, and reports on the whole cluster.
+#[derive(Debug)]
+pub struct SafetyMonitor {
+    cluster: Cluster,
+    records: Records,
+    writer: Writer,
+    backups: Option<Arc<Backups>>,
+    drills: OnceLock<Arc<Drills>>,
+    schedules: watch::Sender<Vec<(String, Schedule)>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Takeover {
+    node: String,
+    at: Timestamp,
+}
+
+impl SafetyMonitor {
+    /// `backups` is this node's schedule, if it has one.
+    pub fn new(
+        cluster: Cluster,
+        records: Records,
+        writer: Writer,
+        backups: Option<Arc<Backups>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster,
+            records,
+            writer,
+            backups,
+            drills: OnceLock::new(),
+            schedules: watch::Sender::default(),
+        })
+    }
+
+    /// Adds the backup drills to the reports.
+    pub fn report_on(&self, drills: Arc<Drills>) {
+        self.drills.get_or_init(|| drills);
+    }
+
+    /// The state now.
+    pub fn report(&self) -> Safety {
+        let (status, live, mut safety) =
+            (self.writer.status().status, self.live(), Safety::default());
+        safety.outage = redundancy::outage(&status, &live);
+        (safety.redundancy, safety.hosts_may_fail) = redundancy::judge(&status, &live);
+        if let Some(redis) = self.writer.redis().status() {
+            redundancy::include_redis(&mut safety, redis, &live);
+        }
+        safety.backups = self.judge().0;
+        let schedules = self.schedules.borrow().clone();
+        let taken = schedules
+            .iter()
+            .filter_map(|(_, it)| Some((it.newest?, it)));
+        if let Some((taken, schedule)) = taken.max_by_key(|(taken, _)| *taken) {
+            safety.backup_taken = Some(format!("{taken:.0}"));
+            (safety.backup_is_offsite, safety.backup_omits) = (schedule.is_offsite, schedule.omits);
+        }
+        let is_continuous = schedules.iter().any(|(_, it)| it.is_continuous);
+        let newest = crate::continuous::newest_moment(&self.records).filter(|_| is_continuous);
+        safety.restorable_until = newest.map(|time| format!("{time:.0}"));
+        let takeover = self.records.get::<Takeover>(TAKEOVERS, LAST).ok().flatten();
+        let takeover = takeover.filter(|it| status.report.writer.as_ref() == Some(&it.node));
+        safety.writer_changed = takeover.map(|it| format!("{:.0}", it.at));
+        if let Some(drills) = self.drills.get() {
+            (safety.drill, safety.drill_is_overdue) = drills.report();
+        }
+        safety
+    }
+
+    /// Keeps the records current for as long as the agent runs.
+    pub async fn run(self: Arc<Self>) {
+        let (mut changes, mut is_stale, mut follows_another) =
+            (self.records.changes(SCHEDULES), true, false);
+        loop {
+            if is_stale && let Ok(schedules) = self.records.all(SCHEDULES) {
+                self.schedules.send_replace(schedules);
+                is_stale = false;
+            }
+            if self.cluster.metadata().announced == AnnouncedState::Active
+                && let Err(error) = self.publish_schedule().await
+            {
+                debug!(%error, "the backup schedule cannot be published");
+            }
+            let (status, node) = (self.writer.status(), self.node());
+            if status.is_writer && follows_another {
+                let takeover = Takeover {
+                    node,
+                    at: Timestamp::now(),
+                };
+                follows_another = self.records.put(TAKEOVERS, LAST, &takeover).await.is_err();
+            } else {
+                follows_another |= status
+                    .status
+                    .report
+                    .writer
+                    .is_some_and(|writer| writer != node);
+            }
+            is_stale |= timeout(INTERVAL, changes.changed()).await.is_ok();
+        }
+    }
+
+    async fn publish_schedule(&self) -> Result<(), RecordError> {
+        let (node, schedules) = (self.node(), self.schedules.borrow().clone());
+        let published = schedules
+            .iter()
+            .find(|(of, _)| *of == node)
+            .map(|(_, it)| it);
+        let Some(backups) = &self.backups else {
+            return match published {
+                Some(_) => self.records.delete(SCHEDULES, &node).await.map(drop),
+                None => Ok(()),
+            };
+        };
+        let (is_listed, report) = (backups.is_listed(), backups.report());
+        let omitted = report.files.first().and_then(|kept| kept.omitted.as_ref());
+        let mut schedule = Schedule {
+            since: Timestamp::now(),
+            interval_ms: report.interval_ms,
+            is_offsite: backups.is_offsite(),
+            is_continuous: report.restorable.is_some(),
+            is_failing: report.error.is_some(),
+            newest: report
+                .last_success
+                .as_ref()
+                .and_then(|taken| taken.parse().ok()),
+            omits: omitted.is_some_and(|omitted| !omitted.is_empty()),
+        };
+        if let Some(published) = published.filter(|it| it.is_offsite == schedule.is_offsite) {
+            if published.interval_ms == schedule.interval_ms {
+                schedule.since = published.since;
+            }
+            if !is_listed {
+                (schedule.newest, schedule.omits) = (published.newest, published.omits);
+            }
+        }
+        if published != Some(&schedule) {
+            self.records.put(SCHEDULES, &node, &schedule).await?;
+        }
+        for (other, theirs) in &schedules {
+            if theirs.newest <= schedule.newest
+                && self.state_of(other) == Some(MemberState::Removed)
+            {
+                self.records.delete(SCHEDULES, other).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&self) -> (BackupState, Option<Finding>) {
+        let is_member = |node: &str| {
+            self.state_of(node)
+                .is_some_and(|state| state != MemberState::Removed)
+        };
+        schedules::judge(&self.schedules.borrow(), is_member, Timestamp::now())
+    }
+
+    fn state_of(&self, node: &str) -> Option<MemberState> {
+        let members = self.cluster.members();
+        let member = members.iter().find(|member| member.id.as_str() == node);
+        member.map(|member| member.state)
+    }
+
+    fn node(&self) -> String {
+        self.cluster.identity().id.to_string()
+    }
+
+    fn live(&self) -> Live {
+        use MemberState::{CatchingUp, Joining, Left, Removed, Suspect};
+        let members = self.cluster.members();
+        let is_live = |member: &&Member| {
+            member.is_self || (member.live && !matches!(member.state, Suspect | Left | Removed))
+        };
+        let is_replica = |member: &&Member| {
+            !matches!(member.state, Joining | CatchingUp)
+                && !member.metadata.labels.contains_key(WITNESS_LABEL)
+        };
+        Live {
+            own: self.node(),
+            nodes: members
+                .iter()
+                .filter(is_live)
+                .map(|member| member.id.to_string())
+                .collect(),
+            replicas: members.iter().filter(is_live).filter(is_replica).count(),
+        }
+    }
+}
+
+impl Monitored for SafetyMonitor {
+    fn findings(&self) -> Vec<Finding> {
+        self.judge().1.into_iter().collect()
+    }
+
+    fn metrics(&self, _: &mut Encoder<'_>) -> fmt::Result {
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! Collects the scheduled backups of all nodes, because each keeps its own.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use basic_agent_api_types::autopilot::{BackupReport, ClusterBackupList, NodeBackups};
+use basic_agent_api_types::series::UnreachableNode;
+use basic_agent_control::rpc::Rpc;
+
+use crate::CALL_TIMEOUT;
+use crate::schedule::Backups;
+
+const METHOD: &str = "backups.report";
+
+/// The scheduled backups of all nodes.
+#[derive(Clone, Debug)]
+pub struct ClusterBackups {
+    rpc: Rpc,
+}
+
+impl ClusterBackups {
+    /// Serves this node's report, or the fact that it has no schedule.
+    pub fn new(own: Option<Arc<Backups>>, rpc: Rpc) -> Self {
+        rpc.handle(METHOD, move |()| {
+            ready(Ok(own.as_deref().map(Backups::report)))
+        });
+        Self { rpc }
+    }
+
+    /// Asks every node.
+    pub async fn list(&self) -> ClusterBackupList {
+        let results = self
+            .rpc
+            .call_all::<Option<BackupReport>>(METHOD, &(), CALL_TIMEOUT)
+            .await;
+        let mut list = ClusterBackupList::default();
+        for (node, result) in results {
+            let node = node.to_string();
+            match result {
+                Ok(Some(report)) => list.nodes.push(NodeBackups::new(node, report)),
+                Ok(None) => {}
+                Err(error) => list.unreachable.push(UnreachableNode {
+                    node,
+                    error: error.to_string(),
+                }),
+            }
+        }
+        list
+    }
+}

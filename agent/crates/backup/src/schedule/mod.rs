@@ -1,0 +1,364 @@
+//! Scheduled backups, in a directory or in off-site storage: their schedule, report and findings.
+
+mod cluster;
+mod contents;
+mod local;
+mod remote;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use std::{fmt, io};
+
+use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::records::Records;
+use basic_agent_http::retry::RetryPolicy;
+use basic_agent_wiring::redis::RedisNode;
+use basic_directories::Directories;
+use basic_membership::{AnnouncedState, Cluster};
+use basic_sql::{Database, Position};
+use basic_sync::backup::About;
+use basic_sync::net::Handle;
+use jiff::Timestamp;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::error;
+
+pub use cluster::ClusterBackups;
+pub use contents::Contents;
+pub(crate) use contents::REDIS;
+use contents::Snapshot;
+use local::Local;
+pub(crate) use local::MARKER_FILE;
+use remote::Remote;
+pub(crate) use remote::cluster_ids;
+
+use crate::continuous::Continuous;
+
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const RETRY: RetryPolicy =
+    RetryPolicy::unlimited(Duration::from_secs(10), Duration::from_secs(3600));
+/// Other nodes' attempts do not clear this node's finding, so it looks at the storage again soon.
+const REMOTE_RETRY_MAX: Duration = Duration::from_secs(300);
+
+/// This node's scheduled backups.
+#[derive(Debug)]
+pub struct Backups {
+    destination: Destination,
+    config: BackupConfig,
+    about: About,
+    replica: Handle,
+    database: Option<Database>,
+    directories: OnceLock<Directories>,
+    settings: OnceLock<watch::Receiver<Loaded>>,
+    continuous: OnceLock<Arc<Continuous>>,
+    is_witness: bool,
+    redis: OnceLock<RedisNode>,
+    history: watch::Sender<History>,
+}
+
+#[derive(Debug)]
+enum Destination {
+    Local(Arc<Local>),
+    Remote(Box<Remote>),
+}
+
+/// The state as of the latest attempt.
+#[derive(Debug, Default)]
+struct History {
+    /// Newest first.
+    files: Vec<KeptBackup>,
+    /// Until then, an empty `files` says nothing.
+    is_listed: bool,
+    next: Option<Timestamp>,
+    error: Option<String>,
+    last_failure: Option<BackupFailure>,
+    /// The backup after which expired ones could not be deleted, and the cause.
+    unpruned: Option<(String, String)>,
+}
+
+impl Backups {
+    /// `None` without `[backup] dir`.
+    pub fn new(
+        config: &Config,
+        node: &str,
+        replica: Handle,
+        database: Option<Database>,
+    ) -> Option<Arc<Self>> {
+        let destination = Destination::Local(Arc::new(Local::new(config, node)?));
+        Some(Self::to(destination, config, node, replica, database))
+    }
+
+    /// `None` without `[backup] url`.
+    pub fn offsite(
+        (config, offsite): (&Config, &OffsiteConfig),
+        node: &str,
+        (replica, records): (Handle, Records),
+        database: Option<Database>,
+    ) -> Option<Arc<Self>> {
+        let destination = Destination::Remote(Box::new(Remote {
+            url: offsite.url.clone()?,
+            config: offsite.clone(),
+            records,
+        }));
+        Some(Self::to(destination, config, node, replica, database))
+    }
+
+    fn to(
+        destination: Destination,
+        config: &Config,
+        node: &str,
+        replica: Handle,
+        database: Option<Database>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            destination,
+            config: config.backup.clone(),
+            about: About {
+                cluster: config.node.cluster.to_string(),
+                node: node.to_owned(),
+                agent: env!("CARGO_PKG_VERSION").to_owned(),
+                collections: None,
+            },
+            replica,
+            database,
+            directories: OnceLock::new(),
+            settings: OnceLock::new(),
+            continuous: OnceLock::new(),
+            is_witness: config.node.is_witness(),
+            redis: OnceLock::new(),
+            history: watch::Sender::default(),
+        })
+    }
+
+    /// Adds the replicated directories to the backups.
+    pub fn include(&self, directories: Directories) {
+        self.directories.get_or_init(|| directories);
+    }
+
+    /// Adds this node's settings and secrets to the backups, if those are encrypted.
+    pub fn include_settings(&self, settings: watch::Receiver<Loaded>) {
+        if self.config.key_file.is_some() && !self.is_witness {
+            self.settings.get_or_init(|| settings);
+        }
+    }
+
+    /// Adds Redis to the backups, if the node has it.
+    pub fn include_redis(&self, redis: RedisNode) {
+        self.redis.get_or_init(|| redis);
+    }
+
+    /// Adds the continuous backup to the reports and the findings.
+    pub fn report_on(&self, continuous: Arc<Continuous>) {
+        self.continuous.get_or_init(|| continuous);
+    }
+
+    /// The files and the outcome as of the latest attempt.
+    pub fn status(&self) -> BackupSchedule {
+        let history = self.history.borrow();
+        BackupSchedule {
+            files: history.files.iter().map(|kept| kept.file.clone()).collect(),
+            error: history.error.clone(),
+        }
+    }
+
+    /// The same, with the schedule and what each backup lacks.
+    pub fn report(&self) -> BackupReport {
+        let (history, mut report) = (self.history.borrow(), BackupReport::default());
+        report.directory = self.destination.to_string();
+        report.interval_ms = self
+            .config
+            .interval
+            .as_millis()
+            .try_into()
+            .unwrap_or(u64::MAX);
+        (report.keep, report.encrypted) = (self.config.keep, self.config.key_file.is_some());
+        let next = history.next.filter(|next| *next > Timestamp::now());
+        report.next = next.map(|next| format!("{next:.0}"));
+        report.last_success = history.files.first().map(|kept| kept.file.taken.clone());
+        (report.last_failure, report.error) = (history.last_failure.clone(), history.error.clone());
+        report.files.clone_from(&history.files);
+        report.restorable = self.continuous.get().map(|it| it.restorable());
+        report
+    }
+
+    /// Takes backups for as long as the agent runs.
+    pub async fn run(self: Arc<Self>, cluster: Cluster) {
+        let (interval, mut delay, mut failures) = (self.config.interval, Duration::ZERO, 0);
+        let mut backoff_max = interval.min(REMOTE_RETRY_MAX);
+        if let Destination::Local(local) = &self.destination {
+            self.refresh(local).await;
+            let age = self
+                .newest()
+                .map(|taken| Timestamp::now().duration_since(taken));
+            let age = age.and_then(|age| Duration::try_from(age).ok());
+            (delay, backoff_max) = (
+                age.map_or(delay, |age| interval.saturating_sub(age)),
+                interval,
+            );
+        }
+        loop {
+            if failures > 0 || !self.is_offsite() {
+                let next = Timestamp::now().checked_add(delay).ok();
+                self.history.send_modify(|history| history.next = next);
+            }
+            sleep(delay).await;
+            while cluster.metadata().announced != AnnouncedState::Active {
+                sleep(Duration::from_secs(1)).await;
+            }
+            let outcome = match &self.destination {
+                Destination::Local(local) => {
+                    let taken = self.take(local).await;
+                    self.refresh(local).await;
+                    taken.map(|()| interval).map_err(|error| error.to_string())
+                }
+                Destination::Remote(remote) => {
+                    (self.attend(remote, &cluster).await).map_err(|error| error.to_string())
+                }
+            };
+            (failures, delay) = match &outcome {
+                Ok(delay) => (0, *delay),
+                Err(error) => {
+                    error!(error, directory = %self.destination, "the scheduled backup failed");
+                    (failures + 1, RETRY.backoff(failures + 1).min(backoff_max))
+                }
+            };
+            self.history.send_modify(|history| {
+                history.error = outcome.err();
+                if let Some(error) = &history.error {
+                    let failure = history.last_failure.get_or_insert_default();
+                    (failure.at, failure.error) =
+                        (format!("{:.0}", Timestamp::now()), error.clone());
+                }
+            });
+        }
+    }
+
+    pub(crate) fn is_offsite(&self) -> bool {
+        matches!(self.destination, Destination::Remote(_))
+    }
+
+    pub(crate) fn is_listed(&self) -> bool {
+        self.history.borrow().is_listed
+    }
+
+    async fn refresh(&self, local: &Arc<Local>) {
+        let local = Arc::clone(local);
+        let files = spawn_blocking(move || local.kept())
+            .await
+            .unwrap_or_default();
+        self.history
+            .send_modify(|history| (history.files, history.is_listed) = (files, true));
+    }
+
+    fn newest(&self) -> Option<Timestamp> {
+        self.history.borrow().files.first()?.file.taken.parse().ok()
+    }
+
+    async fn take(self: &Arc<Self>, local: &Arc<Local>) -> io::Result<()> {
+        let ((rows, position), this, local) =
+            (self.rows().await?, Arc::clone(self), Arc::clone(local));
+        let redis = self.snapshot().await;
+        spawn_blocking(move || local.store(this.contents(rows, redis)?, position)).await?
+    }
+
+    async fn snapshot(&self) -> Snapshot {
+        Some(self.redis.get()?.store()?.snapshot().await)
+    }
+
+    /// The database's backup, and the history to which it belongs.
+    async fn rows(&self) -> io::Result<(Option<basic_sql::Backup>, Position)> {
+        let Some(database) = &self.database else {
+            return Ok((None, Position::default()));
+        };
+        let rows = database.backup().await.map_err(io::Error::other)?;
+        Ok((Some(rows), database.position().unwrap_or_default()))
+    }
+
+    /// Blocks.
+    fn contents(&self, rows: Option<basic_sql::Backup>, redis: Snapshot) -> io::Result<Contents> {
+        let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
+        let files = self.directories.get().map(Directories::archive);
+        let mut contents =
+            Contents::new(documents, rows, files.transpose()?, self.is_witness).with_redis(redis);
+        if let Some(loaded) = self.settings.get().map(|it| it.borrow().clone()) {
+            contents.add_settings(&loaded);
+        }
+        Ok(contents)
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(local) => local.directory.display().fmt(f),
+            Self::Remote(remote) => remote.url.fmt(f),
+        }
+    }
+}
+
+impl Monitored for Backups {
+    fn findings(&self) -> Vec<Finding> {
+        let history = self.history.borrow();
+        let failed = history.error.iter().map(|error| {
+            Finding::error(
+                Code::BackupFailed,
+                format!("the scheduled backup to {} failed", self.destination),
+            )
+            .about(&self.about.node)
+            .cause(error)
+            .evidence(format!("{} earlier backups remain", history.files.len()))
+            .next("free up space or correct [backup]; the agent retries automatically")
+        });
+        let mut omissions = history
+            .files
+            .iter()
+            .filter_map(|kept| kept.omitted.as_ref());
+        let newest = omissions
+            .next()
+            .filter(|newest| omissions.any(|older| older.len() < newest.len()));
+        let incomplete = newest.map(|omitted| {
+            Finding::warning(
+                Code::BackupFailed,
+                "the newest backup omits more than an earlier one",
+            )
+            .about(&self.about.node)
+            .cause(omitted.join("; "))
+            .next("remove the cause; until then the agent keeps the earlier backup")
+        });
+        let unpruned = history.unpruned.iter().map(|(_, error)| {
+            Finding::warning(Code::BackupFailed, "expired backups are not deleted")
+                .about(&self.about.node)
+                .subject("retention")
+                .cause(error)
+                .next("allow deleting in the storage, or delete the backup that is corrupt from its folder backups/")
+        });
+        let continuous = self
+            .continuous
+            .get()
+            .into_iter()
+            .flat_map(|it| it.findings());
+        failed
+            .chain(incomplete)
+            .chain(unpruned)
+            .chain(continuous)
+            .collect()
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let newest = self.newest().map(Timestamp::as_second);
+        encoder.gauge_if_known(
+            "backup_last_success_timestamp_seconds",
+            "When the newest scheduled backup was taken.",
+            newest,
+        )?;
+        encoder.flag(
+            "backup_failing",
+            "Whether the latest scheduled backup failed.",
+            self.history.borrow().error.is_some(),
+        )
+    }
+}

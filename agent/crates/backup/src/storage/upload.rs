@@ -1,0 +1,209 @@
+//! Splits a backup into chunks, and uploads those that the storage lacks.
+//!
+//! The dump and the files are cut where their content says (FastCDC), so a change moves no later boundary. For the
+//! same reason an interrupted upload resumes: the next attempt finds most of its chunks.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::sync::Arc;
+
+use basic_sql::Position;
+use basic_sync::backup::{Frame, Reader};
+use fastcdc::v2020::FastCDC;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use jiff::Timestamp;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::cipher::{Cipher, OVERHEAD};
+use super::index::{ENTRY_BYTES, Id, Tag};
+use super::{CONCURRENCY, Error, Repository, Result, Summary};
+use crate::schedule::Contents;
+
+const CHUNK_MIN: usize = 128 << 10;
+const CHUNK_AVERAGE: usize = 512 << 10;
+const CHUNK_MAX: usize = 2 << 20;
+const LEVEL: i32 = 3;
+/// One in this many chunks that are already stored is read back. Otherwise a corrupt one would spoil all later backups.
+const CHECKED_ONE_IN: u8 = 8;
+
+struct Object {
+    name: String,
+    sealed: Vec<u8>,
+    /// It is uploaded only if the stored one is corrupt.
+    exists: bool,
+}
+
+/// The blocking half of an upload.
+struct Splitter {
+    cipher: Arc<Cipher>,
+    /// The sizes of the objects that the storage had at the start.
+    stored: HashMap<Id, u64>,
+    /// Chooses the chunks that are read back.
+    sample: u8,
+    objects: mpsc::Sender<Object>,
+    used: HashSet<Id>,
+    /// Content of the attachment `tag` that is not yet cut.
+    pending: Vec<u8>,
+    tag: Tag,
+    index: Vec<u8>,
+    summary: Summary,
+}
+
+impl Summary {
+    pub(crate) fn new(owner: String, position: Position, taken: Timestamp) -> Self {
+        Self {
+            owner,
+            position,
+            taken,
+            ..Self::default()
+        }
+    }
+}
+
+impl Repository {
+    /// Stores a backup. The caller holds the lock.
+    pub(crate) async fn upload(
+        &self,
+        name: &str,
+        summary: Summary,
+        contents: impl FnOnce() -> io::Result<Contents> + Send + 'static,
+    ) -> Result<()> {
+        let (objects, mut queue) = mpsc::channel(1);
+        let splitter = Splitter {
+            cipher: self.cipher.clone(),
+            stored: self.chunks().await?,
+            sample: getrandom::u32().unwrap_or(0).to_le_bytes()[0],
+            objects,
+            used: HashSet::new(),
+            pending: Vec::new(),
+            tag: Tag::default(),
+            index: Vec::new(),
+            summary,
+        };
+        let splitting = spawn_blocking(move || splitter.run(contents()?));
+        let uploads = stream::poll_fn(move |context| queue.poll_recv(context));
+        let uploads = uploads.map(|object| self.store_chunk(object));
+        uploads
+            .buffer_unordered(CONCURRENCY)
+            .try_collect::<()>()
+            .await?;
+        let (mut summary, used) = splitting.await.map_err(io::Error::from)??;
+        let stored = self.chunks().await?;
+        if let Some(lost) = used.iter().find(|id| !stored.contains_key(id)) {
+            return Err(Error::Missing(lost.object()));
+        }
+        summary.finished = Timestamp::now();
+        self.put_json(&format!("backups/{name}"), &summary).await
+    }
+
+    /// The size of each stored chunk.
+    pub(super) async fn chunks(&self) -> Result<HashMap<Id, u64>> {
+        let objects = self.list("chunks").await?.into_iter();
+        Ok(objects
+            .filter_map(|(name, object)| Some((Id::parse(&name)?, object.size)))
+            .collect())
+    }
+
+    async fn store_chunk(
+        &self,
+        Object {
+            name,
+            sealed,
+            exists,
+        }: Object,
+    ) -> Result<()> {
+        if exists {
+            match self.get(&name).await {
+                Ok(_) => return Ok(()),
+                Err(error) => warn!(%error, "replacing a chunk of the off-site backups"),
+            }
+        }
+        self.put_sealed(&name, sealed).await
+    }
+}
+
+impl Splitter {
+    fn run(mut self, mut contents: Contents) -> io::Result<(Summary, HashSet<Id>)> {
+        let mut reader = Reader::new(None);
+        while let Some(bytes) = contents.next_bytes()? {
+            reader.push(&bytes);
+            while let Some(piece) = reader.next_piece().map_err(io::Error::other)? {
+                self.add(&piece.frame)?;
+            }
+        }
+        // The last frame is no attachment's, so nothing is pending.
+        reader.finish().map_err(io::Error::other)?;
+        for part in std::mem::take(&mut self.index).chunks(CHUNK_MAX / ENTRY_BYTES * ENTRY_BYTES) {
+            let id = self.store(part)?;
+            self.summary.index.push(id);
+        }
+        self.summary.omitted = contents.omitted().to_vec();
+        Ok((self.summary, self.used))
+    }
+
+    fn add(&mut self, frame: &Frame) -> io::Result<()> {
+        let content = if frame.is_attachment() {
+            frame.attachment()
+        } else if frame.has_redis() {
+            frame.redis()
+        } else {
+            frame.files()
+        };
+        let (Some(content), Some(magic)) = (
+            content.map_err(io::Error::other)?,
+            frame.packed().first_chunk(),
+        ) else {
+            self.cut(1)?;
+            return self.append(Tag::of(frame.kind), frame.packed());
+        };
+        if self.tag != Tag(*magic) {
+            self.cut(1)?;
+            self.tag = Tag(*magic);
+        }
+        self.pending.extend(content);
+        self.cut(CHUNK_MAX)
+    }
+
+    /// Takes chunks from the pending content while it has at least `least` bytes.
+    fn cut(&mut self, least: usize) -> io::Result<()> {
+        while self.pending.len() >= least {
+            let chunker = FastCDC::new(&self.pending, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX);
+            let (_, end) = chunker.cut(0, self.pending.len());
+            self.append(
+                self.tag,
+                &zstd::bulk::compress(&self.pending[..end], LEVEL)?,
+            )?;
+            self.pending.drain(..end);
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, tag: Tag, chunk: &[u8]) -> io::Result<()> {
+        let id = self.store(chunk)?;
+        self.index.extend(tag.0.iter().chain(&id.0));
+        self.summary.bytes += chunk.len() as u64;
+        Ok(())
+    }
+
+    fn store(&mut self, chunk: &[u8]) -> io::Result<Id> {
+        let id = self.cipher.id(chunk);
+        let exists = self.stored.get(&id) == Some(&((chunk.len() + OVERHEAD) as u64));
+        let is_sampled = (id.0[0] ^ self.sample).is_multiple_of(CHECKED_ONE_IN);
+        if self.used.insert(id) && (!exists || is_sampled) {
+            let name = id.object();
+            let sealed = self.cipher.seal(&name, chunk)?;
+            let object = Object {
+                name,
+                sealed,
+                exists,
+            };
+            (self.objects.blocking_send(object)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        }
+        match self.objects.is_closed() {
+            true => Err(io::ErrorKind::BrokenPipe.into()),
+            false => Ok(id),
+        }
+    }
+}
