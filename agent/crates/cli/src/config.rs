@@ -6,9 +6,9 @@ use basic_agent_config::{Config, Environment, Loaded, default_file};
 use basic_agent_peer::Credentials;
 
 use super::CliError;
+use super::SetupError;
 use super::output::Output;
 use super::settings::SettingsArgs;
-use super::setup::SetupError;
 
 /// Flags of `config`.
 #[derive(Debug, Args)]

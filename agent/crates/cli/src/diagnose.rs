@@ -1,20 +1,22 @@
 //! `doctor`: checks this host for problems. It needs no running agent and changes nothing.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, Args};
 
 use crate::doctor::{self, Check, Report, Verdict};
-use basic_agent_config::{Environment, Printable, Sources};
+use basic_agent_config::{Config, Environment, Printable, Sources};
+use basic_agent_setup::systemd::service;
+use basic_agent_setup::{Error, Operator, block_on};
 
 use super::CliError;
 use super::credentials::TokenArgs;
 use super::flags::{FormatArgs, file_or_default};
 use super::output::{Colour, Output};
 use super::running::Agent;
-use super::service;
 use super::settings::SettingsArgs;
 
 /// Flags of `doctor`: those of `run`, and how the result is printed.
@@ -51,13 +53,7 @@ impl Doctor {
         let credentials = self.token.headers(&environment)?;
         let mut sources = self.settings.sources(environment);
         complete(&mut sources, output);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(CliError::Runtime)?;
-        let report = runtime.block_on(doctor::examine_with(&sources, &credentials));
-        // Abandoned work, such as a pending DNS lookup, must not delay the exit.
-        runtime.shutdown_background();
+        let report = block_on(doctor::examine_with(&sources, &credentials))?;
         if self.format.json {
             // Serializing a struct of strings and numbers cannot fail.
             let json = serde_json::to_vec_pretty(&report).unwrap_or_default();
@@ -70,6 +66,21 @@ impl Doctor {
             Verdict::Failure => Err(CliError::Attention),
             Verdict::Ok | Verdict::Unknown | Verdict::Warning => Ok(()),
         }
+    }
+}
+
+impl Operator for Output {
+    fn confirms(&mut self) -> bool {
+        Self::confirms(self)
+    }
+
+    fn examine(&mut self, config: Config, http_listen: Option<SocketAddr>) -> Result<bool, Error> {
+        let mut report = block_on(doctor::examine_setup(config, http_listen))?;
+        report.checks.retain(|check| check.verdict != Verdict::Ok);
+        for line in describe(&report.checks, self).lines() {
+            self.remark(line);
+        }
+        Ok(report.verdict != Verdict::Failure)
     }
 }
 
@@ -104,7 +115,7 @@ fn complete(sources: &mut Sources, output: &mut Output) {
 }
 
 /// A line for each check, with evidence and next step where something is to be done. Writing to a string cannot fail.
-pub(super) fn describe(checks: &[Check], output: &Output) -> String {
+fn describe(checks: &[Check], output: &Output) -> String {
     let names = checks.iter().map(|check| check.name.chars().count());
     let width = names.max().unwrap_or(0);
     let mut text = String::new();

@@ -11,11 +11,11 @@ use basic_agent_backup::ArchiveError;
 use basic_agent_config::{ConfigErrors, Printable, SecretError, UrlFault};
 use basic_agent_observe::telemetry::TelemetryError;
 use basic_agent_peer::CertificateFileError;
+use basic_agent_setup::SetupError;
 
 use super::client::ClientError;
 use super::document::DocumentError;
 use super::launch::LaunchError;
-use super::setup::SetupError;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -146,6 +146,23 @@ impl From<basic_agent_backup::Error> for CliError {
             Error::Client(error) => error.into(),
             Error::Config(error) => error.into(),
             Error::Failed(error) => Self::Agent(error),
+        }
+    }
+}
+
+impl From<basic_agent_setup::Error> for CliError {
+    fn from(error: basic_agent_setup::Error) -> Self {
+        use basic_agent_setup::Error;
+        match error {
+            Error::Node(error) => error.into(),
+            Error::Config(error) => error.into(),
+            Error::Secret(error) => error.into(),
+            Error::Backup(error) => error.into(),
+            Error::Runtime(error) => Self::Runtime(error),
+            Error::Other(error) => Self::Agent(error),
+            Error::Refused { .. } | Error::Failed(_) | Error::File(..) => {
+                Self::Agent(Box::new(error))
+            }
         }
     }
 }

@@ -6,12 +6,11 @@ use clap::Args;
 
 use basic_agent_client::Connection;
 use basic_agent_config::{Environment, HostPort, HttpUrl, Sources};
+use basic_agent_setup::node::FILE_DEFAULT;
 
 use super::CliError;
 use super::credentials::CredentialArgs;
 
-/// Name of the configuration file where none is given.
-pub(super) const FILE_DEFAULT: &str = "basic-agent.toml";
 /// The default API port, for an address that has only a host.
 const API_PORT: &str = ":9401";
 

@@ -3,23 +3,24 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use basic_agent_config::{FlagValue, PeerSecret};
+use basic_agent_setup::apply::{self, Chores};
+use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
+use basic_agent_setup::plan::{Origin, Request};
+use basic_agent_setup::preflight;
+use basic_agent_setup::systemd::service::{self, Service};
+use basic_agent_setup::undo::Undo;
+use basic_agent_wiring::{database, primary};
 use basic_membership::Identity;
+use basic_sql::Topology;
 use clap::Args;
 use serde_json::json;
 
 use super::backup::RecoveryArgs;
-use super::detect::{self, Chores, Origin, Request, Undo};
 use super::output::Output;
-use super::preflight;
-use super::service::{self, Service};
 use super::settings::{SettingsArgs, command_flag};
-use super::setup::{self, NewNode, SetupError};
 use super::token::token_of;
-use super::{CliError, block_on};
-use basic_agent_config::{FlagValue, PeerSecret, SecretError, write_secret};
-use basic_agent_control::keys::KeyFile;
-use basic_agent_wiring::{database, primary};
-use basic_sql::Topology;
+use super::{CliError, SetupError, block_on};
 
 /// Flags of `init` and `join` that `run` does not have.
 #[derive(Debug, Args)]
@@ -98,14 +99,13 @@ impl SetupArgs {
             Service::require()?;
             return Ok(service::CONFIG.into());
         }
-        Ok(setup::file(self.settings.file())?)
+        Ok(node::file(self.settings.file())?)
     }
 
     /// With `--detect`, begins a set-up that is undone if it fails.
     pub(super) fn begin(&self, file: &Path) -> Result<Option<Undo>, CliError> {
-        self.detect
-            .then(|| Undo::open(file, self.service))
-            .transpose()
+        let undo = self.detect.then(|| Undo::open(file, self.service));
+        Ok(undo.transpose()?)
     }
 
     /// Plans and checks a node with these flags. `origin` matters only with an `undo`.
@@ -118,7 +118,7 @@ impl SetupArgs {
     ) -> Result<Prepared, CliError> {
         flags.extend(
             self.service
-                .then(|| setup::flag("--data-dir", service::DATA_DIR)),
+                .then(|| node::flag("--data-dir", service::DATA_DIR)),
         );
         let Some(undo) = undo else {
             return self.check(NewNode::plan(file, flags)?, output);
@@ -131,7 +131,7 @@ impl SetupArgs {
             checks: !self.no_check,
             origin,
         };
-        let (node, chores) = detect::prepare(request, undo, output)?;
+        let (node, chores) = apply::prepare(request, undo, output)?;
         self.prepared(node, Some(chores))
     }
 
@@ -166,7 +166,7 @@ impl SetupArgs {
     pub(super) fn run_command(&self, node: &NewNode) -> String {
         match self.service {
             true => "systemctl start basic-agent".to_owned(),
-            false => setup::run_command(&node.file),
+            false => node::run_command(&node.file),
         }
     }
 }
@@ -264,72 +264,5 @@ impl Init {
             "to add a node, run this on it{same_flags} (the token is a secret):\n  {join}"
         ));
         output.text(&format!("{token}\n"))
-    }
-}
-
-/// The secret that the node will use. If it already has cluster keys, they determine it. Otherwise
-/// it is read from the configured file, which is created if it is missing.
-fn read_or_make_secret(node: &NewNode) -> Result<PeerSecret, CliError> {
-    let ring = KeyFile::in_directory(&node.loaded.config.node.data_dir).read();
-    let ring = ring.map_err(SetupError::Keys)?;
-    match node.loaded.peer_secret.read() {
-        Err(SecretError::FileMissing { path }) => {
-            let secret = match ring {
-                Some(ring) => ring.in_use().secret.clone(),
-                None => PeerSecret::random()?,
-            };
-            write_secret(&path, &secret)?;
-            Ok(secret)
-        }
-        Ok(Some(secret)) => Ok(match ring {
-            // Choose as startup will: a secret that was rotated or retired is not used.
-            Some(mut ring) => {
-                ring.adopt(&secret);
-                ring.in_use().secret.clone()
-            }
-            None => secret,
-        }),
-        Ok(None) => Err(SetupError::NoSecret.into()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use basic_agent_config::SECRET_FILE_NAME;
-    use basic_agent_control::keys::ring::InstalledKey;
-
-    fn secret_of(node: &NewNode) -> PeerSecret {
-        let secret = read_or_make_secret(node);
-        secret.map_err(|error| error.report()).unwrap()
-    }
-
-    #[test]
-    fn a_node_with_keys_is_set_up_again_with_the_secret_in_use() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = FlagValue {
-            flag: "--data-dir".to_owned(),
-            value: directory.path().display().to_string(),
-        };
-        let node = NewNode::plan(directory.path().join("agent.toml"), vec![data_dir]);
-        let node = node.map_err(|error| error.report()).unwrap();
-        let file = directory.path().join(SECRET_FILE_NAME);
-        let (first, newer) = (secret_of(&node), PeerSecret::random().unwrap());
-        assert_eq!(secret_of(&node), first, "kept");
-
-        let keys = KeyFile::in_directory(directory.path());
-        let (mut ring, _) = keys.open(&first).unwrap();
-        let retired = ring.in_use().id;
-        ring.install(InstalledKey::new(newer.clone(), 5));
-        ring.advance(|_| true);
-        keys.write(&ring).unwrap();
-        assert_eq!(secret_of(&node), newer, "rotated");
-        ring.retire(retired, 9);
-        keys.write(&ring).unwrap();
-        assert_eq!(secret_of(&node), newer, "and the old one retired");
-        std::fs::remove_file(&file).unwrap();
-        assert_eq!(secret_of(&node), newer, "none is made beside the keys");
-        assert_eq!(node.loaded.peer_secret.read().unwrap(), Some(newer));
     }
 }

@@ -15,7 +15,6 @@ mod config;
 mod credentials;
 mod data;
 mod database;
-mod detect;
 mod dev;
 mod diagnose;
 mod directories;
@@ -42,7 +41,6 @@ mod members;
 mod migrate;
 mod operate;
 mod output;
-mod preflight;
 mod proxy;
 mod register;
 mod reload;
@@ -50,15 +48,12 @@ mod restart;
 mod run;
 mod running;
 mod safety;
-mod service;
 mod settings;
-mod setup;
 mod sinks;
 mod status;
 mod sync;
 mod sync_task;
 mod table;
-mod takeover;
 mod tenant;
 mod time;
 mod token;
@@ -78,11 +73,11 @@ use clap::{Parser, Subcommand};
 use basic_agent_config::{Environment, Loaded, PeerSecret};
 
 pub use basic_agent_backup::ArchiveError;
+pub use basic_agent_setup::SetupError;
 pub use client::{ClientError, EventError, Refusal};
 pub use document::DocumentError;
 pub use error::CliError;
 pub use launch::LaunchError;
-pub use setup::SetupError;
 
 use client::Client;
 use operate::Verb;
@@ -361,14 +356,7 @@ fn decide_by(
     block_on(decide.execute(verb, &client, output))
 }
 
-/// Runs a client's command; one thread is enough for one request at a time.
+/// Runs a client's command.
 fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(CliError::Runtime)?;
-    let outcome = runtime.block_on(command);
-    // Abandoned work, such as a pending DNS lookup, must not delay the exit.
-    runtime.shutdown_background();
-    outcome
+    basic_agent_setup::block_on(command)?
 }

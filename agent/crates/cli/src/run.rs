@@ -9,9 +9,10 @@ use clap::Args;
 use basic_agent_config::{Config, Environment, Loaded, PeerSecret};
 use basic_agent_control::os::resources::OpenFiles;
 use basic_agent_observe::telemetry;
+use basic_agent_setup::takeover::Takeover;
 
+use super::output::Output;
 use super::settings::{SettingsArgs, command_flag};
-use super::takeover::Takeover;
 use super::{CliError, launch};
 
 /// How long threads blocked in system calls may delay the exit.
@@ -53,7 +54,7 @@ impl Run {
             let file = file.display();
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
-        Takeover::finish(&loaded)?;
+        Takeover::finish(&loaded, &mut Output::stdio())?;
         if let Err(error) = OpenFiles::raise() {
             tracing::warn!(%error, "cannot raise the open file limit");
         }

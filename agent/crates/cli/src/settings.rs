@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::flags::file_or_default;
-use basic_agent_config::{Environment, FlagShape, FlagValue, Initial, KEYS, Loaded, SET, Sources};
+use basic_agent_config::{Environment, FlagShape, FlagValue, Initial, KEYS, SET, Sources};
 
 const HEADING: &str = "Settings";
 
@@ -138,10 +138,4 @@ pub(super) fn command_flag(words: &[String]) -> FlagValue {
         flag: SET.to_owned(),
         value: format!("app.command={}", toml_edit::Array::from_iter(words)),
     }
-}
-
-/// The app's SQLite database, if it has one.
-pub(super) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
-    let url = loaded.config.database.url.as_ref()?.parsed();
-    url.sqlite_path().map(PathBuf::from)
 }

@@ -4,9 +4,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::CliError;
+use super::SetupError;
 use super::output::Output;
 use super::settings::SettingsArgs;
-use super::setup::SetupError;
 use basic_agent_config::{Config, Environment, HostPort, PeerSecret};
 use basic_agent_control::keys::{JoinToken, KeyFile, TokenError};
 

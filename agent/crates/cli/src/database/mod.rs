@@ -22,10 +22,11 @@ use super::client::{Client, ClientError, Target};
 use super::flags::{ClientArgs, FormatArgs, file_or_default};
 use super::output::Output;
 use super::user::user;
-use super::{CliError, block_on, service};
+use super::{CliError, block_on};
 use basic_agent_backup::DATABASE_TIMEOUT;
 use basic_agent_config::durations::parse_duration;
 use basic_agent_config::{Config, Environment, Sources};
+use basic_agent_setup::systemd::service;
 use basic_agent_wiring::database::settings;
 use basic_agent_wiring::primary;
 

@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 use basic_balancer::{HttpVersion, Target};
 use http::StatusCode;
 
-use super::fetch::{self, GetError, HttpResponse};
 use super::holder::{Half, Holder};
 use super::report::Check;
-use super::running;
 use super::{Subject, blocking};
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
+use basic_agent_setup::fetch::{self, GetError, HttpResponse};
 use basic_agent_wiring::settings;
 
 const NAME: &str = "app";
@@ -88,7 +87,7 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
             let status = fetch::get(&target, &host, "/v1/status", RESPONSE_TIMEOUT).await;
             status
                 .ok()
-                .and_then(|response| running::understood(&response))
+                .and_then(|response| fetch::understood(&response))
         }
         _ => None,
     };

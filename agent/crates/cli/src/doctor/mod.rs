@@ -19,7 +19,6 @@ mod configuration;
 mod data_dir;
 mod database;
 mod disk;
-pub(crate) mod fetch;
 mod holder;
 mod hooks;
 mod limits;
@@ -191,14 +190,6 @@ pub(crate) async fn examine_setup(config: Config, http_listen: Option<SocketAddr
         }));
     }
     Report::of(checks)
-}
-
-/// The status of the agent whose API listens there, if one responds.
-pub(crate) async fn status_at(listen: SocketAddr) -> Option<basic_agent_api_types::status::Status> {
-    match running::probe(listen, &HeaderMap::new()).await {
-        AtApi::Agent(running) => Some(running.status),
-        _ => None,
-    }
 }
 
 /// The process that listens at a TCP address, if it is visible from here.

@@ -1,7 +1,6 @@
 //! Detects a running agent at the configured API address.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::https::{CertificateList, CertificateStatus};
@@ -9,16 +8,14 @@ use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::members::{Member, Members};
 use basic_agent_api_types::problem::MEDIA_TYPE;
 use basic_agent_api_types::status::Status;
+use basic_agent_setup::fetch::{self, API_TIMEOUT, GetError, understood};
 use basic_balancer::Target;
 use http::HeaderMap;
 
-use super::fetch::{self, GetError, HttpResponse};
 use super::report::Check;
 use basic_agent_config::{Config, HttpUrl};
 
 const NAME: &str = "agent";
-/// The response timeout. It is short because the API is on this host.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What responds at the API's address.
 #[derive(Clone, Debug)]
@@ -74,7 +71,7 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
         return AtApi::Nobody;
     };
     let (address, host) = (Target::Tcp(address), url.host_port().to_string());
-    let get = |path| fetch::get_with(&address, &host, path, credentials.clone(), RESPONSE_TIMEOUT);
+    let get = |path| fetch::get_with(&address, &host, path, credentials.clone(), API_TIMEOUT);
     let mut running = match get("/v1/status").await {
         Ok(response)
             if matches!(response.status.as_u16(), 401 | 403)
@@ -118,13 +115,6 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
     running.inspection =
         inspection.and_then(|response| serde_json::from_slice(&response.body).ok());
     AtApi::Agent(Box::new(running))
-}
-
-/// Parses the response as an agent's status, if it is one.
-pub(super) fn understood(response: &HttpResponse) -> Option<Status> {
-    let status: Status = serde_json::from_slice(&response.body).ok()?;
-    let is_agent = response.status.is_success() && !status.own_id.is_empty();
-    (is_agent && !status.cluster.is_empty()).then_some(status)
 }
 
 /// Checks whether the agent of this configuration is running, and what state it reports.
@@ -201,6 +191,8 @@ fn own(running: &Running, listen: SocketAddr) -> Check {
 
 #[cfg(test)]
 mod tests {
+    use basic_agent_setup::fetch::HttpResponse;
+
     use super::*;
 
     use http::{HeaderMap, StatusCode};

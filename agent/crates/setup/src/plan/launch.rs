@@ -8,12 +8,12 @@ use basic_agent_inspect::process::Process;
 use basic_agent_inspect::roots::Account;
 use toml_edit::Array;
 
+use super::decisions::Plan;
 use super::observe::Observed;
-use super::plan::Plan;
 use super::{Request, Result, refuse, units};
 
 /// The name of `[app] environment_file` in the data directory.
-pub(super) const ENVIRONMENT_FILE: &str = "app.env";
+pub(crate) const ENVIRONMENT_FILE: &str = "app.env";
 /// That of the packaged unit.
 const SERVICE_UMASK: &str = "0027";
 /// Programs that start an app again when it is stopped.
@@ -48,7 +48,7 @@ const SESSION_VARIABLES: [&str; 16] = [
     "XDG_SESSION",
 ];
 
-pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
+pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
     let main = &observed.app.main;
     let above = |names: &[&str]| {
         main.ancestors()
@@ -127,7 +127,7 @@ fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<
     let shown = format!(
         "{} with {}",
         words[0],
-        crate::output::counted(words.len() - 1, "argument")
+        basic_agent_config::counted(words.len() - 1, "argument")
     );
     plan.found(
         "command",
@@ -158,7 +158,7 @@ fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<
 }
 
 /// The service that has launched a process, unless that cannot be started again or also runs this command.
-pub(super) fn unit_of(process: &Process) -> Option<String> {
+pub(crate) fn unit_of(process: &Process) -> Option<String> {
     let own = Process::current().and_then(|own| own.unit());
     let unit = process.unit().filter(|unit| Some(unit) != own.as_ref())?;
     // What cron or a login has left in the background stays in their unit.
@@ -170,7 +170,7 @@ pub(super) fn unit_of(process: &Process) -> Option<String> {
 }
 
 /// A process's command line, with an absolute path for the program. `None` if it has overwritten that.
-pub(super) fn command_of(process: &Process) -> Option<Vec<String>> {
+pub(crate) fn command_of(process: &Process) -> Option<Vec<String>> {
     let (mut words, program) = (process.arguments(), process.program()?);
     let first = PathBuf::from(words.first()?);
     let search = process
@@ -194,7 +194,7 @@ pub(super) fn command_of(process: &Process) -> Option<Vec<String>> {
 }
 
 /// The variables that a process should get again.
-pub(super) fn variables(process: &Process) -> Vec<(String, String)> {
+pub(crate) fn variables(process: &Process) -> Vec<(String, String)> {
     let is_kept = |name: &str| {
         !matches!(name, "" | "_" | "PWD" | "TERM")
             && name

@@ -16,12 +16,12 @@ use basic_sql::DatabaseUrl;
 use toml_edit::{DocumentMut, InlineTable, Item};
 
 use super::database::{Used, used_servers};
+use super::decisions::{Plan, as_text};
 use super::directories::is_on_network;
 use super::launch::{self, ENVIRONMENT_FILE};
 use super::observe::Observed;
-use super::plan::{Plan, as_text};
 use super::server::{LocalServer, PASSWORD_FILE};
-use super::{DetectError, Request, Result, not_inspected, redis, refuse, units};
+use super::{Error, Request, Result, not_inspected, redis, refuse, units};
 
 const SHARED_TABLES: [&str; 6] = ["app", "database", "redis", "proxy", "routes", "jobs"];
 const OWN_KEYS: [(&str, &str); 2] = [("app", "advertise"), ("app", "weight")];
@@ -81,7 +81,7 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
 
 fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Result<()> {
     // The parser's message would quote the text, which may hold a password.
-    let invalid = |_| DetectError::Failed("the cluster's settings cannot be read".to_owned());
+    let invalid = |_| Error::Failed("the cluster's settings cannot be read".to_owned());
     plan.settings = choices.settings.parse::<DocumentMut>().map_err(invalid)?;
     // A directory for backups may be that host's own, and an older agent does not send the key.
     let shares_backups = plan.get("backup", "url").is_some() && !choices.files.is_empty();
@@ -111,7 +111,7 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
         ("api", "probe_listen"),
     ] {
         if let Some(listen) = plan.get(table, key).and_then(|it| it.parse().ok()) {
-            plan.set(table, key, crate::setup::listen_for(listen).to_string());
+            plan.set(table, key, crate::node::listen_for(listen).to_string());
         }
     }
     let api: Option<SocketAddr> = plan.get("api", "listen").and_then(|it| it.parse().ok());

@@ -9,23 +9,23 @@ use http::HeaderMap;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{Result, refuse};
-use crate::CliError;
-use crate::doctor::fetch::{self, GetError, HttpResponse};
+use crate::Error;
+use crate::fetch::{self, GetError, HttpResponse};
 
 /// Some servers load the app on its first request.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Client {
-    pub(super) url: AppUrl,
+pub(crate) struct Client {
+    pub(crate) url: AppUrl,
     target: Target,
     headers: HeaderMap,
     runtime: Runtime,
 }
 
 impl Client {
-    pub(super) fn new(config: &Config) -> Result<Self> {
+    pub(crate) fn new(config: &Config) -> Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(CliError::Runtime)?;
+        let runtime = runtime.map_err(Error::Runtime)?;
         let target = runtime.block_on(settings::app(config));
         Ok(Self {
             url: config.app.url.clone(),
@@ -35,7 +35,7 @@ impl Client {
         })
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<HttpResponse, GetError> {
+    pub(crate) fn get(&self, path: &str) -> Result<HttpResponse, GetError> {
         let host = self.url.host_port().map(ToString::to_string);
         let host = host.unwrap_or_else(|| self.target.host());
         let headers = self.headers.clone();
@@ -44,7 +44,7 @@ impl Client {
     }
 
     /// Requests the front page. A redirect's path is requested from this app, whatever host it names.
-    pub(super) fn front_page(&self) -> Result<HttpResponse, GetError> {
+    pub(crate) fn front_page(&self) -> Result<HttpResponse, GetError> {
         let first = self.get("/")?;
         let location = first
             .header("location")

@@ -6,8 +6,8 @@ use basic_agent_inspect::roots::program_names;
 use toml_edit::{DocumentMut, Item, Table, value};
 
 use super::client::Client;
+use super::decisions::Plan;
 use super::observe::Observed;
-use super::plan::Plan;
 
 const RECIPES: &str = include_str!("recipes.toml");
 

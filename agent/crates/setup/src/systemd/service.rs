@@ -17,27 +17,26 @@ use basic_agent_config::Loaded;
 use basic_agent_inspect::names;
 use basic_sql::Code;
 
-use crate::output::Output;
-use crate::settings::sqlite_file;
-use crate::{CliError, block_on, doctor};
+use crate::node::sqlite_file;
+use crate::{Error, Operator, block_on, fetch};
 
 /// The unit's configuration file.
-pub(super) const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
+pub const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
 /// The default data directory in the unit's working directory.
-pub(super) const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
+pub const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
 const CONFIG_DIR: &str = "/etc/basic-agent";
 const STATE_DIR: &str = "/var/lib/basic-agent";
-pub(super) const UNIT: &str = "basic-agent.service";
+pub(crate) const UNIT: &str = "basic-agent.service";
 const USER_DEFAULT: &str = "basic-agent";
 /// It sorts before the operator's own drop-ins, so those win.
-pub(super) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
+pub(crate) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
 /// What root needs to keep the owners of files, and to run, inspect and stop the app as another user.
 const ROOT_CAPABILITIES: &str =
     "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID CAP_SYS_PTRACE";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How the unit must run.
-pub(super) struct Service {
+pub struct Service {
     user: String,
     group: String,
     drop_in: String,
@@ -45,7 +44,7 @@ pub(super) struct Service {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ServiceError {
+pub(crate) enum ServiceError {
     #[error("--service needs root; use sudo")]
     NotRoot,
     #[error("--service needs systemd and the unit {UNIT}; install the package first")]
@@ -66,15 +65,15 @@ pub(super) enum ServiceError {
     Database(basic_sql::Error),
 }
 
-impl From<ServiceError> for CliError {
+impl From<ServiceError> for Error {
     fn from(error: ServiceError) -> Self {
-        Self::Agent(Box::new(error))
+        Self::Other(Box::new(error))
     }
 }
 
 impl Service {
     /// Fails unless this process can set up the unit.
-    pub(super) fn require() -> Result<(), CliError> {
+    pub fn require() -> Result<(), Error> {
         if !rustix::process::geteuid().is_root() {
             return Err(ServiceError::NotRoot.into());
         }
@@ -83,7 +82,7 @@ impl Service {
     }
 
     /// Changes nothing.
-    pub(super) fn plan(loaded: &Loaded) -> Result<Self, CliError> {
+    pub fn plan(loaded: &Loaded) -> Result<Self, Error> {
         let (application, server) = (loaded.application(), loaded.config.database.primary());
         let (mut owners, mut writable) = (BTreeSet::new(), BTreeSet::new());
         for path in sqlite_file(loaded)
@@ -185,7 +184,7 @@ impl Service {
     }
 
     /// Hands the node's files to the unit's user, and enables the unit. The configuration stays root's.
-    pub(super) fn install(&self, output: &mut Output) -> Result<(), CliError> {
+    pub fn install(&self, output: &mut dyn Operator) -> Result<(), Error> {
         let Self {
             user,
             group,
@@ -204,7 +203,7 @@ impl Service {
             .map_err(about(path))?;
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", UNIT])?;
-        output.remark(format_args!("the service runs as {user}: {DROP_IN}"));
+        output.remark(&format!("the service runs as {user}: {DROP_IN}"));
         if let Some(path) = backups.as_deref().and_then(Path::to_str)
             && run(&[
                 "setpriv",
@@ -219,7 +218,7 @@ impl Service {
             ])
             .is_err()
         {
-            output.remark(format_args!(
+            output.remark(&format!(
                 "warning: {user} cannot write to {path}, so backups fail; create [backup] dir, and `chown -R {user}` it"
             ));
         }
@@ -228,11 +227,11 @@ impl Service {
 
     /// With `waits`, returns only once the node has caught up. With the `api` of a first node, whose account no
     /// copy will bring, it fails if the database refuses the login.
-    pub(super) fn start(
+    pub fn start(
         waits: bool,
         api: Option<SocketAddr>,
-        output: &mut Output,
-    ) -> Result<(), CliError> {
+        output: &mut dyn Operator,
+    ) -> Result<(), Error> {
         run(&["systemctl", "restart", "--no-block", UNIT])?;
         if waits {
             output.remark("starting the service; `journalctl -u basic-agent` has its log");
@@ -243,13 +242,13 @@ impl Service {
     }
 }
 
-fn wait_started(api: Option<SocketAddr>) -> Result<(), CliError> {
+fn wait_started(api: Option<SocketAddr>) -> Result<(), Error> {
     let property = |name| run(&["systemctl", "show", "--value", "--property", name, UNIT]);
     while !property("Job")?.is_empty() {
         // Before that, the previous agent may still respond.
         if let Some(api) = api
             && property("SubState")? == "start"
-            && let Some(status) = block_on(async { Ok(doctor::status_at(api).await) })?
+            && let Some(status) = block_on(fetch::status_at(api))?
         {
             let nodes = status.database.into_iter().flat_map(|it| it.nodes);
             let own = nodes.filter(|it| it.node == status.own_id);
@@ -302,11 +301,11 @@ fn about(path: &Path) -> impl FnOnce(io::Error) -> ServiceError {
 }
 
 /// Returns the command's output.
-pub(super) fn run(words: &[&str]) -> Result<String, ServiceError> {
+pub(crate) fn run(words: &[&str]) -> Result<String, ServiceError> {
     run_with(words, Stdio::null())
 }
 
-pub(super) fn run_with(words: &[&str], input: Stdio) -> Result<String, ServiceError> {
+pub(crate) fn run_with(words: &[&str], input: Stdio) -> Result<String, ServiceError> {
     let failed = |cause| ServiceError::Command(words.join(" "), cause);
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     let output = Command::new(words[0])

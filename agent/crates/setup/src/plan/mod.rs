@@ -1,34 +1,25 @@
-//! `--detect`: derives a node's settings from its running app, and takes that app over.
-//!
-//! Nothing changes until the [`Plan`] is confirmed, and what changes afterwards is undone unless the set-up succeeds.
+//! Derives a node's settings from its running app. Nothing here changes the host until `apply` asks for it.
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
 //! - `health`, `launch`, `database`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
-//! - `plan`: what was decided, and why.
-//! - `chores`, `units`, `restore`, `verify`, `undo`: carry it out.
+//! - `decisions`: what was decided, and why.
 
 mod account;
-mod chores;
 mod client;
 mod configuration;
 mod database;
+mod decisions;
 mod directories;
 mod follow;
 mod health;
-mod launch;
+pub(crate) mod launch;
 mod observe;
-mod plan;
 mod recipe;
 mod redis;
-mod restore;
 mod server;
-mod undo;
-mod units;
-mod verify;
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use basic_agent_backup::restore::Recovery;
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
@@ -36,46 +27,29 @@ use basic_agent_inspect::app::Hidden;
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 
-pub(super) use chores::Chores;
-pub(super) use undo::Undo;
-
-use crate::CliError;
-use crate::output::Output;
-use crate::setup::{NewNode, flag};
-use client::Client;
+use crate::error::{Error, Result, about, refuse};
+use crate::node::{NewNode, flag};
+use crate::systemd::units;
+pub(crate) use client::Client;
+pub(crate) use decisions::Plan;
 use observe::Observed;
-use plan::Plan;
 use recipe::Recipe;
 
 /// The value of `--database` for an app without one.
 const NO_DATABASE: &str = "none";
 
-type Result<T, E = DetectError> = std::result::Result<T, E>;
-
-#[derive(Debug, thiserror::Error)]
-enum DetectError {
-    #[error("{what}. Nothing was changed\n  next: {next}")]
-    Refused { what: String, next: String },
-    #[error("{0}")]
-    Failed(String),
-    #[error("cannot use {}", .0.display())]
-    File(PathBuf, #[source] io::Error),
-    #[error(transparent)]
-    Other(Box<CliError>),
-}
-
 /// What the operator has asked for.
-pub(super) struct Request {
-    pub(super) file: PathBuf,
-    pub(super) flags: Vec<FlagValue>,
-    pub(super) is_service: bool,
-    pub(super) is_confirmed: bool,
-    pub(super) checks: bool,
-    pub(super) origin: Origin,
+pub struct Request {
+    pub file: PathBuf,
+    pub flags: Vec<FlagValue>,
+    pub is_service: bool,
+    pub is_confirmed: bool,
+    pub checks: bool,
+    pub origin: Origin,
 }
 
 /// Where the settings come from.
-pub(super) enum Origin {
+pub enum Origin {
     /// `init`.
     App,
     /// `join`.
@@ -84,16 +58,12 @@ pub(super) enum Origin {
     Backup(Box<Recovery>),
 }
 
-/// Plans the node, asks, and makes the changes that leave the app running.
-pub(super) fn prepare(
-    request: Request,
-    undo: Undo,
-    output: &mut Output,
-) -> Result<(NewNode, Chores), CliError> {
+/// Decides the settings of the node. Changes nothing.
+pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
     let plan = match &request.origin {
-        Origin::App => first_node(&request)?,
-        Origin::Cluster(choices) => follow::plan(&request, choices)?,
-        Origin::Backup(recovery) => follow::plan(&request, &recovery.choices)?,
+        Origin::App => first_node(request)?,
+        Origin::Cluster(choices) => follow::plan(request, choices)?,
+        Origin::Backup(recovery) => follow::plan(request, &recovery.choices)?,
     };
     let mut flags = request.flags.clone();
     // A URL without a user only says which database is meant. The plan has it with the agent's account.
@@ -113,8 +83,7 @@ pub(super) fn prepare(
         Some(&plan.settings.to_string()),
         flags,
     )?;
-    let chores = Chores::begin(request, plan, &node, undo, output)?;
-    Ok((node, chores))
+    Ok((plan, node))
 }
 
 fn first_node(request: &Request) -> Result<Plan> {
@@ -178,7 +147,7 @@ fn decide_placement(
     plan.found_placement(why);
 }
 
-fn not_inspected(url: &str, hidden: &Hidden) -> DetectError {
+fn not_inspected(url: &str, hidden: &Hidden) -> Error {
     const FLAGS: &str = "name its state with --database URL (or none) and --directory DIR";
     let next = match hidden {
         Hidden::NotRunning => "start the app, or give its address with --app URL".to_owned(),
@@ -197,19 +166,8 @@ fn not_inspected(url: &str, hidden: &Hidden) -> DetectError {
     )
 }
 
-fn refuse(what: impl Into<String>, next: impl Into<String>) -> DetectError {
-    DetectError::Refused {
-        what: what.into(),
-        next: next.into(),
-    }
-}
-
-fn about(path: &Path) -> impl FnOnce(io::Error) -> DetectError {
-    move |error| DetectError::File(path.to_owned(), error)
-}
-
 impl Request {
-    fn recovery(&self) -> Option<&Recovery> {
+    pub(crate) fn recovery(&self) -> Option<&Recovery> {
         match &self.origin {
             Origin::Backup(recovery) => Some(recovery),
             _ => None,
@@ -249,25 +207,10 @@ impl Request {
             flags: given.chain(url).collect(),
             ..Sources::default()
         };
-        Client::new(&Config::load(&sources).map_err(CliError::from)?.config)
+        Client::new(&Config::load(&sources)?.config)
     }
 
     fn unit(&self, otherwise: Option<&str>) -> Option<String> {
         self.value("app.unit").or(otherwise).map(units::full_name)
-    }
-}
-
-impl From<DetectError> for CliError {
-    fn from(error: DetectError) -> Self {
-        match error {
-            DetectError::Other(error) => *error,
-            error => Self::Agent(Box::new(error)),
-        }
-    }
-}
-
-impl From<CliError> for DetectError {
-    fn from(error: CliError) -> Self {
-        Self::Other(Box::new(error))
     }
 }

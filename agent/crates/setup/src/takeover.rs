@@ -18,10 +18,9 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 use wildmatch::WildMatch;
 
-use crate::output::Output;
-use crate::settings::sqlite_file;
-use crate::setup::quoted;
-use crate::{CliError, preflight, service};
+use crate::node::{quoted, sqlite_file};
+use crate::systemd::service;
+use crate::{Error, Operator, preflight};
 
 const FILE_NAME: &str = "takeover.json";
 const SQLITE_SUFFIXES: [&str; 4] = ["-journal", "-wal", "-shm", ""];
@@ -30,10 +29,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The work for the first start.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Takeover {
+pub struct Takeover {
     /// In the order in which they stop.
-    pub(super) processes: Vec<Process>,
-    pub(super) sets_aside: bool,
+    pub(crate) processes: Vec<Process>,
+    pub(crate) sets_aside: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -42,17 +41,17 @@ struct TakeoverError(PathBuf, #[source] io::Error);
 
 impl Takeover {
     /// Where the files are set aside.
-    pub(super) fn saved_in(data_dir: &Path) -> PathBuf {
+    pub(crate) fn saved_in(data_dir: &Path) -> PathBuf {
         data_dir.join("before-join")
     }
 
-    pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
         replace(&data_dir.join(FILE_NAME), &serde_json::to_vec(self)?)
     }
 
     /// The shell commands that put this host's own files back, however far [`Self::finish`] has got. What has taken their
     /// place moves to the data directory.
-    pub(super) fn reversal(loaded: &Loaded) -> String {
+    pub(crate) fn reversal(loaded: &Loaded) -> String {
         let data_dir = &loaded.config.node.data_dir;
         let (saved, restored) = (Self::saved_in(data_dir), data_dir.join("restored"));
         let (mut clearing, mut returning) = (String::from(":\n"), String::new());
@@ -92,7 +91,7 @@ impl Takeover {
     }
 
     /// Does the work, if there is any. An interrupted attempt can be repeated.
-    pub(super) fn finish(loaded: &Loaded) -> Result<(), CliError> {
+    pub fn finish(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
         let path = loaded.config.node.data_dir.join(FILE_NAME);
         let finish = || {
             let this: Self = serde_json::from_slice(&fs::read(&path)?)?;
@@ -107,15 +106,15 @@ impl Takeover {
             return Ok(());
         }
         // Nothing would bring the app back if the agent then failed to start.
-        preflight::check_ports(loaded, &mut Output::stdio())?;
+        preflight::check_ports(loaded, output)?;
         let user = loaded.application().user.as_deref().map(User::find);
         let finished = user.transpose().and_then(|_| finish());
-        finished.map_err(|error| CliError::Agent(Box::new(TakeoverError(path.clone(), error))))
+        finished.map_err(|error| Error::Other(Box::new(TakeoverError(path.clone(), error))))
     }
 }
 
 /// Stops a process and its descendants gracefully, unless it has already exited.
-pub(super) fn stop(process: &Process) -> io::Result<()> {
+pub(crate) fn stop(process: &Process) -> io::Result<()> {
     if !process.is_alive() {
         return Ok(());
     }

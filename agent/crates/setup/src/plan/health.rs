@@ -1,7 +1,7 @@
 //! Finds a request that tells whether the app works.
 
 use super::client::Client;
-use super::plan::Plan;
+use super::decisions::Plan;
 use super::recipe::Recipe;
 use super::{Request, Result, refuse};
 

@@ -15,8 +15,8 @@ use toml_edit::Array;
 use super::account::{NewAccount, run};
 use super::configuration::Configuration;
 use super::database::Used;
-use super::plan::Plan;
-use super::{DetectError, Result, launch, refuse, units};
+use super::decisions::Plan;
+use super::{Error, Result, launch, refuse, units};
 
 /// The name of `[database] password_file` in the data directory.
 pub(super) const PASSWORD_FILE: &str = "database.password";
@@ -234,7 +234,7 @@ impl LocalServer {
         let name = names.find(|name| !taken.contains(name)).unwrap_or_default();
         // MySQL replicates only with a password of up to 32 characters.
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).map_err(|error| DetectError::Failed(error.to_string()))?;
+        getrandom::fill(&mut bytes).map_err(|error| Error::Failed(error.to_string()))?;
         let password = format!("{:032x}", u128::from_ne_bytes(bytes));
         plan.set("database", "url", self.url(&name, database));
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
@@ -270,7 +270,7 @@ impl LocalServer {
     }
 
     fn query(&mut self, statement: &str) -> Result<Vec<String>> {
-        let rows = run(&self.client()?, statement).map_err(DetectError::Failed)?;
+        let rows = run(&self.client()?, statement).map_err(Error::Failed)?;
         Ok(rows.lines().map(str::to_owned).collect())
     }
 

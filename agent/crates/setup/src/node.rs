@@ -10,150 +10,35 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf, absolute};
 
-use basic_membership::{IdentityError, NodeId};
-
-use super::CliError;
-use super::flags::FILE_DEFAULT;
-use super::settings::sqlite_file;
 use basic_agent_config::{
-    Config, ConfigErrors, Environment, FlagValue, Loaded, SECRET_FILE_NAME, SET, Sources,
+    Config, ConfigErrors, Environment, FlagValue, Loaded, PeerSecret, SECRET_FILE_NAME, SET,
+    SecretError, Sources, write_secret,
 };
-use basic_agent_control::keys::{KeyFileError, TokenError};
+use basic_agent_control::keys::KeyFile;
 use basic_membership::replace::replace;
 
+use crate::error::{Error, Result, SetupError, about};
+
+/// Name of the configuration file where none is given.
+pub const FILE_DEFAULT: &str = "basic-agent.toml";
 /// Name of the data directory where none is given.
-pub(super) const DATA_DIR_DEFAULT: &str = "basic-agent-data";
+pub(crate) const DATA_DIR_DEFAULT: &str = "basic-agent-data";
 
 /// The configuration of a node that is being set up.
-pub(super) struct NewNode {
+pub struct NewNode {
     /// The file.
-    pub(super) file: PathBuf,
+    pub file: PathBuf,
     /// The loaded settings.
-    pub(super) loaded: Loaded,
-}
-
-/// Why a node was not set up.
-#[derive(Debug, thiserror::Error)]
-pub enum SetupError {
-    /// There is a configuration already.
-    #[error("{} exists already; --force replaces it, and keeps the old one beside it", .path.display())]
-    FileExists {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The configuration that is there is of another cluster.
-    #[error(
-        "{} belongs to cluster {found:?} and the token to {expected:?}; choose another file with --config and another directory with --data-dir, or replace it with --force", .path.display()
-    )]
-    OtherCluster {
-        /// The file.
-        path: PathBuf,
-        /// Its cluster.
-        found: String,
-        /// The token's cluster.
-        expected: String,
-    },
-    /// The existing configuration has another secret, from a source that this command must not
-    /// overwrite.
-    #[error(
-        "the peer secret from {place} differs from the token's; remove that setting so that this node stores its secret in its data directory, and join again"
-    )]
-    SecretElsewhere {
-        /// Where it comes from.
-        place: String,
-    },
-    /// A file cannot be written.
-    #[error("{} cannot be written; check free space and permissions", .path.display())]
-    Unwritable {
-        /// The file.
-        path: PathBuf,
-        /// The IO error.
-        source: io::Error,
-    },
-    /// The working directory is gone, or a path is empty.
-    #[error("{} is not a usable path", .path.display())]
-    Path {
-        /// As it was given.
-        path: PathBuf,
-        /// The IO error.
-        source: io::Error,
-    },
-    /// No token was given.
-    #[error(
-        "no token was given: pass it as the argument, on standard input (`-`), or in BASIC_AGENT_JOIN_TOKEN; `basic-agent token` on a node of the cluster prints one"
-    )]
-    NoToken,
-    /// The token cannot be read from standard input.
-    #[error("the token cannot be read from standard input")]
-    Input(#[source] io::Error),
-    /// The token is invalid.
-    #[error(transparent)]
-    Token(#[from] TokenError),
-    /// There is no secret that a token could hold.
-    #[error(
-        "no secret was found; give the --config or --data-dir of the node. A new one gets its secret from `basic-agent init`, or from its first `basic-agent run`"
-    )]
-    NoSecret,
-    /// The node's identity cannot be loaded or saved.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The node's id or the cluster's name is invalid.
-    #[error(transparent)]
-    Name(#[from] basic_membership::NameError),
-    /// The node's key file is unusable.
-    #[error(transparent)]
-    Keys(#[from] KeyFileError),
-    /// Another node has the id.
-    #[error(
-        "a node with the id {id} is running at {at}, and nodes with a duplicate id refuse writes; nothing was changed. Choose another id (--id), or remove that node first: `basic-agent leave` there, or `basic-agent remove {id}` on another node. --force joins anyway"
-    )]
-    IdTaken {
-        /// The id.
-        id: NodeId,
-        /// The address of the node that has it.
-        at: SocketAddr,
-    },
-    /// The credentials for contacting the cluster cannot be created.
-    #[error(transparent)]
-    Credentials(#[from] basic_agent_peer::CredentialsError),
-    /// The cluster responded and rejected this node.
-    #[error("the files were written, but the cluster rejects this node: {reason}")]
-    Refused {
-        /// The reason.
-        reason: String,
-    },
-}
-
-impl SetupError {
-    /// The process's exit code.
-    pub(super) fn code(&self) -> u8 {
-        match self {
-            Self::FileExists { .. }
-            | Self::OtherCluster { .. }
-            | Self::SecretElsewhere { .. }
-            | Self::Path { .. }
-            | Self::NoToken
-            | Self::IdTaken { .. }
-            | Self::Token(_)
-            | Self::Name(_) => 2,
-            Self::Unwritable { .. }
-            | Self::Input(_)
-            | Self::NoSecret
-            | Self::Identity(_)
-            | Self::Keys(_)
-            | Self::Credentials(_)
-            | Self::Refused { .. } => 1,
-        }
-    }
+    pub loaded: Loaded,
 }
 
 /// The configuration file to write: as given, or the usual one in the working directory.
-pub(super) fn file(given: Option<PathBuf>) -> Result<PathBuf, SetupError> {
+pub fn file(given: Option<PathBuf>) -> Result<PathBuf, SetupError> {
     full(given.unwrap_or_else(|| FILE_DEFAULT.into()))
 }
 
 /// The configuration in a file that exists already, and nothing else.
-pub(super) fn existing(file: &Path) -> Result<Loaded, ConfigErrors> {
+pub(crate) fn existing(file: &Path) -> Result<Loaded, ConfigErrors> {
     Config::load(&Sources {
         file: Some(file.to_owned()),
         environment: Environment::default(),
@@ -163,16 +48,16 @@ pub(super) fn existing(file: &Path) -> Result<Loaded, ConfigErrors> {
 
 impl NewNode {
     /// Plans a node from the given settings and those derived from them.
-    pub(super) fn plan(file: PathBuf, given: Vec<FlagValue>) -> Result<Self, CliError> {
+    pub fn plan(file: PathBuf, given: Vec<FlagValue>) -> Result<Self, Error> {
         Self::plan_from(file, None, given)
     }
 
     /// The same, on top of `base`, the text of a configuration file.
-    pub(super) fn plan_from(
+    pub(crate) fn plan_from(
         file: PathBuf,
         base: Option<&str>,
         given: Vec<FlagValue>,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, Error> {
         let base = base
             .map(temporary)
             .transpose()
@@ -213,7 +98,7 @@ impl NewNode {
     }
 
     /// Atomically replaces the file (mode 0600, its directory 0700).
-    pub(super) fn write(&self) -> Result<(), SetupError> {
+    pub fn write(&self) -> Result<(), SetupError> {
         self.replace().map_err(|source| SetupError::Unwritable {
             path: self.file.clone(),
             source,
@@ -236,12 +121,21 @@ impl NewNode {
 }
 
 /// The command that starts the node of a configuration file.
-pub(super) fn run_command(file: &Path) -> String {
+pub fn run_command(file: &Path) -> String {
     format!("basic-agent run --config {}", quoted(file))
 }
 
+/// The command that removes what the agent has added to the database.
+pub(crate) fn uninstall_database(node: &NewNode) -> Result<String> {
+    let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
+    let (own, file) = (quoted(&own), quoted(&node.file));
+    Ok(format!(
+        "{own} database uninstall --config {file} >/dev/null"
+    ))
+}
+
 /// A path as one word for a shell.
-pub(super) fn quoted(path: &Path) -> String {
+pub(crate) fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let plain =
         |c: char| c.is_alphanumeric() || matches!(c, '/' | '.' | '_' | '-' | '+' | ':' | '@');
@@ -249,6 +143,39 @@ pub(super) fn quoted(path: &Path) -> String {
         text
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+/// The app's SQLite database, if it has one.
+pub(crate) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
+    let url = loaded.config.database.url.as_ref()?.parsed();
+    url.sqlite_path().map(PathBuf::from)
+}
+
+/// The secret that the node will use. If it already has cluster keys, they determine it. Otherwise
+/// it is read from the configured file, which is created if it is missing.
+pub fn read_or_make_secret(node: &NewNode) -> Result<PeerSecret, Error> {
+    let ring = KeyFile::in_directory(&node.loaded.config.node.data_dir).read();
+    let ring = ring.map_err(SetupError::Keys)?;
+    match node.loaded.peer_secret.read() {
+        Err(SecretError::FileMissing { path }) => {
+            let secret = match ring {
+                Some(ring) => ring.in_use().secret.clone(),
+                None => PeerSecret::random()?,
+            };
+            write_secret(&path, &secret)?;
+            Ok(secret)
+        }
+        Ok(Some(secret)) => Ok(match ring {
+            // Choose as startup will: a secret that was rotated or retired is not used.
+            Some(mut ring) => {
+                ring.adopt(&secret);
+                ring.in_use().secret.clone()
+            }
+            None => secret,
+        }),
+        Ok(None) => Err(SetupError::NoSecret.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -302,7 +229,7 @@ fn absolute_paths(loaded: &Loaded) -> Result<Vec<FlagValue>, SetupError> {
 }
 
 /// Where to listen so that others reach `advertise`.
-pub(super) fn listen_for(advertise: SocketAddr) -> SocketAddr {
+pub(crate) fn listen_for(advertise: SocketAddr) -> SocketAddr {
     let every: IpAddr = match advertise {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -314,7 +241,7 @@ pub(super) fn listen_for(advertise: SocketAddr) -> SocketAddr {
     }
 }
 
-pub(super) fn flag(name: &str, value: impl std::fmt::Display) -> FlagValue {
+pub fn flag(name: &str, value: impl std::fmt::Display) -> FlagValue {
     FlagValue {
         flag: name.to_owned(),
         value: value.to_string(),
@@ -327,9 +254,11 @@ fn full(path: PathBuf) -> Result<PathBuf, SetupError> {
 
 #[cfg(test)]
 mod tests {
+    use basic_agent_control::keys::ring::InstalledKey;
+
     use super::*;
 
-    fn plan(flags: &[(&str, &str)]) -> Result<NewNode, CliError> {
+    fn plan(flags: &[(&str, &str)]) -> Result<NewNode, Error> {
         let flags = flags.iter().map(|(name, value)| flag(name, value));
         NewNode::plan("/x/basic-agent.toml".into(), flags.collect())
     }
@@ -337,13 +266,11 @@ mod tests {
     #[test]
     fn settings_are_derived_from_the_advertised_address() {
         let node = plan(&[("--advertise", "10.0.0.1:9400"), ("--data-dir", "/x/data")]);
-        let config = node.map_err(|e| e.report()).unwrap().loaded.config;
+        let config = node.unwrap().loaded.config;
         assert_eq!(config.peer.listen.to_string(), "0.0.0.0:9400");
         assert_eq!(config.app.advertise, None, "through this agent");
         assert_eq!(config.peer.secret_file, Some("/x/data/peer.secret".into()));
-        let node = plan(&[("--advertise", "127.0.0.1:9410")])
-            .map_err(|e| e.report())
-            .unwrap();
+        let node = plan(&[("--advertise", "127.0.0.1:9410")]).unwrap();
         assert_eq!(node.loaded.config.peer.listen.to_string(), "127.0.0.1:9410");
         assert!(node.loaded.config.node.data_dir.is_absolute());
     }
@@ -356,7 +283,7 @@ mod tests {
             ("--app-advertise", "10.0.0.9:80"),
             ("--secret-file", "/etc/s"),
         ];
-        let config = plan(&flags).map_err(|e| e.report()).unwrap().loaded.config;
+        let config = plan(&flags).unwrap().loaded.config;
         assert_eq!(config.peer.listen.to_string(), "10.0.0.1:9400");
         assert_eq!(config.app.advertise.unwrap().to_string(), "10.0.0.9:80");
         assert_eq!(config.peer.secret_file, Some("/etc/s".into()));
@@ -370,7 +297,7 @@ mod tests {
             ("--id", "a b"),
         ] {
             let error = plan(&[flags]).err().expect("it is refused");
-            assert_eq!(error.code(), 2, "{flags:?}: {:?}", error.report());
+            assert!(matches!(error, Error::Config(_)), "{flags:?}: {error}");
         }
     }
 
@@ -384,11 +311,42 @@ mod tests {
             ("--label", "zone=a,rack=\"7\""),
         ];
         let flags = flags.map(|(name, value)| flag(name, value)).to_vec();
-        let node = NewNode::plan(file.clone(), flags)
-            .map_err(|e| e.report())
-            .unwrap();
+        let node = NewNode::plan(file.clone(), flags).unwrap();
         node.write().unwrap();
         let read = existing(&file).unwrap();
         assert_eq!(read.config, node.loaded.config);
+    }
+
+    fn secret_of(node: &NewNode) -> PeerSecret {
+        let secret = read_or_make_secret(node);
+        secret.unwrap()
+    }
+
+    #[test]
+    fn a_node_with_keys_is_set_up_again_with_the_secret_in_use() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = FlagValue {
+            flag: "--data-dir".to_owned(),
+            value: directory.path().display().to_string(),
+        };
+        let node = NewNode::plan(directory.path().join("agent.toml"), vec![data_dir]);
+        let node = node.unwrap();
+        let file = directory.path().join(SECRET_FILE_NAME);
+        let (first, newer) = (secret_of(&node), PeerSecret::random().unwrap());
+        assert_eq!(secret_of(&node), first, "kept");
+
+        let keys = KeyFile::in_directory(directory.path());
+        let (mut ring, _) = keys.open(&first).unwrap();
+        let retired = ring.in_use().id;
+        ring.install(InstalledKey::new(newer.clone(), 5));
+        ring.advance(|_| true);
+        keys.write(&ring).unwrap();
+        assert_eq!(secret_of(&node), newer, "rotated");
+        ring.retire(retired, 9);
+        keys.write(&ring).unwrap();
+        assert_eq!(secret_of(&node), newer, "and the old one retired");
+        std::fs::remove_file(&file).unwrap();
+        assert_eq!(secret_of(&node), newer, "none is made beside the keys");
+        assert_eq!(node.loaded.peer_secret.read().unwrap(), Some(newer));
     }
 }

@@ -13,29 +13,29 @@ use super::account::NewAccount;
 use super::observe::Observed;
 use super::redis::LocalRedis;
 use super::{Request, Result, about, refuse};
-use crate::output::{Output, shown};
-use crate::setup::DATA_DIR_DEFAULT;
+use crate::node::DATA_DIR_DEFAULT;
+use crate::{Operator, shown};
 
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// The flags override these.
-    pub(super) settings: DocumentMut,
+    pub(crate) settings: DocumentMut,
     /// The agent's own.
-    pub(super) data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Files to write there, with mode 0600.
-    pub(super) secrets: Vec<(PathBuf, String)>,
-    pub(super) installation: Installation,
+    pub(crate) secrets: Vec<(PathBuf, String)>,
+    pub(crate) installation: Installation,
     /// Who owned each directory on the lost host.
-    pub(super) owners: BTreeMap<PathBuf, String>,
-    pub(super) account: Option<NewAccount>,
-    pub(super) redis: Option<LocalRedis>,
+    pub(crate) owners: BTreeMap<PathBuf, String>,
+    pub(crate) account: Option<NewAccount>,
+    pub(crate) redis: Option<LocalRedis>,
     /// The units of the database server and of Redis, which the agent runs from now on.
-    pub(super) server_units: Vec<String>,
+    pub(crate) server_units: Vec<String>,
     /// Processes without a unit that the agent launches from now on, in the order in which they stop.
-    pub(super) processes: Vec<Process>,
+    pub(crate) processes: Vec<Process>,
     /// The app's main process, if stopping its unit should end that.
-    pub(super) in_unit: Option<Process>,
+    pub(crate) in_unit: Option<Process>,
     /// It must still work after the takeover.
-    pub(super) front_page_works: bool,
+    pub(crate) front_page_works: bool,
     found: Vec<Found>,
     notes: Vec<String>,
 }
@@ -47,7 +47,7 @@ struct Found {
 }
 
 impl Plan {
-    pub(super) fn new(request: &Request) -> Result<Self> {
+    pub(crate) fn new(request: &Request) -> Result<Self> {
         let data_dir = Path::new(request.value("node.data_dir").unwrap_or(DATA_DIR_DEFAULT));
         if RedbStorage::file_in(data_dir).exists() {
             let what = format!(
@@ -77,32 +77,32 @@ impl Plan {
     }
 
     /// The user who gets a directory that is missing here.
-    pub(super) fn owner_of(&self, directory: &Path) -> Option<&str> {
+    pub(crate) fn owner_of(&self, directory: &Path) -> Option<&str> {
         let user = self.installation.user.as_ref();
         user.or(self.owners.get(directory)).map(String::as_str)
     }
 
-    pub(super) fn table(&mut self, name: &str) -> &mut Table {
+    pub(crate) fn table(&mut self, name: &str) -> &mut Table {
         let item = self.settings.entry(name).or_insert_with(table);
         item.as_table_mut()
             .expect("the settings have only tables at the top")
     }
 
-    pub(super) fn set(&mut self, table: &str, key: &str, new: impl Into<Value>) {
+    pub(crate) fn set(&mut self, table: &str, key: &str, new: impl Into<Value>) {
         self.table(table).insert(key, value(new));
     }
 
-    pub(super) fn set_path(&mut self, table: &str, key: &str, path: &Path) -> Result<()> {
+    pub(crate) fn set_path(&mut self, table: &str, key: &str, path: &Path) -> Result<()> {
         self.set(table, key, as_text(path)?);
         Ok(())
     }
 
-    pub(super) fn get(&self, table: &str, key: &str) -> Option<&str> {
+    pub(crate) fn get(&self, table: &str, key: &str) -> Option<&str> {
         self.settings.get(table)?.get(key)?.as_str()
     }
 
     /// Plans a file in the data directory, and the setting that names it.
-    pub(super) fn keep_secret(
+    pub(crate) fn keep_secret(
         &mut self,
         table: &str,
         key: &str,
@@ -117,20 +117,20 @@ impl Plan {
     }
 
     /// Neither text may hold a secret.
-    pub(super) fn found(&mut self, topic: &'static str, what: impl Display, why: impl Display) {
+    pub(crate) fn found(&mut self, topic: &'static str, what: impl Display, why: impl Display) {
         let (what, why) = (what.to_string(), why.to_string());
         self.found.push(Found { topic, what, why });
     }
 
     /// Shows `[app] run_on`.
-    pub(super) fn found_placement(&mut self, why: impl Display) {
+    pub(crate) fn found_placement(&mut self, why: impl Display) {
         match self.get("app", "run_on") {
             Some("writer") => self.found("runs on", "the writer only", why),
             _ => self.found("runs on", "all nodes", why),
         }
     }
 
-    pub(super) fn note(&mut self, note: impl Into<String>) {
+    pub(crate) fn note(&mut self, note: impl Into<String>) {
         self.notes.push(note.into());
     }
 
@@ -155,22 +155,18 @@ impl Plan {
             .clone_from(&observed.configuration.files);
     }
 
-    pub(super) fn show(&self, output: &mut Output) {
+    pub(crate) fn show(&self, output: &mut dyn Operator) {
         output.remark("Found:");
         for Found { topic, what, why } in &self.found {
-            output.remark(format_args!(
-                "  {topic:<10} {}  ({})",
-                shown(what),
-                shown(why)
-            ));
+            output.remark(&format!("  {topic:<10} {}  ({})", shown(what), shown(why)));
         }
         for note in &self.notes {
-            output.remark(format_args!("note: {}", shown(note)));
+            output.remark(&format!("note: {}", shown(note)));
         }
     }
 }
 
-pub(super) fn as_text(path: &Path) -> Result<&str> {
+pub(crate) fn as_text(path: &Path) -> Result<&str> {
     let refused = || {
         refuse(
             format!("the path {path:?} is not UTF-8, which the settings need"),

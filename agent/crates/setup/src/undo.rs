@@ -12,9 +12,9 @@ use std::process::{Child, Command, Stdio};
 
 use basic_membership::replace::replace;
 
-use super::{Result, about, refuse};
-use crate::setup::quoted;
-use crate::{CliError, service};
+use crate::error::{Result, about, refuse};
+use crate::node::quoted;
+use crate::systemd::service;
 
 /// In a directory that only root can write to.
 const SERVICE_SCRIPT: &str = "/var/lib/basic-agent.undo";
@@ -29,7 +29,7 @@ echo "the set-up is undone"
 "#;
 
 /// Dropping it undoes the changes, unless [`Undo::commit`] was called.
-pub(crate) struct Undo {
+pub struct Undo {
     script: PathBuf,
     /// The newest first.
     commands: String,
@@ -39,7 +39,7 @@ pub(crate) struct Undo {
 
 impl Undo {
     /// Waits for another set-up to end. Refuses after one that a power cut has interrupted, whose node may be in use.
-    pub(crate) fn open(configuration: &Path, is_service: bool) -> Result<Self, CliError> {
+    pub fn open(configuration: &Path, is_service: bool) -> Result<Self, Error> {
         let script = match is_service {
             true => PathBuf::from(SERVICE_SCRIPT),
             false => configuration.with_added_extension("undo"),
@@ -54,9 +54,9 @@ impl Undo {
             let next = format!(
                 "if that node works, delete {script}. Otherwise undo it with `sh {script}`, which deletes the agent's data"
             );
-            return Err(refuse("an earlier set-up was interrupted", next).into());
+            return Err(refuse("an earlier set-up was interrupted", next));
         }
-        Ok(Self::guard(&script, &lock).map_err(about(&script))?)
+        Self::guard(&script, &lock).map_err(about(&script))
     }
 
     fn guard(script: &Path, lock: &File) -> io::Result<Self> {
@@ -72,13 +72,13 @@ impl Undo {
     }
 
     /// Adds a shell command, which must do no harm if the change was never made.
-    pub(super) fn push(&mut self, command: String) -> Result<()> {
+    pub(crate) fn push(&mut self, command: String) -> Result<()> {
         self.commands = format!("{command}\n{}", self.commands);
         replace(&self.script, self.commands.as_bytes()).map_err(about(&self.script))
     }
 
     /// Prepares for a file to be replaced or created.
-    pub(super) fn preserve(&mut self, file: &Path) -> Result<()> {
+    pub(crate) fn preserve(&mut self, file: &Path) -> Result<()> {
         if !file.exists() {
             return self.push(format!("rm -f {}", quoted(file)));
         }
@@ -88,20 +88,20 @@ impl Undo {
     }
 
     /// Runs a command that reads no input. It holds the pipe, so nothing is undone while it runs.
-    pub(super) fn run(&self, words: &[&str]) -> Result<()> {
+    pub(crate) fn run(&self, words: &[&str]) -> Result<()> {
         let input = self.hold().map_err(about(&self.script))?;
-        service::run_with(words, input).map_err(CliError::from)?;
+        service::run_with(words, input)?;
         Ok(())
     }
 
     /// Nothing is undone while a process has this open.
-    pub(super) fn hold(&self) -> io::Result<Stdio> {
+    pub(crate) fn hold(&self) -> io::Result<Stdio> {
         let pipe = self.pipe.as_ref().map(PipeWriter::try_clone).transpose()?;
         Ok(pipe.map_or_else(Stdio::null, Stdio::from))
     }
 
     /// Keeps the changes.
-    pub(super) fn commit(self) -> Result<()> {
+    pub(crate) fn commit(self) -> Result<()> {
         let directory = self.script.parent().unwrap_or(&self.script);
         let removed =
             fs::remove_file(&self.script).and_then(|()| File::open(directory)?.sync_all());
@@ -117,7 +117,7 @@ impl Drop for Undo {
 }
 
 /// Words as a shell command.
-pub(super) fn line(words: &[impl AsRef<str>]) -> String {
+pub(crate) fn line(words: &[impl AsRef<str>]) -> String {
     Vec::from_iter(words.iter().map(|word| quoted(word.as_ref().as_ref()))).join(" ")
 }
 

@@ -7,10 +7,10 @@ use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{Loaded, ProbeMode};
 use basic_agent_wiring::primary;
 
-use super::client::Client;
-use super::{DetectError, Result, units};
-use crate::output::Output;
-use crate::{CliError, block_on, doctor, preflight, service};
+use crate::error::{Error, Result};
+use crate::plan::Client;
+use crate::systemd::{service, units};
+use crate::{Operator, block_on, fetch, preflight};
 
 /// How long something may be wrong after the start. A copy that makes progress has no limit.
 const TROUBLE_MAX: Duration = Duration::from_secs(120);
@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) fn database(
     loaded: &Loaded,
     is_first: bool,
-    output: &mut Output,
-) -> Result<(), CliError> {
+    output: &mut dyn Operator,
+) -> Result<(), Error> {
     let settings = loaded
         .config
         .database
@@ -31,9 +31,8 @@ pub(super) fn database(
         return preflight::check_config(loaded, true, output);
     };
     block_on(async {
-        let failed = |error: &basic_sql::Error| {
-            DetectError::Failed(format!("{error}\n  next: {}", error.next))
-        };
+        let failed =
+            |error: &basic_sql::Error| Error::Failed(format!("{error}\n  next: {}", error.next));
         let plan = basic_primary::examine(settings)
             .await
             .map_err(|error| failed(&error))?;
@@ -41,16 +40,16 @@ pub(super) fn database(
         for problem in plan.problems.iter().filter(|_| is_first) {
             match problem.code {
                 basic_sql::Code::Authentication | basic_sql::Code::Privilege => {
-                    return Err(failed(problem).into());
+                    return Err(failed(problem));
                 }
                 _ if problem.is_warning() => {
-                    output.remark(format_args!("warning: {problem}; {}", problem.next));
+                    output.remark(&format!("warning: {problem}; {}", problem.next));
                 }
                 _ => {}
             }
         }
         Ok(())
-    })
+    })?
 }
 
 /// Waits until the agent is ready. With `front_page_works`, the app must run here too, and as well as it did.
@@ -61,7 +60,7 @@ pub(super) fn service(
 ) -> Result<()> {
     let (client, mut fine_at) = (Client::new(&loaded.config)?, Instant::now());
     loop {
-        let status = block_on(async { Ok(doctor::status_at(loaded.config.api.listen).await) })?;
+        let status = block_on(fetch::status_at(loaded.config.api.listen))?;
         let error = status
             .iter()
             .flat_map(|it| &it.findings)
@@ -98,7 +97,7 @@ pub(super) fn service(
             let message = format!(
                 "the agent has not become ready: {trouble}\n  next: `journalctl -u basic-agent` has its log"
             );
-            return Err(DetectError::Failed(message));
+            return Err(Error::Failed(message));
         }
         sleep(POLL_INTERVAL);
     }

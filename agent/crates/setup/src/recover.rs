@@ -20,16 +20,12 @@ use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, table, value};
 
-use super::chores::uninstall_database;
-use super::client::Client;
-use super::plan::Plan;
-use super::undo::Undo;
-use super::{DetectError, Result, about, refuse};
-use crate::output::Output;
-use crate::settings::sqlite_file;
-use crate::setup::{NewNode, quoted};
+use crate::error::{Error, Result, about, refuse};
+use crate::node::{NewNode, quoted, sqlite_file, uninstall_database};
+use crate::plan::{Client, Plan};
 use crate::takeover::Takeover;
-use crate::{block_on, doctor};
+use crate::undo::Undo;
+use crate::{Operator, block_on, fetch};
 
 const KEPT_TABLES: [&str; 6] = ["node", "peer", "app", "database", "redis", "collections"];
 const KEPT_APP_KEYS: [&str; 3] = ["directories", "ignore", "run_on"];
@@ -46,7 +42,7 @@ struct Loader {
 }
 
 /// Refuses a host on which the result would be wrong.
-pub(super) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
+pub(crate) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
     let config = &node.loaded.config;
     // It would go on writing to the files that are set aside.
     if !launches_app(node) && Client::new(config)?.get(config.app.health.as_str()).is_ok() {
@@ -62,17 +58,17 @@ pub(super) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn launches_app(node: &NewNode) -> bool {
+pub(crate) fn launches_app(node: &NewNode) -> bool {
     node.loaded.application().unit.is_some()
         || !node.loaded.config.launch.command.words().is_empty()
 }
 
 /// The app and the database server must have been stopped.
-pub(super) fn run(
+pub(crate) fn run(
     recovery: &Recovery,
     node: &NewNode,
     undo: &mut Undo,
-    output: &mut Output,
+    output: &mut dyn Operator,
 ) -> Result<()> {
     let config = &node.loaded.config;
     let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
@@ -87,7 +83,7 @@ pub(super) fn run(
         set_aside(&redis.data_dir, &time, undo, output)?;
     }
 
-    let rebuilt = block_on(async { Ok(recovery.rebuild(config, output).await?) })?;
+    let rebuilt = block_on(recovery.rebuild(config, output))??;
     let is_rebuilt = rebuilt.is_some();
     let has_server = config.database.url.is_some() && sqlite_file(&node.loaded).is_none();
     if has_server && server.is_none() && config.database.topology != Topology::Shared {
@@ -96,18 +92,14 @@ pub(super) fn run(
     }
     let loader = Loader::start(node, undo)?;
     if let Some(rebuilt) = rebuilt {
-        block_on(async { Ok(rebuilt.restore_files(loader.api, output).await?) })?;
+        block_on(rebuilt.restore_files(loader.api, output))??;
     }
     let is_shared = config.database.topology == Topology::Shared;
     for arguments in recovery.restores(is_shared, is_rebuilt) {
         loader.restore(node, &arguments)?;
     }
     if redis.is_some() {
-        block_on(async {
-            Ok(recovery
-                .restore_redis(loader.api, is_shared, output)
-                .await?)
-        })?;
+        block_on(recovery.restore_redis(loader.api, is_shared, output))??;
     }
     loader.stop()?;
     if let Some((server, previous)) = server.zip(previous)
@@ -127,7 +119,7 @@ fn set_aside(
     directory: &Path,
     time: &str,
     undo: &mut Undo,
-    output: &mut Output,
+    output: &mut dyn Operator,
 ) -> Result<Option<PathBuf>> {
     let Ok(directory) = directory.canonicalize() else {
         undo.push(keep_failed(directory, time))?;
@@ -147,7 +139,7 @@ fn set_aside(
         chown(&directory, Some(old.uid()), Some(old.gid()))
     };
     moving().map_err(about(&directory))?;
-    output.remark(format_args!(
+    output.remark(&format!(
         "this host's own database is now in {}",
         saved.display()
     ));
@@ -179,7 +171,7 @@ impl Loader {
         let (child, api, _settings) = spawn().map_err(about(&log))?;
         let (mut this, began) = (Self { child, api, log }, Instant::now());
         loop {
-            let status = block_on(async { Ok(doctor::status_at(api).await) })?;
+            let status = block_on(fetch::status_at(api))?;
             let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
             if status.as_ref().is_some_and(is_open) {
                 return Ok(this);
@@ -218,11 +210,11 @@ impl Loader {
         self.child.wait()
     }
 
-    fn failure(&self, what: &str) -> DetectError {
+    fn failure(&self, what: &str) -> Error {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let is_error = |line: &&str| line.contains("ERROR") || line.starts_with("error");
         let last = log.lines().rfind(is_error).map(|line| format!(": {line}"));
-        DetectError::Failed(format!(
+        Error::Failed(format!(
             "{what}{}\n  next: correct the cause, and repeat the command. recovery.log in the kept directory has the agent's log",
             last.unwrap_or_default()
         ))

@@ -3,19 +3,19 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use super::undo::{self, Undo};
-use super::{DetectError, Result};
+use super::{Error, Result};
+use crate::undo::{self, Undo};
 
 /// An administrator's account to create for the agent.
-pub(super) struct NewAccount {
-    pub(super) name: String,
-    pub(super) password: String,
-    pub(super) is_postgres: bool,
-    pub(super) client: Vec<String>,
+pub(crate) struct NewAccount {
+    pub(crate) name: String,
+    pub(crate) password: String,
+    pub(crate) is_postgres: bool,
+    pub(crate) client: Vec<String>,
 }
 
 impl NewAccount {
-    pub(super) fn create(&self, undo: &mut Undo) -> Result<()> {
+    pub(crate) fn create(&self, undo: &mut Undo) -> Result<()> {
         let Self { name, password, .. } = self;
         let (create, drop) = match self.is_postgres {
             true => (
@@ -41,7 +41,7 @@ impl NewAccount {
             "for attempt in $(seq 30); do {dropping} && break; sleep 1; done"
         ))?;
         run(&self.client, &create).map_err(|error| {
-            DetectError::Failed(format!(
+            Error::Failed(format!(
                 "cannot create the account {name}: {}",
                 error.replace(password, "***")
             ))
@@ -51,7 +51,7 @@ impl NewAccount {
 }
 
 /// The statements go to standard input, where other users cannot see a password.
-pub(super) fn run(client: &[String], statements: &str) -> Result<String, String> {
+pub(crate) fn run(client: &[String], statements: &str) -> Result<String, String> {
     let mut command = Command::new("timeout");
     command.arg("30").args(client).current_dir("/");
     command

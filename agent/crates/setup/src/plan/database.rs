@@ -7,8 +7,8 @@ use basic_agent_inspect::service::{Server, Service};
 use basic_agent_inspect::sockets::{self, Address};
 use basic_sql::{DatabaseUrl, Endpoint};
 
+use super::decisions::{Plan, as_text};
 use super::observe::Observed;
-use super::plan::{Plan, as_text};
 use super::server::LocalServer;
 use super::{NO_DATABASE, Request, Result, refuse};
 

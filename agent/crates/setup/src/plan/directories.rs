@@ -12,8 +12,8 @@ use basic_agent_inspect::names::{self, file_name};
 use basic_agent_inspect::roots::{children, entries};
 use toml_edit::{Array, InlineTable};
 
+use super::decisions::{Plan, as_text};
 use super::observe::Observed;
-use super::plan::{Plan, as_text};
 use super::recipe::Recipe;
 use super::{Request, Result, refuse};
 

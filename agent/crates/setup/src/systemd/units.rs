@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_inspect::names::file_name;
 
-use super::undo::{Undo, line};
-use super::{Result, about};
-use crate::service::{self, CONFIG};
+use super::service::{self, CONFIG};
+use crate::error::{Result, about};
+use crate::undo::{Undo, line};
 
 const MYSQL_UNITS: [&str; 5] = [
     "mariadb.socket",
@@ -18,7 +18,7 @@ const MYSQL_UNITS: [&str; 5] = [
 ];
 
 /// Empty if there is no systemd.
-pub(super) fn property(unit: &str, name: &str) -> String {
+pub(crate) fn property(unit: &str, name: &str) -> String {
     service::run(&[
         "systemctl",
         "show",
@@ -31,19 +31,19 @@ pub(super) fn property(unit: &str, name: &str) -> String {
     .unwrap_or_default()
 }
 
-pub(super) fn exists(unit: &str) -> bool {
+pub(crate) fn exists(unit: &str) -> bool {
     property(unit, "LoadState") == "loaded"
 }
 
 /// The name under which a service's processes run, for a short name or an alias.
-pub(super) fn full_name(given: &str) -> String {
+pub(crate) fn full_name(given: &str) -> String {
     let name = format!("{}.service", given.trim_end_matches(".service"));
     Some(property(&name, "Id"))
         .filter(|id| !id.is_empty())
         .unwrap_or(name)
 }
 
-pub(super) fn environment_files(unit: &str) -> Vec<PathBuf> {
+pub(crate) fn environment_files(unit: &str) -> Vec<PathBuf> {
     let files = property(unit, "EnvironmentFiles");
     files
         .lines()
@@ -52,7 +52,7 @@ pub(super) fn environment_files(unit: &str) -> Vec<PathBuf> {
 }
 
 /// A service, after the sockets that would start it.
-pub(super) fn with_sockets(unit: &str) -> Vec<String> {
+pub(crate) fn with_sockets(unit: &str) -> Vec<String> {
     let triggers = property(unit, "TriggeredBy");
     let sockets = triggers
         .split_whitespace()
@@ -61,7 +61,7 @@ pub(super) fn with_sockets(unit: &str) -> Vec<String> {
 }
 
 /// The units that can start a server on a data directory: the one that runs it, and the distribution's.
-pub(super) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String> {
+pub(crate) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String> {
     let mut units = running.as_deref().map(with_sockets).unwrap_or_default();
     if data_dir == Path::new("/var/lib/mysql") {
         units.splice(..0, MYSQL_UNITS.map(str::to_owned));
@@ -89,7 +89,7 @@ pub(super) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String>
 }
 
 /// Stops a unit, and keeps it from starting at boot.
-pub(super) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
+pub(crate) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
     stop(unit, undo)?;
     if service::run(&["systemctl", "is-enabled", "--", unit]).is_ok_and(|state| state == "enabled")
     {
@@ -100,19 +100,19 @@ pub(super) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
 }
 
 /// Whether another unit requires a server's. systemd unloads units that are stopped and disabled, so ask before that.
-pub(super) fn is_required(unit: &str, app: Option<&str>) -> bool {
+pub(crate) fn is_required(unit: &str, app: Option<&str>) -> bool {
     app.is_some_and(|app| depends(app, "Requires", unit))
         || (property(unit, "RequiredBy").split_whitespace())
             .any(|other| !MYSQL_UNITS.contains(&other))
 }
 
 /// Whether a unit has another among its dependencies of some kinds.
-pub(super) fn depends(unit: &str, kinds: &str, other: &str) -> bool {
+pub(crate) fn depends(unit: &str, kinds: &str, other: &str) -> bool {
     (property(unit, kinds).split_whitespace()).any(|name| property(name, "Id") == other)
 }
 
 /// Stops a unit, and keeps it from starting at all.
-pub(super) fn mask(unit: &str, is_required: bool, undo: &mut Undo) -> Result<()> {
+pub(crate) fn mask(unit: &str, is_required: bool, undo: &mut Undo) -> Result<()> {
     // A masked unit would be stopped without its own commands.
     stop(unit, undo)?;
     if !is_required && !property(unit, "FragmentPath").starts_with("/etc") {

@@ -1,9 +1,11 @@
 //! Shows a plan, asks, and carries it out.
 
+mod verify;
+
 use std::fs::{self, DirBuilder};
 use std::io::{IsTerminal as _, stdin};
 use std::os::unix::fs::{DirBuilderExt as _, chown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::Recovery;
@@ -14,18 +16,17 @@ use basic_agent_inspect::process::Process;
 use basic_agent_inspect::roots::{Account, entries};
 use basic_membership::replace::replace;
 
-use super::plan::Plan;
-use super::undo::{Undo, line};
-use super::{DetectError, Origin, Request, Result, about, launch, refuse, restore, units, verify};
-use crate::output::{Output, shown};
-use crate::service::{self, Service};
-use crate::settings::sqlite_file;
-use crate::setup::{NewNode, quoted};
+use crate::error::{Error, Result, about, refuse};
+use crate::node::{NewNode, quoted, sqlite_file, uninstall_database};
+use crate::plan::{self, Origin, Plan, Request, launch};
+use crate::systemd::service::{self, Service};
+use crate::systemd::units;
 use crate::takeover::Takeover;
-use crate::{CliError, block_on, preflight};
+use crate::undo::{Undo, line};
+use crate::{Operator, block_on, preflight, recover, shown};
 
 /// A confirmed plan that is being carried out.
-pub(crate) struct Chores {
+pub struct Chores {
     plan: Plan,
     undo: Undo,
     /// The app's unit and its sockets.
@@ -35,14 +36,25 @@ pub(crate) struct Chores {
     recovery: Option<Box<Recovery>>,
 }
 
+/// Plans the node, asks, and makes the changes that leave the app running.
+pub fn prepare(
+    request: Request,
+    undo: Undo,
+    output: &mut dyn Operator,
+) -> Result<(NewNode, Chores)> {
+    let (plan, node) = plan::decide(&request)?;
+    let chores = Chores::begin(request, plan, &node, undo, output)?;
+    Ok((node, chores))
+}
+
 impl Chores {
     /// Makes the changes that leave the app running.
-    pub(super) fn begin(
+    fn begin(
         request: Request,
         mut plan: Plan,
         node: &NewNode,
         undo: Undo,
-        output: &mut Output,
+        output: &mut dyn Operator,
     ) -> Result<Self> {
         let (config, application) = (&node.loaded.config, node.loaded.application());
         let is_first = matches!(request.origin, Origin::App);
@@ -94,9 +106,9 @@ impl Chores {
                 let what = format!("{unit} must not run during the recovery");
                 return Err(refuse(what, "give --service"));
             }
-            restore::check_host(node, &plan)?;
+            recover::check_host(node, &plan)?;
             if keeps_place(recovery, node) {
-                block_on(async { Ok(recovery.require_silence().await?) })?;
+                block_on(recovery.require_silence())??;
             }
         }
         let mut this = Self {
@@ -126,7 +138,7 @@ impl Chores {
         Ok(this)
     }
 
-    fn confirm(&self, request: &Request, node: &NewNode, output: &mut Output) -> Result<()> {
+    fn confirm(&self, request: &Request, node: &NewNode, output: &mut dyn Operator) -> Result<()> {
         let mut steps = vec![format!("write {}", node.file.display())];
         let account = self.plan.account.iter();
         steps.extend(account.map(|it| {
@@ -193,7 +205,7 @@ impl Chores {
         output.remark("To do:");
         steps
             .iter()
-            .for_each(|step| output.remark(format_args!("  - {}", shown(step))));
+            .for_each(|step| output.remark(&format!("  - {}", shown(step))));
         if request.is_confirmed {
             Ok(())
         } else if !stdin().is_terminal() {
@@ -260,15 +272,15 @@ impl Chores {
     }
 
     /// Hands the app to the agent. The configuration file must have been written.
-    pub(crate) fn finish(
+    pub fn finish(
         mut self,
         node: &NewNode,
         service: Option<Service>,
-        output: &mut Output,
-    ) -> Result<(), CliError> {
+        output: &mut dyn Operator,
+    ) -> Result<(), Error> {
         let Some(service) = service else {
             self.recover(node, output)?;
-            return Ok(self.leave_to_operator(output)?);
+            return self.leave_to_operator(output);
         };
         let app = node.loaded.application().unit.as_deref();
         let servers = self.plan.server_units.iter();
@@ -277,10 +289,9 @@ impl Chores {
             units::disable(unit, &mut self.undo)?;
         }
         if let Some(main) = self.plan.in_unit.as_ref().filter(|main| main.is_alive()) {
-            return Err(DetectError::Failed(format!(
+            return Err(Error::Failed(format!(
                 "{main} still runs after its unit has stopped"
-            ))
-            .into());
+            )));
         }
         if self.is_first {
             for process in std::mem::take(&mut self.takeover.processes) {
@@ -297,7 +308,7 @@ impl Chores {
             .write(&self.plan.data_dir)
             .map_err(about(&self.plan.data_dir))?;
         // The app had to be stopped for the recovery.
-        let awaits_operator = self.recovery.is_some() && !restore::launches_app(node);
+        let awaits_operator = self.recovery.is_some() && !recover::launches_app(node);
         self.recover(node, output)?;
         self.undo.push(uninstall(node)?)?;
         service.install(output)?;
@@ -321,7 +332,7 @@ impl Chores {
     }
 
     /// With `--recover`, fills the node. That does the work for the first start too.
-    fn recover(&mut self, node: &NewNode, output: &mut Output) -> Result<()> {
+    fn recover(&mut self, node: &NewNode, output: &mut dyn Operator) -> Result<()> {
         let Some(recovery) = self.recovery.take() else {
             return Ok(());
         };
@@ -331,14 +342,14 @@ impl Chores {
         }
         let data_dir = &self.plan.data_dir;
         takeover.write(data_dir).map_err(about(data_dir))?;
-        restore::run(&recovery, node, &mut self.undo, output)?;
+        recover::run(&recovery, node, &mut self.undo, output)?;
         if keeps_place(&recovery, node) {
-            block_on(async { Ok(recovery.release().await?) })?;
+            block_on(recovery.release())??;
         }
         Ok(())
     }
 
-    fn leave_to_operator(self, output: &mut Output) -> Result<()> {
+    fn leave_to_operator(self, output: &mut dyn Operator) -> Result<()> {
         self.takeover
             .write(&self.plan.data_dir)
             .map_err(about(&self.plan.data_dir))?;
@@ -347,13 +358,13 @@ impl Chores {
             output.remark("before you start the agent, as root, run what --service would have:");
         }
         if !app.is_empty() {
-            output.remark(format_args!("  systemctl disable --now {app}"));
+            output.remark(&format!("  systemctl disable --now {app}"));
         }
         if self.plan.redis.is_some() {
             output.remark("  redis-cli SAVE    # with its port and password, if Redis does not save when it stops");
         }
         if !server.is_empty() {
-            output.remark(format_args!(
+            output.remark(&format!(
                 "  systemctl stop {server}\n  systemctl mask {server}"
             ));
         }
@@ -369,7 +380,7 @@ fn keeps_place(recovery: &Recovery, node: &NewNode) -> bool {
 
 fn stop(process: &Process, undo: &mut Undo) -> Result<()> {
     undo.push(relaunch(process))?;
-    crate::takeover::stop(process).map_err(|error| DetectError::Failed(error.to_string()))
+    crate::takeover::stop(process).map_err(|error| Error::Failed(error.to_string()))
 }
 
 /// The command that removes the service, and what the agent has added to the database.
@@ -390,14 +401,6 @@ fn uninstall(node: &NewNode) -> Result<String> {
         service::UNIT
     ));
     Ok(commands.join("\n"))
-}
-
-pub(super) fn uninstall_database(node: &NewNode) -> Result<String> {
-    let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
-    let (own, file) = (quoted(&own), quoted(&node.file));
-    Ok(format!(
-        "{own} database uninstall --config {file} >/dev/null"
-    ))
 }
 
 /// The command that starts a process again as it was, without the guardian's lock and ignored signals.

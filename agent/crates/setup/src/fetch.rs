@@ -1,8 +1,11 @@
 //! A single GET request for checks, with time and size limits and distinct errors.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use basic_agent_api_types::status::Status;
+use basic_agent_config::HttpUrl;
 use basic_balancer::{HttpVersion, Target};
 use bytes::Bytes;
 use http::header::{CONNECTION, HOST, USER_AGENT};
@@ -10,20 +13,22 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use tokio::time::timeout;
 
+/// The response timeout of an agent's API. It is short because the API is on this host.
+pub const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum body size in bytes. The member list of the largest cluster is smaller.
 const BODY_MAX: usize = 8 << 20;
 
 /// A response with any status.
 #[derive(Clone, Debug)]
-pub(crate) struct HttpResponse {
-    pub(crate) status: StatusCode,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
+pub struct HttpResponse {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Bytes,
 }
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum GetError {
+pub enum GetError {
     /// Nothing listens.
     #[error("nothing listens on {address}")]
     Refused {
@@ -54,13 +59,13 @@ pub(crate) enum GetError {
 
 impl HttpResponse {
     /// A header's value, if it is text.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
 /// Requests `path` from `address`, with `host` as the `Host` header.
-pub(crate) async fn get(
+pub async fn get(
     address: &Target,
     host: &str,
     path: &str,
@@ -70,7 +75,7 @@ pub(crate) async fn get(
 }
 
 /// Like [`get`], with headers that replace the default ones.
-pub(crate) async fn get_with(
+pub async fn get_with(
     address: &Target,
     host: &str,
     path: &str,
@@ -79,6 +84,21 @@ pub(crate) async fn get_with(
 ) -> Result<HttpResponse, GetError> {
     let outcome = timeout(limit, exchange(address, host, path, headers)).await;
     outcome.unwrap_or(Err(GetError::TimedOut(limit)))
+}
+
+/// The status of the agent whose API listens there, if one responds.
+pub(crate) async fn status_at(listen: SocketAddr) -> Option<Status> {
+    let url = HttpUrl::of_listener(listen);
+    let address = Target::Tcp(url.host_port().socket_address()?);
+    let host = url.host_port().to_string();
+    understood(&get(&address, &host, "/v1/status", API_TIMEOUT).await.ok()?)
+}
+
+/// Parses the response as an agent's status, if it is one.
+pub fn understood(response: &HttpResponse) -> Option<Status> {
+    let status: Status = serde_json::from_slice(&response.body).ok()?;
+    let is_agent = response.status.is_success() && !status.own_id.is_empty();
+    (is_agent && !status.cluster.is_empty()).then_some(status)
 }
 
 async fn exchange(

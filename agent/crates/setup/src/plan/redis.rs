@@ -13,20 +13,20 @@ use basic_agent_wiring::redis::settings;
 use basic_primary::redis;
 use toml_edit::Array;
 
+use super::decisions::Plan;
 use super::observe::Observed;
-use super::plan::Plan;
-use super::undo::Undo;
-use super::{DetectError, Request, Result, launch, refuse, units};
+use super::{Error, Request, Result, launch, refuse, units};
 use crate::block_on;
-use crate::setup::{flag, quoted};
+use crate::node::{flag, quoted};
+use crate::undo::Undo;
 
 /// The value of `--set redis.url` that leaves the app's Redis alone.
-pub(super) const NO_REDIS: &str = "none";
+pub(crate) const NO_REDIS: &str = "none";
 const PASSWORD_FILE: &str = "redis.password";
 const VERSION_MIN: u32 = 7;
 
 /// A running server that the agent can take over.
-pub(super) struct LocalRedis {
+pub(crate) struct LocalRedis {
     /// With the login that it accepts.
     access: redis::Config,
     unit: String,
@@ -35,7 +35,7 @@ pub(super) struct LocalRedis {
 }
 
 /// `init`: takes the app's server over, or notes why not. Returns whether it keeps one that is this host's alone.
-pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<bool> {
+pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<bool> {
     let connections = observed.usage.connections.iter();
     let connections = connections.filter(|it| it.is_local && it.service == Service::Redis);
     let mut used = Vec::from_iter(connections.map(|it| it.address.clone()));
@@ -97,7 +97,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
 }
 
 /// `join` and `init --recover`: fits the cluster's `[redis]` to this host's server.
-pub(super) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()> {
+pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()> {
     let value = |key: &str| (request.value(&format!("redis.{key}"))).or(plan.get("redis", key));
     if value("url") == Some(NO_REDIS) && plan.get("redis", "url").is_some() {
         return Err(refuse(
@@ -236,18 +236,18 @@ impl LocalRedis {
     }
 
     /// Writes its data to disk, which a server without persistence does not do when it stops.
-    pub(super) fn save(&self, undo: &mut Undo) -> Result<()> {
+    pub(crate) fn save(&self, undo: &mut Undo) -> Result<()> {
         // With this record, a later attempt would load the agent's outdated append-only file.
         let record = self.data_dir.join("basic-agent.json");
         undo.push(format!("rm -f {}", quoted(&record)))?;
         let _ = fs::remove_file(record);
-        let failed = |cause| DetectError::Failed(format!("cannot save the data in Redis: {cause}"));
+        let failed = |cause| Error::Failed(format!("cannot save the data in Redis: {cause}"));
         call(&self.access, &["SAVE"]).map(drop).map_err(failed)
     }
 }
 
 fn call(access: &redis::Config, words: &[&str]) -> Result<String, String> {
-    let reply = block_on(async { Ok(access.call(words).await) });
+    let reply = block_on(access.call(words));
     (reply.map_err(|it| it.to_string())?).map_err(|it| it.message)
 }
 

@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Config, Loaded};
 
-use crate::doctor::{self, Verdict};
-use crate::output::Output;
-use crate::settings::sqlite_file;
-use crate::{CliError, block_on, diagnose};
+use crate::node::sqlite_file;
+use crate::{Error, Operator};
 
 #[derive(Debug, thiserror::Error)]
 enum PreflightError {
@@ -21,14 +19,14 @@ enum PreflightError {
     Failed,
 }
 
-impl From<PreflightError> for CliError {
+impl From<PreflightError> for Error {
     fn from(error: PreflightError) -> Self {
-        Self::Agent(Box::new(error))
+        Self::Other(Box::new(error))
     }
 }
 
 /// Prints what needs attention. With `is_strict`, a failure is an error.
-pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Result<(), CliError> {
+pub fn check(loaded: &Loaded, is_strict: bool, output: &mut dyn Operator) -> Result<(), Error> {
     if is_strict {
         check_paths(loaded, output)?;
     }
@@ -36,18 +34,18 @@ pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Re
 }
 
 /// Leaves out the database, whose server may be about to be taken over.
-pub(super) fn check_ports(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
+pub(crate) fn check_ports(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
     let mut config = loaded.config.clone();
     config.database.url = None;
     examine(config, loaded, true, output)
 }
 
 /// Checks the ports, the database and the app.
-pub(super) fn check_config(
+pub(crate) fn check_config(
     loaded: &Loaded,
     is_strict: bool,
-    output: &mut Output,
-) -> Result<(), CliError> {
+    output: &mut dyn Operator,
+) -> Result<(), Error> {
     examine(loaded.config.clone(), loaded, is_strict, output)
 }
 
@@ -55,24 +53,16 @@ fn examine(
     config: Config,
     loaded: &Loaded,
     is_strict: bool,
-    output: &mut Output,
-) -> Result<(), CliError> {
-    block_on(async {
-        let http_listen = loaded.application().https.http_listen;
-        let mut report = doctor::examine_setup(config, http_listen).await;
-        report.checks.retain(|check| check.verdict != Verdict::Ok);
-        for line in diagnose::describe(&report.checks, output).lines() {
-            output.remark(line);
-        }
-        match report.verdict {
-            Verdict::Failure if is_strict => Err(PreflightError::Failed.into()),
-            _ => Ok(()),
-        }
-    })
+    output: &mut dyn Operator,
+) -> Result<(), Error> {
+    if !output.examine(config, loaded.application().https.http_listen)? && is_strict {
+        return Err(PreflightError::Failed.into());
+    }
+    Ok(())
 }
 
 /// The agent creates what is missing, so a misspelled path would go unnoticed.
-pub(super) fn check_paths(loaded: &Loaded, output: &mut Output) -> Result<(), CliError> {
+pub(crate) fn check_paths(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
     let (file, directories) = (sqlite_file(loaded), &loaded.application().directories);
     for path in file.iter().chain(directories.values()) {
         if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
@@ -81,7 +71,7 @@ pub(super) fn check_paths(loaded: &Loaded, output: &mut Output) -> Result<(), Cl
     }
     for path in directories.values() {
         if !path.exists() {
-            output.remark(format_args!(
+            output.remark(&format!(
                 "{} does not exist yet; the agent creates it",
                 path.display()
             ));

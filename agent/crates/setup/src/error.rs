@@ -1,0 +1,162 @@
+//! The errors of a set-up.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{ConfigErrors, SecretError};
+use basic_agent_control::keys::{KeyFileError, TokenError};
+use basic_membership::{IdentityError, NodeId};
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a step of a set-up failed.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{what}. Nothing was changed\n  next: {next}")]
+    Refused { what: String, next: String },
+    #[error("{0}")]
+    Failed(String),
+    #[error("cannot use {}", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Node(#[from] SetupError),
+    #[error(transparent)]
+    Config(#[from] ConfigErrors),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error(transparent)]
+    Backup(#[from] basic_agent_backup::Error),
+    #[error("the asynchronous runtime cannot be started")]
+    Runtime(#[source] io::Error),
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Why a node was not set up.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    /// There is a configuration already.
+    #[error("{} exists already; --force replaces it, and keeps the old one beside it", .path.display())]
+    FileExists {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The configuration that is there is of another cluster.
+    #[error(
+        "{} belongs to cluster {found:?} and the token to {expected:?}; choose another file with --config and another directory with --data-dir, or replace it with --force", .path.display()
+    )]
+    OtherCluster {
+        /// The file.
+        path: PathBuf,
+        /// Its cluster.
+        found: String,
+        /// The token's cluster.
+        expected: String,
+    },
+    /// The existing configuration has another secret, from a source that this command must not
+    /// overwrite.
+    #[error(
+        "the peer secret from {place} differs from the token's; remove that setting so that this node stores its secret in its data directory, and join again"
+    )]
+    SecretElsewhere {
+        /// Where it comes from.
+        place: String,
+    },
+    /// A file cannot be written.
+    #[error("{} cannot be written; check free space and permissions", .path.display())]
+    Unwritable {
+        /// The file.
+        path: PathBuf,
+        /// The IO error.
+        source: io::Error,
+    },
+    /// The working directory is gone, or a path is empty.
+    #[error("{} is not a usable path", .path.display())]
+    Path {
+        /// As it was given.
+        path: PathBuf,
+        /// The IO error.
+        source: io::Error,
+    },
+    /// No token was given.
+    #[error(
+        "no token was given: pass it as the argument, on standard input (`-`), or in BASIC_AGENT_JOIN_TOKEN; `basic-agent token` on a node of the cluster prints one"
+    )]
+    NoToken,
+    /// The token cannot be read from standard input.
+    #[error("the token cannot be read from standard input")]
+    Input(#[source] io::Error),
+    /// The token is invalid.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// There is no secret that a token could hold.
+    #[error(
+        "no secret was found; give the --config or --data-dir of the node. A new one gets its secret from `basic-agent init`, or from its first `basic-agent run`"
+    )]
+    NoSecret,
+    /// The node's identity cannot be loaded or saved.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The node's id or the cluster's name is invalid.
+    #[error(transparent)]
+    Name(#[from] basic_membership::NameError),
+    /// The node's key file is unusable.
+    #[error(transparent)]
+    Keys(#[from] KeyFileError),
+    /// Another node has the id.
+    #[error(
+        "a node with the id {id} is running at {at}, and nodes with a duplicate id refuse writes; nothing was changed. Choose another id (--id), or remove that node first: `basic-agent leave` there, or `basic-agent remove {id}` on another node. --force joins anyway"
+    )]
+    IdTaken {
+        /// The id.
+        id: NodeId,
+        /// The address of the node that has it.
+        at: SocketAddr,
+    },
+    /// The credentials for contacting the cluster cannot be created.
+    #[error(transparent)]
+    Credentials(#[from] basic_agent_peer::CredentialsError),
+    /// The cluster responded and rejected this node.
+    #[error("the files were written, but the cluster rejects this node: {reason}")]
+    Refused {
+        /// The reason.
+        reason: String,
+    },
+}
+
+impl SetupError {
+    /// The process's exit code.
+    #[doc(hidden)]
+    pub fn code(&self) -> u8 {
+        match self {
+            Self::FileExists { .. }
+            | Self::OtherCluster { .. }
+            | Self::SecretElsewhere { .. }
+            | Self::Path { .. }
+            | Self::NoToken
+            | Self::IdTaken { .. }
+            | Self::Token(_)
+            | Self::Name(_) => 2,
+            Self::Unwritable { .. }
+            | Self::Input(_)
+            | Self::NoSecret
+            | Self::Identity(_)
+            | Self::Keys(_)
+            | Self::Credentials(_)
+            | Self::Refused { .. } => 1,
+        }
+    }
+}
+
+pub(crate) fn refuse(what: impl Into<String>, next: impl Into<String>) -> Error {
+    Error::Refused {
+        what: what.into(),
+        next: next.into(),
+    }
+}
+
+pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::File(path.to_owned(), error)
+}

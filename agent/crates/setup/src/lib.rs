@@ -1,0 +1,68 @@
+//! Sets a node up: `init`, `join`, `--detect`, `--service` and `--recover`. This crate is internal to Basic Agent, and its
+//! paths may change in any release.
+//!
+//! Nothing changes until the operator has confirmed the plan, and what changes afterwards is undone unless the set-up
+//! succeeds. In the order of a set-up:
+//!
+//! - [`inspect`]: finds where a running app keeps its state.
+//! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
+//! - `node`, `preflight`: the new configuration file, and its checks against this host.
+//! - `apply`: shows the plan, asks, and hands the app to the agent, through `systemd` or at its first start (`takeover`).
+//! - `recover`: fills the node from a backup.
+//! - `undo`: reverts a set-up that fails or is interrupted.
+
+#[doc(hidden)]
+pub mod apply;
+mod error;
+#[doc(hidden)]
+pub mod fetch;
+#[doc(hidden)]
+pub mod join;
+#[doc(hidden)]
+pub mod node;
+#[doc(hidden)]
+pub mod plan;
+#[doc(hidden)]
+pub mod preflight;
+mod recover;
+#[doc(hidden)]
+pub mod systemd;
+#[doc(hidden)]
+pub mod takeover;
+#[doc(hidden)]
+pub mod undo;
+
+use std::net::SocketAddr;
+
+use basic_agent_backup::Console;
+use basic_agent_config::{Config, Printable};
+
+pub use error::{Error, SetupError};
+
+/// The person who runs the set-up.
+#[doc(hidden)]
+pub trait Operator: Console {
+    /// Asks whether to go on.
+    fn confirms(&mut self) -> bool;
+
+    /// Runs `doctor`'s checks of a new node, and shows those that need attention. Returns false if one has failed.
+    fn examine(&mut self, config: Config, http_listen: Option<SocketAddr>) -> Result<bool, Error>;
+}
+
+/// Runs a step on this thread, which is enough for one request at a time.
+#[doc(hidden)]
+pub fn block_on<T>(step: impl Future<Output = T>) -> Result<T, Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(Error::Runtime)?;
+    let outcome = runtime.block_on(step);
+    // Abandoned work, such as a pending DNS lookup, must not delay the exit.
+    runtime.shutdown_background();
+    Ok(outcome)
+}
+
+/// Text from the host, with control characters escaped.
+fn shown(text: &str) -> Printable<'_> {
+    Printable::plain(text)
+}
