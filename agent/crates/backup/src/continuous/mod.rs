@@ -9,17 +9,17 @@
 //! files each join into a stream of their own. About once a second a mark follows, at which both can be cut.
 //!
 //! - `pieces`: the names of pieces, and the spans of time that they cover. No IO.
-//! - `storage`: the objects, in a bucket or a directory.
+//! - `chains`: the chains in the storage.
 //! - `capture`, `shipper`: produce one chain's pieces, and upload them.
 //! - `schedule`: continues, begins and deletes chains.
 //! - `fetch`: downloads a chain up to a moment.
 
 mod capture;
+mod chains;
 mod fetch;
 mod pieces;
 mod schedule;
 mod shipper;
-mod storage;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -34,9 +34,9 @@ use basic_primary::Primary;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
+pub use crate::storage::{Location, Storage};
 pub use fetch::Fetched;
 use pieces::Span;
-pub use storage::{Location, Storage};
 
 /// Its only key is [`SPANS`].
 const STATE: Table = Table::new("agent.state.continuous-backup");

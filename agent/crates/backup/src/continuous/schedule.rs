@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
 use super::capture::{self, MARK};
+use super::chains::require_alone;
 use super::pieces::{self, Chain, MARK_DISTANCE_MAX, Span};
 use super::shipper::Shipper;
-use super::storage::require_alone;
 use super::{Continuous, Storage, now, other, published};
 use crate::schedule::cluster_ids;
 use crate::storage::{Error, Result};

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use super::{Outcome, Plan, PlannedDatabase};
 use crate::continuous::{Location, Storage};
 use crate::file::{Source, Survey, key};
-use crate::storage::Repository;
+use crate::storage::{Parts, Repository};
 
 /// The outcome must fit in one line of output, of 16 KiB.
 const LINES_MAX: usize = 16;
@@ -68,27 +68,20 @@ impl Worker {
 
     async fn scheduled(&mut self) -> Result {
         self.clear()?;
-        let ((location, config), download) = (self.plan.storage(), self.private.join("download"));
-        let (path, name) = match &location {
+        let (location, config) = self.plan.storage();
+        let name = match &location {
             Location::Bucket(url) => {
-                let repository = Repository::open(&config, url)?;
-                let catalog = repository.catalog().await?;
-                // It may be the newest, and `restore` refuses to choose.
-                if let Some(error) = catalog.unreadable.first() {
-                    return Err(error.to_string().into());
-                }
-                let newest = catalog.files().into_iter().next();
-                let name = newest.ok_or("there is no backup")?.file.name;
-                (repository.download(&name, File::create_new(&download)?, |_, _| {})).await?;
-                (download.clone(), format!("{url}/backups/{name}"))
+                let catalog = Repository::open(&config, url)?.catalog().await?;
+                catalog.newest()?.ok_or("there is no backup")?
             }
-            Location::Directory(directory) => {
-                let path = directory.join(&self.plan.name);
-                (path.clone(), path.display().to_string())
-            }
+            // Every node has a directory of its own backups.
+            Location::Directory(_) => self.plan.name.clone(),
         };
+        let file = location
+            .file(&config, &name, Parts::All, &self.private, |_, _| {})
+            .await?;
         let key = config.key_file.as_deref().map(key::read).transpose()?;
-        let source = Source::open(&path, key.as_ref())?;
+        let source = Source::open(&file.path, key.as_ref())?;
         let (database, mut files) = (
             self.private.join("database"),
             tempfile::tempfile_in(&self.private)?,
@@ -102,10 +95,9 @@ impl Worker {
                 &File::create_new(&redis)?,
             ],
         )?;
-        if path == download {
-            fs::remove_file(download)?;
-        }
-        self.checked.push(format!("backup: {name}"));
+        drop(file);
+        self.checked
+            .push(format!("backup: {}", location.place_of(&name).display()));
         let writes = survey.totals.writes;
         (self.checked).push(format!("documents: {writes} writes loaded into a store"));
         if survey.directories {

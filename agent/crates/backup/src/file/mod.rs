@@ -11,7 +11,7 @@ mod survey;
 
 pub use destination::Destination;
 pub use error::ArchiveError;
+pub(crate) use locate::split_name;
 pub use locate::{Access, Located, url};
-pub(crate) use locate::{newest, split_name};
 pub(crate) use source::Source;
 pub use survey::{Survey, moment};

@@ -87,7 +87,7 @@ impl FileRestore<'_> {
             (self.file.verify(output)?, None)
         };
         let attachments = Attachments {
-            file: &self.file.path,
+            file: &self.file.file.path,
             key: self.file.key.as_ref(),
             words: self.words,
             client: self.client,

@@ -1,7 +1,7 @@
 //! `init --recover`: chooses the backup, and reads its settings and documents. Changes nothing on this host.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,6 @@ use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
 use basic_agent_wiring::choices::Choices;
 use basic_membership::replace::replace;
 use basic_sync::backup::{Frame, Sealer};
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use tempfile::TempDir;
 use toml_edit::{DocumentMut, value};
@@ -22,8 +20,8 @@ use super::attachments::{Report, Uploads};
 use super::rebuild::client_at;
 use super::recovery_key::RecoveryKey;
 use crate::continuous::{Location, Storage};
-use crate::file::{ArchiveError, Source, Survey, key, newest, split_name, url};
-use crate::storage::Repository;
+use crate::file::{ArchiveError, Source, Survey, key, split_name, url};
+use crate::storage::{Parts, Repository, time_of};
 use crate::{Console, Error, unusable};
 
 /// A cluster whose log is this recent may still run.
@@ -71,7 +69,8 @@ impl Recovery {
             (Some(time), _) => recovery.require_restorable(time).await?,
             (None, Some(_)) => {}
             (None, None) => {
-                let is_newer = |time: &Timestamp| Some(*time) >= time_of(&recovery.backup);
+                let is_newer =
+                    |time: &Timestamp| Some(*time) >= time_of(&recovery.backup.to_string_lossy());
                 recovery.moment = recovery.newest_moment().await?.filter(is_newer);
             }
         }
@@ -169,24 +168,23 @@ impl Recovery {
 
     /// Chooses the backup, and copies its documents and its snapshot of Redis.
     async fn read_documents(&mut self, named: Option<String>) -> Result<Survey, Error> {
-        let mut file = self.scratch.path().join("download");
-        match &self.location {
-            Location::Bucket(url) => {
-                let repository = Repository::open(&self.offsite, url).map_err(unusable)?;
-                let name = match named {
-                    Some(name) => name,
-                    None => newest(&repository, url).await?,
-                };
-                let download = File::create(&file).map_err(unusable)?;
-                (repository.download_documents(&name, download).await).map_err(unusable)?;
-                self.backup = format!("{url}/backups/{name}").into();
-            }
-            _ if named.is_some() => file.clone_from(&self.backup),
-            _ => {
-                self.backup = newest_file(&self.backup)?;
-                file.clone_from(&self.backup);
-            }
-        }
+        let name = match named {
+            Some(name) => name,
+            None => self
+                .location
+                .newest(&self.offsite)
+                .await
+                .map_err(unusable)?,
+        };
+        let file = self.location.file(
+            &self.offsite,
+            &name,
+            Parts::Documents,
+            self.scratch.path(),
+            |_, _| {},
+        );
+        let file = file.await.map_err(unusable)?;
+        self.backup = self.location.place_of(&name);
         let (path, mut sealer) = (self.documents(), Sealer::plain());
         let unwritable = |source| ArchiveError::Unwritable {
             path: path.clone(),
@@ -195,7 +193,7 @@ impl Recovery {
         let mut copy = File::create(&path).map_err(unwritable)?;
         copy.write_all(&sealer.header()).map_err(unwritable)?;
         let mut snapshot = File::create(self.snapshot()).map_err(unwritable)?;
-        let source = Source::open(&file, Some(&key::read(&self.key_file())?))?;
+        let source = Source::open(&file.path, Some(&key::read(&self.key_file())?))?;
         Ok(source.survey(true, |piece, _| {
             // `open` prints the notes that apply.
             let is_notes = matches!(piece.frame.notes(), Ok(Some(_)));
@@ -307,22 +305,4 @@ fn locate(place: &Path) -> Result<(Location, Option<String>), Error> {
         path.pop();
     }
     Ok((Location::Directory(path), name))
-}
-
-fn newest_file(directory: &Path) -> Result<PathBuf, Error> {
-    let unreadable = |error| unusable(format!("cannot read {}: {error}", directory.display()));
-    let paths = fs::read_dir(directory).and_then(|entries| {
-        (entries.map(|entry| Ok(entry?.path()))).collect::<io::Result<Vec<_>>>()
-    });
-    let timed =
-        (paths.map_err(unreadable)?.into_iter()).filter_map(|path| Some((time_of(&path)?, path)));
-    let none = || unusable(format!("there is no backup in {}", directory.display()));
-    timed.max().map(|(_, path)| path).ok_or_else(none)
-}
-
-/// When a scheduled backup began, by its name.
-fn time_of(backup: &Path) -> Option<Timestamp> {
-    let name = backup.to_str()?.trim_end_matches(".backup");
-    let time = DateTime::strptime("%Y%m%dT%H%M%SZ", name.rsplit('-').next()?).ok()?;
-    TimeZone::UTC.to_timestamp(time).ok()
 }

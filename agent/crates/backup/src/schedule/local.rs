@@ -19,12 +19,11 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{Contents, TIME_FORMAT};
+use super::Contents;
+use crate::storage::{MARKER_FILE, backup_name, time_of};
 
 /// In the data directory.
 const SERIES_FILE: &str = "backups.json";
-/// In the backup directory. It is missing below an empty mount point.
-pub(crate) const MARKER_FILE: &str = ".basic-agent";
 
 /// All methods block.
 #[derive(Debug)]
@@ -167,7 +166,7 @@ impl Local {
     }
 
     fn name(&self, taken: Timestamp) -> String {
-        format!("{}-{}.backup", self.node, taken.strftime(TIME_FORMAT))
+        backup_name(&self.node, taken) + ".backup"
     }
 
     /// The files that this node's schedule named, newest first.
@@ -178,12 +177,7 @@ impl Local {
             .flatten();
         let own = entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
-            let taken: Timestamp = name
-                .strip_suffix(".backup")?
-                .rsplit('-')
-                .next()?
-                .parse()
-                .ok()?;
+            let taken = time_of(&name)?;
             let bytes = entry.metadata().ok()?.len();
             (name == self.name(taken)).then(|| BackupFile {
                 name,

@@ -32,13 +32,11 @@ pub use contents::Contents;
 pub(crate) use contents::REDIS;
 use contents::Snapshot;
 use local::Local;
-pub(crate) use local::MARKER_FILE;
 use remote::Remote;
 pub(crate) use remote::cluster_ids;
 
 use crate::continuous::Continuous;
 
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const RETRY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(10), Duration::from_secs(3600));
 /// Other nodes' attempts do not clear this node's finding, so it looks at the storage again soon.

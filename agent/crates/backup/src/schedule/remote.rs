@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{Backups, TIME_FORMAT};
-use crate::storage::{Catalog, Error, Owner, Repository, Summary};
+use super::Backups;
+use crate::storage::{Catalog, Error, Owner, Repository, Summary, backup_name};
 
 /// The keys identify this cluster to the storage. Nodes that start together may each add one. A restore leaves them
 /// out, so that a copy of a cluster does not expire the original's backups.
@@ -123,7 +123,7 @@ impl Backups {
             repository.claim(&Owner { id, cluster }).await?;
         }
         let (this, taken) = (Arc::clone(self), Timestamp::now());
-        let name = format!("{}-{}", self.about.node, taken.strftime(TIME_FORMAT));
+        let name = backup_name(&self.about.node, taken);
         let (rows, position) = self.rows().await?;
         let redis = self.snapshot().await;
         let summary = Summary::new(id, position, taken);

@@ -13,7 +13,7 @@ use basic_sync::backup::BackupKey;
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
 
-use super::index::Id;
+use super::bucket::Id;
 use super::{Error, Result};
 
 const FORMAT: u8 = 1;

@@ -48,7 +48,7 @@ impl List {
         };
         let access = access(self.show.client.config, None, environment);
         block_on(async {
-            let repository = access.open(&url)?.0;
+            let repository = access.open(&url)?;
             let catalog = repository.catalog().await.map_err(unusable)?;
             let mut report = BackupReport::default();
             let spans = Storage::from(repository).restorable().await;
@@ -76,12 +76,7 @@ impl Release {
     ) -> Result<(), CliError> {
         let access = access(self.config, None, environment);
         block_on(async {
-            let was_owned = access
-                .open(&self.url)?
-                .0
-                .release()
-                .await
-                .map_err(unusable)?;
+            let was_owned = access.open(&self.url)?.release().await.map_err(unusable)?;
             let state = if was_owned {
                 "is released"
             } else {

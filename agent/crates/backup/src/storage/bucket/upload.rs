@@ -16,10 +16,10 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::cipher::{Cipher, OVERHEAD};
 use super::index::{ENTRY_BYTES, Id, Tag};
 use super::{CONCURRENCY, Error, Repository, Result, Summary};
 use crate::schedule::Contents;
+use crate::storage::cipher::{Cipher, OVERHEAD};
 
 const CHUNK_MIN: usize = 128 << 10;
 const CHUNK_AVERAGE: usize = 512 << 10;

@@ -11,7 +11,7 @@ const KINDS: [Kind; 4] = [Kind::Manifest, Kind::Writes, Kind::Claim, Kind::End];
 
 /// Names a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Id(pub(super) [u8; 32]);
+pub(crate) struct Id(pub(crate) [u8; 32]);
 
 /// How a chunk becomes a frame: the kind of a whole frame, or the magic number that marks an attachment's.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -1,0 +1,90 @@
+//! A backup directory: the scheduled backups as whole files, and the objects in its folder `continuous`.
+//!
+//! Without a key, an object is a zero, a hash of its name and its content (32 bytes), and that content.
+
+use std::fmt;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{Cipher, Error, Result};
+
+/// This file is missing below an empty mount point.
+pub(crate) const MARKER_FILE: &str = ".basic-agent";
+const FOLDER: &str = "continuous";
+
+/// All methods block.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) cipher: Option<Cipher>,
+}
+
+impl Directory {
+    pub(super) fn place(&self, name: &str) -> PathBuf {
+        self.path.join(FOLDER).join(name)
+    }
+
+    pub(super) fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().display().to_string());
+        let mut names = match fs::read_dir(self.place(folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries?.map(name).collect::<io::Result<_>>()?,
+        };
+        names.retain(|name| !name.starts_with('.'));
+        names.sort();
+        Ok(names)
+    }
+
+    pub(super) fn get(&self, name: String) -> Result<Vec<u8>> {
+        let object = match fs::read(self.place(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(Error::Missing(name));
+            }
+            object => object?,
+        };
+        match (&self.cipher, object.split_first_chunk::<33>()) {
+            (None, Some(([0, hash @ ..], content))) if checksum(&name, content) == *hash => {
+                Ok(content.to_vec())
+            }
+            (None, Some(([1, ..], _))) => Err(Error::Unset("key_file")),
+            (None, _) => Err(Error::Corrupt(name)),
+            (Some(_), Some(([0, ..], _))) => Err(Error::WrongKey),
+            (Some(cipher), _) => cipher.open(&name, &object),
+        }
+    }
+
+    pub(super) fn put(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        if !fs::exists(self.path.join(MARKER_FILE))? {
+            let message = format!("the directory is unmounted, or lacks its file {MARKER_FILE}");
+            return Err(io::Error::other(message));
+        }
+        let object = match &self.cipher {
+            Some(cipher) => cipher.seal(name, content)?,
+            None => [&[0][..], &checksum(name, content), content].concat(),
+        };
+        let path = self.place(name);
+        let folder = path.parent().unwrap_or(&self.path);
+        let depth = if folder.exists() { 1 } else { 4 };
+        (DirBuilder::new().recursive(true).mode(0o700)).create(folder)?;
+        let mut file = tempfile::NamedTempFile::new_in(folder)?;
+        file.write_all(&object)?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        let changed = folder.ancestors().take(depth);
+        let mut changed = changed.filter(|folder| folder.starts_with(&self.path));
+        changed.try_for_each(|folder: &Path| File::open(folder)?.sync_all())
+    }
+}
+
+impl fmt::Debug for Directory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.fmt(f)
+    }
+}
+
+fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(name.as_bytes()).update(content);
+    hasher.finalize().into()
+}

@@ -1,0 +1,161 @@
+//! The place of the backups, and the scheduled backups there. Each is named `NODE-TIME`, in a directory with `.backup`.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use basic_agent_config::{Config, OffsiteConfig, StorageUrl};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::{Repository, Result};
+
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// Where the backups are.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Location {
+    /// As in `[backup] url`.
+    Bucket(StorageUrl),
+    /// As in `[backup] dir`.
+    Directory(PathBuf),
+}
+
+/// The parts of a backup that its reader needs.
+pub(crate) enum Parts {
+    All,
+    /// The database and the files may be left out.
+    Documents,
+}
+
+/// A backup file on this host.
+pub(crate) struct StoredFile {
+    pub(crate) path: PathBuf,
+    /// A download has no name in the file system, so that it vanishes with the process.
+    pub(crate) _download: Option<File>,
+}
+
+impl Location {
+    /// The one in the settings.
+    pub fn of(config: &Config, offsite: &OffsiteConfig) -> Option<Self> {
+        let directory = config.backup.dir.clone().map(Self::Directory);
+        offsite.url.clone().map(Self::Bucket).or(directory)
+    }
+
+    /// The name of the newest backup, of any node.
+    pub(crate) async fn newest(&self, config: &OffsiteConfig) -> Result<String> {
+        let newest = match self {
+            Self::Bucket(url) => {
+                let catalog = Repository::open(config, url)?.catalog().await?;
+                let advise = |error| format!("{error}; choose a backup as {url}/backups/NAME");
+                catalog.newest().map_err(advise)
+            }
+            Self::Directory(path) => {
+                newest_file(path).map_err(|error| format!("cannot read {self}: {error}"))
+            }
+        };
+        let newest =
+            newest.and_then(|name| name.ok_or_else(|| format!("there is no backup in {self}")));
+        Ok(newest.map_err(io::Error::other)?)
+    }
+
+    /// A backup's path or URL, as `restore` takes it.
+    pub(crate) fn place_of(&self, name: &str) -> PathBuf {
+        match self {
+            Self::Bucket(url) => format!("{url}/backups/{name}").into(),
+            Self::Directory(path) => path.join(name),
+        }
+    }
+
+    /// Makes a backup readable as a file. A download goes to `scratch`, and `progress` gets its bytes and their total.
+    pub(crate) async fn file(
+        &self,
+        config: &OffsiteConfig,
+        name: &str,
+        parts: Parts,
+        scratch: &Path,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<StoredFile> {
+        let Self::Bucket(url) = self else {
+            return Ok(self.place_of(name).into());
+        };
+        let repository = Repository::open(config, url)?;
+        let file = tempfile::tempfile_in(scratch)?;
+        match parts {
+            Parts::All => repository.download(name, &file, progress).await?,
+            Parts::Documents => repository.download_documents(name, &file).await?,
+        }
+        Ok(StoredFile {
+            path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
+            _download: Some(file),
+        })
+    }
+}
+
+impl From<PathBuf> for StoredFile {
+    fn from(path: PathBuf) -> Self {
+        Self {
+            path,
+            _download: None,
+        }
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bucket(url) => url.fmt(f),
+            Self::Directory(path) => path.display().fmt(f),
+        }
+    }
+}
+
+pub(crate) fn backup_name(node: &str, taken: Timestamp) -> String {
+    format!("{node}-{}", taken.strftime(TIME_FORMAT))
+}
+
+/// When a scheduled backup began, by its name.
+pub(crate) fn time_of(name: &str) -> Option<Timestamp> {
+    let time = name.trim_end_matches(".backup").rsplit('-').next()?;
+    TimeZone::UTC
+        .to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?)
+        .ok()
+}
+
+fn newest_file(directory: &Path) -> io::Result<Option<String>> {
+    let mut newest = None;
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name().display().to_string();
+        newest = newest.max(time_of(&name).map(|time| (time, name)));
+    }
+    Ok(newest.map(|(_, name)| name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_newest_backup_in_a_directory_is_chosen_by_its_time_and_never_a_partial_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let location = Location::Directory(directory.path().to_owned());
+        let config = OffsiteConfig::default();
+        let error = location.newest(&config).await.unwrap_err();
+        assert!(error.to_string().starts_with("there is no backup in"));
+        for name in [
+            "web-2-20260301T020000Z.backup",
+            "web-1-20260302T020000Z.backup",
+            "web-1.backup.partial",
+            "notes.txt",
+        ] {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        assert_eq!(
+            location.newest(&config).await.unwrap(),
+            "web-1-20260302T020000Z.backup"
+        );
+    }
+}
