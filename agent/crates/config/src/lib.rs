@@ -26,6 +26,7 @@ mod file;
 mod flag;
 mod hook;
 mod https;
+mod installation;
 mod key;
 mod label;
 mod layer;
@@ -74,6 +75,8 @@ pub use flag::FlagValue;
 pub use flag::SET;
 pub use hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 pub use https::HttpsConfig;
+#[doc(hidden)]
+pub use installation::Installation;
 pub use key::Initial;
 pub use label::labels;
 pub use load::Loaded;

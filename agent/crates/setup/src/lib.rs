@@ -16,6 +16,7 @@ pub mod apply;
 mod error;
 #[doc(hidden)]
 pub mod fetch;
+pub mod inspect;
 #[doc(hidden)]
 pub mod join;
 #[doc(hidden)]

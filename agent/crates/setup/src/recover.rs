@@ -13,9 +13,9 @@ use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::inspect::roots::Account;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_config::Topology;
-use basic_agent_inspect::roots::Account;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, table, value};

@@ -9,9 +9,9 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::inspect::process::Process;
 use basic_agent_autopilot::process::User;
 use basic_agent_config::Loaded;
-use basic_agent_inspect::process::Process;
 use basic_membership::replace::replace;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};

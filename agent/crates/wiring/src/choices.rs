@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basic_agent_config::{KEYS_FILE_NAME, Loaded};
+use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
-use basic_agent_inspect::installation::Installation;
 use basic_agent_peer::Connector;
 use basic_os::account::Account;
 use serde::{Deserialize, Serialize};

@@ -9,8 +9,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use basic_agent_inspect::process::Process;
-use basic_agent_inspect::sockets::{self, Address};
+use basic_agent_setup::inspect::process::Process;
+use basic_agent_setup::inspect::sockets::{self, Address};
 
 /// A process that holds a port or a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,13 +7,13 @@ use std::io::{IsTerminal as _, stdin};
 use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::PathBuf;
 
+use crate::inspect::coverage::Inspector;
+use crate::inspect::process::Process;
+use crate::inspect::roots::{Account, entries};
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::Recovery;
+use basic_agent_config::Installation;
 use basic_agent_config::{Loaded, Topology};
-use basic_agent_inspect::coverage::Inspector;
-use basic_agent_inspect::installation::Installation;
-use basic_agent_inspect::process::Process;
-use basic_agent_inspect::roots::{Account, entries};
 use basic_membership::replace::replace;
 
 use crate::error::{Error, Result, about, refuse};

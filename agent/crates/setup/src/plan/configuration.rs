@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use basic_agent_inspect::app::{App, Usage};
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::{Roots, children, entries as entries_of, program_names};
+use crate::inspect::app::{App, Usage};
+use crate::inspect::names::{self, file_name};
+use crate::inspect::roots::{Roots, children, entries as entries_of, program_names};
 use basic_sql::DatabaseUrl;
 
 use super::{launch, units};

@@ -3,8 +3,8 @@
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
-use basic_agent_inspect::service::{Server, Service};
-use basic_agent_inspect::sockets::{self, Address};
+use crate::inspect::service::{Server, Service};
+use crate::inspect::sockets::{self, Address};
 use basic_sql::{DatabaseUrl, Endpoint};
 
 use super::decisions::{Plan, as_text};

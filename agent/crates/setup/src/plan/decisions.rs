@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf, absolute};
 
-use basic_agent_inspect::installation::Installation;
-use basic_agent_inspect::process::Process;
+use crate::inspect::process::Process;
+use basic_agent_config::Installation;
 use basic_sync::storage::RedbStorage;
 use toml_edit::{DocumentMut, Table, Value, table, value};
 

@@ -8,8 +8,8 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::{children, entries};
+use crate::inspect::names::{self, file_name};
+use crate::inspect::roots::{children, entries};
 use toml_edit::{Array, InlineTable};
 
 use super::decisions::{Plan, as_text};

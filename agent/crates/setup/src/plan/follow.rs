@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use crate::inspect::app::Hidden;
+use crate::inspect::names::file_name;
+use crate::inspect::roots::Account;
+use crate::inspect::service::Server;
+use crate::inspect::sockets;
 use basic_agent_autopilot::process::is_executable;
 use basic_agent_config::KEYS_FILE_NAME;
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::Account;
-use basic_agent_inspect::service::Server;
-use basic_agent_inspect::sockets;
 use basic_agent_wiring::choices::{self, Choices};
 use basic_sql::DatabaseUrl;
 use toml_edit::{DocumentMut, InlineTable, Item};

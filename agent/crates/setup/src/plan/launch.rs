@@ -3,9 +3,9 @@
 use std::env;
 use std::path::PathBuf;
 
-use basic_agent_inspect::names;
-use basic_agent_inspect::process::Process;
-use basic_agent_inspect::roots::Account;
+use crate::inspect::names;
+use crate::inspect::process::Process;
+use crate::inspect::roots::Account;
 use toml_edit::Array;
 
 use super::decisions::Plan;

@@ -21,9 +21,9 @@ mod server;
 
 use std::path::PathBuf;
 
+use crate::inspect::app::Hidden;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
-use basic_agent_inspect::app::Hidden;
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 

@@ -3,11 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use basic_agent_inspect::app::{App, Hidden, Usage};
-use basic_agent_inspect::files::Files;
-use basic_agent_inspect::roots::{Account, Roots};
-use basic_agent_inspect::service::Server;
-use basic_agent_inspect::sockets;
+use crate::inspect::app::{App, Hidden, Usage};
+use crate::inspect::files::Files;
+use crate::inspect::roots::{Account, Roots};
+use crate::inspect::service::Server;
+use crate::inspect::sockets;
 
 use super::client::Client;
 use super::configuration::Configuration;

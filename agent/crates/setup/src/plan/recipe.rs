@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use basic_agent_inspect::roots::program_names;
+use crate::inspect::roots::program_names;
 use toml_edit::{DocumentMut, Item, Table, value};
 
 use super::client::Client;

@@ -6,9 +6,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use crate::inspect::service::{Server, Service};
+use crate::inspect::sockets::{self, Address};
 use basic_agent_config::{Config, RedisConfig, SET, Sources};
-use basic_agent_inspect::service::{Server, Service};
-use basic_agent_inspect::sockets::{self, Address};
 use basic_agent_wiring::redis::settings;
 use basic_primary::redis;
 use toml_edit::Array;

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::inspect::names::file_name;
+use crate::inspect::roots::Account;
+use crate::inspect::service::{Server, Service};
+use crate::inspect::sockets::Address;
 use basic_agent_autopilot::process::is_executable;
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::Account;
-use basic_agent_inspect::service::{Server, Service};
-use basic_agent_inspect::sockets::Address;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 

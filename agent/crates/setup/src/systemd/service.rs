@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use crate::inspect::names;
 use basic_agent_config::Loaded;
-use basic_agent_inspect::names;
 use basic_sql::Code;
 
 use crate::node::sqlite_file;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use basic_agent_inspect::names::file_name;
+use crate::inspect::names::file_name;
 
 use super::service::{self, CONFIG};
 use crate::error::{Result, about};

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use basic_agent_config::AppUrl;
 
-use crate::names;
-use crate::process::Process;
-use crate::service::{Connection, Server};
-use crate::sockets::{self, Address};
+use super::names;
+use super::process::Process;
+use super::service::{Connection, Server};
+use super::sockets::{self, Address};
 
 /// The app's processes.
 #[derive(Clone, Debug)]

@@ -5,9 +5,9 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::app::{App, Usage};
-use crate::names::{self, file_name};
-use crate::process::Process;
+use super::app::{App, Usage};
+use super::names::{self, file_name};
+use super::process::Process;
 
 /// Where packages and administrators put the directories of a service's account.
 const SERVICE_TREES: [&str; 7] = [
@@ -265,7 +265,7 @@ impl Roots {
 pub fn entries(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
-        .take(crate::files::DIRECTORY_ENTRIES_MAX)
+        .take(super::files::DIRECTORY_ENTRIES_MAX)
         .map(|entry| entry.path())
         .collect()
 }
@@ -273,7 +273,7 @@ pub fn entries(directory: &Path) -> Vec<PathBuf> {
 /// The subdirectories, also linked ones, of a directory that is not huge.
 pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let entries = entries.take(crate::files::DIRECTORY_ENTRIES_MAX);
+    let entries = entries.take(super::files::DIRECTORY_ENTRIES_MAX);
     let candidates = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
     candidates
         .map(|entry| entry.path())

@@ -224,7 +224,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::process::Process;
+    use crate::inspect::process::Process;
 
     #[test]
     fn addresses_are_read_as_the_kernel_prints_them() {

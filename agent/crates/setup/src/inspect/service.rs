@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::process::Process;
-use crate::sockets::{Address, Socket};
+use super::process::Process;
+use super::sockets::{Address, Socket};
 
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

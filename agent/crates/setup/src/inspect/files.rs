@@ -9,9 +9,9 @@ use std::time::SystemTime;
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::app::{App, Usage};
-use crate::names::{self, file_name};
-use crate::roots::{Account, Roots};
+use super::app::{App, Usage};
+use super::names::{self, file_name};
+use super::roots::{Account, Roots};
 
 /// The limits of one search. It goes breadth first, so they cut off the deepest entries.
 const ENTRIES_MAX: usize = 20_000;

@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use super::app::Hidden;
+use super::coverage::{self, Inspector};
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{Loaded, RunOn};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::coverage::{self, Inspector};
 use basic_directories::Directories;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
 
-use crate::app::{App, Hidden, Usage};
-use crate::files::Files;
-use crate::installation::Installation;
-use crate::roots::{Account, Roots};
-use crate::service::{Connection, Server, Service};
-use crate::sockets::{self, Address};
+use super::app::{App, Hidden, Usage};
+use super::files::Files;
+use super::roots::{Account, Roots};
+use super::service::{Connection, Server, Service};
+use super::sockets::{self, Address};
+use basic_agent_config::Installation;
 
 /// Of each kind, no more findings than this are reported at once.
 const FINDINGS_MAX: usize = 5;
