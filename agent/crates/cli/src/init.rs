@@ -113,7 +113,8 @@ impl SetupArgs {
         &self,
         file: PathBuf,
         mut flags: Vec<FlagValue>,
-        (undo, origin): (Option<Undo>, Origin),
+        undo: Option<Undo>,
+        origin: Origin,
         output: &mut Output,
     ) -> Result<Prepared, CliError> {
         flags.extend(
@@ -164,9 +165,10 @@ impl SetupArgs {
 
     /// The command that starts the node.
     pub(super) fn run_command(&self, node: &NewNode) -> String {
-        match self.service {
-            true => "systemctl start basic-agent".to_owned(),
-            false => node::run_command(&node.file),
+        if self.service {
+            "systemctl start basic-agent".to_owned()
+        } else {
+            node::run_command(&node.file)
         }
     }
 }
@@ -174,9 +176,10 @@ impl SetupArgs {
 impl Init {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
         let file = self.setup.file()?;
-        let undo = match self.recovery.is_given() {
-            true => Some(Undo::open(&file, self.setup.service)?),
-            false => self.setup.begin(&file)?,
+        let undo = if self.recovery.is_given() {
+            Some(Undo::open(&file, self.setup.service)?)
+        } else {
+            self.setup.begin(&file)?
         };
         if file.exists() && !self.setup.force {
             return Err(SetupError::FileExists { path: file }.into());
@@ -188,7 +191,7 @@ impl Init {
             node,
             service,
             chores,
-        } = self.setup.prepare(file, flags, (undo, origin), output)?;
+        } = self.setup.prepare(file, flags, undo, origin, output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured = configured.transpose().map_err(SetupError::Name)?;
@@ -221,13 +224,14 @@ impl Init {
         let run = self.setup.run_command(node);
         let service = if self.setup.service { " --service" } else { "" };
         let is_planned = self.setup.detect || self.recovery.is_given();
-        let (detect, address, same_flags) = match is_planned {
-            true => (" --detect", "", ""),
-            false => (
+        let (detect, address, same_flags) = if is_planned {
+            (" --detect", "", "")
+        } else {
+            (
                 "",
                 " --advertise ITS_ADDRESS:9400",
                 ", with the same flags for the app and its data",
-            ),
+            )
         };
         let join = format!("basic-agent join {token}{detect}{service}{address}");
         let database = database::settings(config, identity.id.as_str())

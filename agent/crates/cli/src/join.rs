@@ -58,10 +58,10 @@ impl Join {
         } else if self.setup.detect {
             let flags = with_seeds(with_own_address(flags, &token), &token);
             let origin = Origin::Cluster(choices_of(&flags, &token)?.into());
-            self.setup.prepare(file, flags, (undo, origin), output)?
+            self.setup.prepare(file, flags, undo, origin, output)?
         } else {
             self.setup
-                .prepare(file, with_seeds(flags, &token), (None, Origin::App), output)?
+                .prepare(file, with_seeds(flags, &token), None, Origin::App, output)?
         };
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());

@@ -50,7 +50,7 @@ pub enum SetupError {
     OtherCluster {
         /// The file.
         path: PathBuf,
-        /// Its cluster.
+        /// The file's cluster.
         found: String,
         /// The token's cluster.
         expected: String,
@@ -75,7 +75,7 @@ pub enum SetupError {
     /// The working directory is gone, or a path is empty.
     #[error("{} is not a usable path", .path.display())]
     Path {
-        /// As it was given.
+        /// The path as it was given.
         path: PathBuf,
         /// The IO error.
         source: io::Error,

@@ -43,7 +43,7 @@ pub enum GetError {
         /// The IO error.
         source: io::Error,
     },
-    /// It took too long.
+    /// The request took too long.
     #[error("no response within {}", humantime::format_duration(*.0))]
     TimedOut(Duration),
     /// The response is not HTTP, or is truncated.

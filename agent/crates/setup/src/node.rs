@@ -52,7 +52,7 @@ impl NewNode {
         Self::plan_from(file, None, given)
     }
 
-    /// The same, on top of `base`, the text of a configuration file.
+    /// Like [`Self::plan`], on top of `base`, the text of a configuration file.
     pub(crate) fn plan_from(
         file: PathBuf,
         base: Option<&str>,
@@ -128,7 +128,8 @@ pub fn run_command(file: &Path) -> String {
 /// The command that removes what the agent has added to the database.
 pub(crate) fn uninstall_database(node: &NewNode) -> Result<String> {
     let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
-    let (own, file) = (quoted(&own), quoted(&node.file));
+    let own = quoted(&own);
+    let file = quoted(&node.file);
     Ok(format!(
         "{own} database uninstall --config {file} >/dev/null"
     ))
@@ -332,7 +333,8 @@ mod tests {
         let node = NewNode::plan(directory.path().join("agent.toml"), vec![data_dir]);
         let node = node.unwrap();
         let file = directory.path().join(SECRET_FILE_NAME);
-        let (first, newer) = (secret_of(&node), PeerSecret::random().unwrap());
+        let first = secret_of(&node);
+        let newer = PeerSecret::random().unwrap();
         assert_eq!(secret_of(&node), first, "kept");
 
         let keys = KeyFile::in_directory(directory.path());

@@ -33,7 +33,7 @@ pub fn check(loaded: &Loaded, is_strict: bool, output: &mut dyn Operator) -> Res
     check_config(loaded, is_strict, output)
 }
 
-/// Leaves out the database, whose server may be about to be taken over.
+/// Checks the ports and the app. It leaves out the database, whose server may be about to be taken over.
 pub(crate) fn check_ports(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
     let mut config = loaded.config.clone();
     config.database.url = None;
@@ -63,7 +63,8 @@ fn examine(
 
 /// The agent creates what is missing, so a misspelled path would go unnoticed.
 pub(crate) fn check_paths(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
-    let (file, directories) = (sqlite_file(loaded), &loaded.application().directories);
+    let file = sqlite_file(loaded);
+    let directories = &loaded.application().directories;
     for path in file.iter().chain(directories.values()) {
         if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
             return Err(PreflightError::Missing(path.clone()).into());

@@ -29,7 +29,7 @@ use crate::{Operator, block_on, fetch};
 
 const KEPT_TABLES: [&str; 6] = ["node", "peer", "app", "database", "redis", "collections"];
 const KEPT_APP_KEYS: [&str; 3] = ["directories", "ignore", "run_on"];
-/// Without them in its directory, PostgreSQL takes the distribution's.
+/// Without these files in its directory, PostgreSQL takes the distribution's.
 const POSTGRES_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ struct Loader {
 /// Refuses a host on which the result would be wrong.
 pub(crate) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
     let config = &node.loaded.config;
-    // It would go on writing to the files that are set aside.
+    // The app would go on writing to the files that are set aside.
     if !launches_app(node) && Client::new(config)?.get(config.app.health.as_str()).is_ok() {
         let what = "the app runs, and the agent does not control it";
         return Err(refuse(what, "stop it, and start it after the recovery"));
@@ -126,7 +126,8 @@ fn set_aside(
         return Ok(None);
     };
     let saved = directory.with_added_extension(format!("before-recovery-{time}"));
-    let (from, to) = (quoted(&saved), quoted(&directory));
+    let from = quoted(&saved);
+    let to = quoted(&directory);
     let failed = keep_failed(&directory, time);
     undo.push(format!(
         "if [ -e {from} ]; then {failed}; mv -T {from} {to}; fi"
@@ -158,9 +159,10 @@ impl Loader {
         let data_dir = &node.loaded.config.node.data_dir;
         let log = data_dir.join("recovery.log");
         let spawn = || {
-            let ([api, proxy], mut file) = (free_addresses()?, tempfile::NamedTempFile::new()?);
+            let [api, proxy] = free_addresses()?;
+            let mut file = tempfile::NamedTempFile::new()?;
             file.write_all(settings(node, api, proxy)?.as_bytes())?;
-            // It ends with this process. Until then it holds the pipe, so that nothing is undone under it.
+            // The agent ends with this process. Until then it holds the pipe, so that nothing is undone under it.
             let mut agent = without_settings(Command::new("setpriv"));
             agent.arg("--pdeathsig=TERM").arg(std::env::current_exe()?);
             agent.args(["run", "--config"]).arg(file.path());
@@ -169,7 +171,8 @@ impl Loader {
             io::Result::Ok((agent.stderr(output).spawn()?, api, file))
         };
         let (child, api, _settings) = spawn().map_err(about(&log))?;
-        let (mut this, began) = (Self { child, api, log }, Instant::now());
+        let mut this = Self { child, api, log };
+        let began = Instant::now();
         loop {
             let status = block_on(fetch::status_at(api))?;
             let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
@@ -190,16 +193,18 @@ impl Loader {
             // Standard output is for the join token.
             (restore.arg(&node.file).args(arguments).stdout(io::stderr())).status()
         };
-        match running().map_err(about(&node.file))?.success() {
-            true => Ok(()),
-            false => Err(self.failure("the restore has failed")),
+        if running().map_err(about(&node.file))?.success() {
+            Ok(())
+        } else {
+            Err(self.failure("the restore has failed"))
         }
     }
 
     fn stop(mut self) -> Result<()> {
-        match self.terminate().map_err(about(&self.log))?.success() {
-            true => Ok(()),
-            false => Err(self.failure("the agent has failed to stop")),
+        if self.terminate().map_err(about(&self.log))?.success() {
+            Ok(())
+        } else {
+            Err(self.failure("the agent has failed to stop"))
         }
     }
 
@@ -253,6 +258,7 @@ fn without_settings(mut command: Command) -> Command {
 
 fn free_addresses() -> io::Result<[SocketAddr; 2]> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let (one, other) = (bind()?, bind()?);
+    let one = bind()?;
+    let other = bind()?;
     Ok([one.local_addr()?, other.local_addr()?])
 }

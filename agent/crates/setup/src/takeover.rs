@@ -30,7 +30,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Takeover {
-    /// In the order in which they stop.
+    /// The app's processes, in the order in which they stop.
     pub(crate) processes: Vec<Process>,
     pub(crate) sets_aside: bool,
 }
@@ -53,10 +53,13 @@ impl Takeover {
     /// place moves to the data directory.
     pub(crate) fn reversal(loaded: &Loaded) -> String {
         let data_dir = &loaded.config.node.data_dir;
-        let (saved, restored) = (Self::saved_in(data_dir), data_dir.join("restored"));
-        let (mut clearing, mut returning) = (String::from(":\n"), String::new());
+        let saved = Self::saved_in(data_dir);
+        let restored = data_dir.join("restored");
+        let mut clearing = String::from(":\n");
+        let mut returning = String::new();
         let each = |from: &Path, tests: &str, tool: &str, to: &Path| {
-            let (from, to) = (quoted(from), quoted(to));
+            let from = quoted(from);
+            let to = quoted(to);
             format!(
                 "[ ! -d {from} ] || find -H {from} -mindepth 1 -maxdepth 1 {tests}-exec {tool} -t {to} {{}} +\n"
             )
@@ -67,10 +70,8 @@ impl Takeover {
                 .map(|it| it.path())
                 .filter(|path| is_ignored(loaded, path));
             let tests = ignored.map(|path| format!("! -name {} ", name_pattern(&path)));
-            let (tests, place) = (
-                String::from_iter(tests),
-                Path::new("directories").join(name),
-            );
+            let tests = String::from_iter(tests);
+            let place = Path::new("directories").join(name);
             let failed = restored.join(&place);
             clearing += &format!("mkdir -p {}\n", quoted(&failed));
             clearing += &each(directory, &tests, "mv", &failed);
@@ -81,12 +82,14 @@ impl Takeover {
         }
         for file in sqlite_files(loaded) {
             let own = quoted(&saved.join(file.file_name().unwrap_or_default()));
-            let (file, restored) = (quoted(&file), quoted(&restored));
+            let file = quoted(&file);
+            let restored = quoted(&restored);
             clearing +=
                 &format!("[ ! -e {file} ] || {{ mkdir -p {restored}; mv {file} {restored}; }}\n");
             returning += &format!("[ ! -e {own} ] || mv -n {own} {file}\n");
         }
-        let (data_dir, pending) = (quoted(data_dir), quoted(&data_dir.join(FILE_NAME)));
+        let pending = quoted(&data_dir.join(FILE_NAME));
+        let data_dir = quoted(data_dir);
         format!("if [ -d {data_dir} ] && [ ! -e {pending} ]; then {clearing}fi\n{returning}")
     }
 
@@ -152,10 +155,8 @@ pub(crate) fn stop(process: &Process) -> io::Result<()> {
 }
 
 fn set_aside(loaded: &Loaded) -> io::Result<()> {
-    let (application, saved) = (
-        loaded.application(),
-        Takeover::saved_in(&loaded.config.node.data_dir),
-    );
+    let application = loaded.application();
+    let saved = Takeover::saved_in(&loaded.config.node.data_dir);
     if let Some(unit) = &application.unit {
         service::run(&["systemctl", "stop", "--", unit]).map_err(io::Error::other)?;
     }
@@ -220,10 +221,11 @@ fn move_into(path: &Path, directory: &Path) -> io::Result<()> {
         .args(["--force", "--backup=numbered", "--"])
         .args([path, directory])
         .output()?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(
             String::from_utf8_lossy(&output.stderr).into_owned(),
-        )),
+        ))
     }
 }

@@ -16,9 +16,9 @@ use crate::error::{Result, about, refuse};
 use crate::node::quoted;
 use crate::systemd::service;
 
-/// In a directory that only root can write to.
+/// The script of `--service` is in a directory that only root can write to.
 const SERVICE_SCRIPT: &str = "/var/lib/basic-agent.undo";
-/// Its standard output is the lock, which it holds as descriptor 3 until it is done.
+/// The guardian's standard output is the lock, which it holds as descriptor 3 until it is done.
 const GUARDIAN: &str = r#"trap '' HUP INT TERM PIPE
 exec 3>&1 1>&2
 read -r line
@@ -40,9 +40,10 @@ pub struct Undo {
 impl Undo {
     /// Waits for another set-up to end. Refuses after one that a power cut has interrupted, whose node may be in use.
     pub fn open(configuration: &Path, is_service: bool) -> Result<Self, Error> {
-        let script = match is_service {
-            true => PathBuf::from(SERVICE_SCRIPT),
-            false => configuration.with_added_extension("undo"),
+        let script = if is_service {
+            PathBuf::from(SERVICE_SCRIPT)
+        } else {
+            configuration.with_added_extension("undo")
         };
         let directory = script.parent().unwrap_or(&script);
         let locked = fs::create_dir_all(directory).and_then(|()| File::open(directory));
@@ -128,10 +129,8 @@ mod tests {
     #[test]
     fn changes_are_undone_in_reverse_unless_they_are_committed() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, log) = (
-            directory.path().join("a.toml"),
-            directory.path().join("it's $x"),
-        );
+        let file = directory.path().join("a.toml");
+        let log = directory.path().join("it's $x");
         let begin = || {
             let mut undo = Undo::open(&file, false).unwrap();
             for word in ["first", ""] {

@@ -70,7 +70,9 @@ impl Continuous {
             None => (None, FeedCursor::default()),
         };
         loop {
-            let (began, round, is_base) = (now(), Instant::now(), database.is_none());
+            let began = now();
+            let round = Instant::now();
+            let is_base = database.is_none();
             to.kind = DATABASE;
             let written = self.primary.write_log(database.as_ref(), to).await;
             let Some(cursor) = written.map_err(other)? else {
@@ -128,9 +130,10 @@ impl Cutter {
         }
         self.frame(MARK, &serde_json::to_vec(mark)?)?;
         self.marks.push((mark.time, self.frames.len()));
-        match self.marks.len() < PIECE_MARKS {
-            true => Ok(()),
-            false => self.cut_at_mark(),
+        if self.marks.len() < PIECE_MARKS {
+            Ok(())
+        } else {
+            self.cut_at_mark()
         }
     }
 
@@ -165,9 +168,10 @@ impl Cutter {
 impl Write for Cutter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.frames.len() >= PIECE_BYTES {
-            match self.marks.is_empty() {
-                true => self.cut(self.frames.len(), None)?,
-                false => self.cut_at_mark()?,
+            if self.marks.is_empty() {
+                self.cut(self.frames.len(), None)?
+            } else {
+                self.cut_at_mark()?
             }
         }
         let bytes = &bytes[..bytes.len().min(PIECE_BYTES)];

@@ -9,6 +9,12 @@ use crate::storage::{CONCURRENCY, Error, Result, Storage};
 /// A cluster whose newest mark is older than this has stopped writing.
 const IDLE_MS: u64 = 15_000;
 
+pub(super) struct Header {
+    name: String,
+    /// The id of the cluster. It is empty if the header is corrupt.
+    pub(super) owner: String,
+}
+
 impl Storage {
     /// The spans of time that can be restored, oldest first.
     ///
@@ -33,27 +39,28 @@ impl Storage {
         }
     }
 
-    /// The name and the owner of each chain, oldest first. A corrupt header gives an empty owner.
-    pub(super) async fn headers(&self) -> Result<Vec<(String, String)>> {
+    /// The header of each chain, oldest first.
+    pub(super) async fn headers(&self) -> Result<Vec<Header>> {
         let mut headers = Vec::new();
         for name in self.list("chains".to_owned()).await? {
-            match self.get(format!("chains/{name}")).await {
-                Ok(owner) => headers.push((name, String::from_utf8_lossy(&owner).into_owned())),
-                Err(Error::Corrupt(_)) => headers.push((name, String::new())),
-                // It has just expired.
-                Err(Error::Missing(_)) => {}
+            let owner = match self.get(format!("chains/{name}")).await {
+                Ok(owner) => String::from_utf8_lossy(&owner).into_owned(),
+                Err(Error::Corrupt(_)) => String::new(),
+                // The chain has just expired.
+                Err(Error::Missing(_)) => continue,
                 Err(error) => return Err(error),
-            }
+            };
+            headers.push(Header { name, owner });
         }
         Ok(headers)
     }
 
-    pub(super) async fn chain(&self, (name, owner): (String, String)) -> Result<Chain> {
-        let objects = self.list(format!("log/{name}")).await?;
-        Ok(Chain::new(name, owner, &objects))
+    pub(super) async fn chain(&self, header: Header) -> Result<Chain> {
+        let objects = self.list(format!("log/{}", header.name)).await?;
+        Ok(Chain::new(header.name, header.owner, &objects))
     }
 
-    /// Oldest first.
+    /// All chains, oldest first.
     pub(super) async fn chains(&self) -> Result<Vec<Chain>> {
         let chains = stream::iter(self.headers().await?).map(|header| self.chain(header));
         chains.buffered(CONCURRENCY).try_collect().await
@@ -90,10 +97,11 @@ impl Storage {
 pub(super) fn require_alone(chains: &[Chain], ids: &[String]) -> Result<()> {
     let is_foreign = |chain: &&Chain| !chain.owner.is_empty() && !ids.contains(&chain.owner);
     let mut marks = chains.iter().filter(is_foreign).flat_map(Chain::marks);
-    match marks.any(|span| span.until.abs_diff(super::now()) < IDLE_MS) {
-        true => Err(super::other(
+    if marks.any(|span| span.until.abs_diff(super::now()) < IDLE_MS) {
+        Err(super::other(
             "another cluster stores its log there; each needs a place of its own",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -20,7 +20,7 @@ const SPANS_LISTED: usize = 5;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Fetched<W = File> {
-    /// It has all that was acknowledged before this moment, and nothing from after the one asked for.
+    /// The download has all that was acknowledged before this moment, and nothing from after the one asked for.
     pub moment: Timestamp,
     /// The input of [`basic_primary::replay`].
     pub database: W,
@@ -49,7 +49,7 @@ impl Storage {
         Ok(fetched)
     }
 
-    /// The same, with the database's stream written to `database`.
+    /// Like [`Self::fetch`], with the database's stream written to `database`.
     ///
     /// # Errors
     /// As [`Self::fetch`].
@@ -60,9 +60,12 @@ impl Storage {
         scratch: &Path,
         mut progress: impl FnMut(u64),
     ) -> Result<Fetched<W>> {
-        let (chains, time) = (self.chains().await?, time.as_millisecond());
+        let chains = self.chains().await?;
+        let time = time.as_millisecond();
         let (chain, last) = choose(&chains, time).map_err(other)?;
-        let (mut files, mut bytes, mut found) = (tempfile::tempfile_in(scratch)?, 0, None);
+        let mut files = tempfile::tempfile_in(scratch)?;
+        let mut bytes = 0;
+        let mut found = None;
         let read = |piece| async move {
             Ok::<_, Error>((piece, self.read_piece(&chain.name, piece).await?))
         };
@@ -138,12 +141,13 @@ fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
             other.marks().any(|span| span.from <= time)
                 && own.flat_map(Chain::marks).any(|span| span.until >= time)
         };
-        return match others.any(surrounds) {
-            false => Ok((chain, *piece)),
-            true => Err(
+        return if others.any(surrounds) {
+            Err(
                 "two clusters have stored that time there; each needs a directory of its own"
                     .to_owned(),
-            ),
+            )
+        } else {
+            Ok((chain, *piece))
         };
     }
     let lost = pieces::join(chains.iter().flat_map(|chain| chain.lost.iter().copied()));
@@ -176,7 +180,8 @@ mod tests {
 
     #[test]
     fn a_repeated_time_selects_its_first_occurrence() {
-        let (before, after) = ([(10_000, 12_800), (13_800, 15_800)], (11_500, 13_500));
+        let before = [(10_000, 12_800), (13_800, 15_800)];
+        let after = (11_500, 13_500);
         let one = [chain("a", "x", &[before[0], before[1], after])];
         assert_eq!(chosen(&one, 13), Ok(("a", 1)));
         let two = [chain("a", "x", &before), chain("b", "x", &[after])];

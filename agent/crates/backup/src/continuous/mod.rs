@@ -38,7 +38,7 @@ pub use crate::storage::{Location, Storage};
 pub use fetch::Fetched;
 use pieces::Span;
 
-/// Its only key is [`SPANS`].
+/// The table's only key is [`SPANS`].
 const STATE: Table = Table::new("agent.state.continuous-backup");
 const SPANS: &str = "spans";
 /// A failure is reported once it has lasted this long. Shorter ones are part of every start and change of writer.

@@ -20,7 +20,7 @@ pub(super) struct Piece {
     pub(super) id: u64,
     /// The id of its predecessor, or zero for the first.
     pub(super) previous: u64,
-    /// Its first and its last mark. A piece that has any ends with one.
+    /// The piece's first and last mark. A piece that has any ends with one.
     pub(super) marks: Option<Span>,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Chain {
     pub(super) name: String,
     /// The id of its cluster.
     pub(super) owner: String,
-    /// Those whose predecessors all exist, by id.
+    /// The pieces whose predecessors all exist, by id.
     pub(super) pieces: HashMap<u64, Piece>,
     /// The marks of the others.
     pub(super) lost: Vec<Span>,
@@ -48,7 +48,8 @@ impl Piece {
         let [number, id, previous, from, until] = *Vec::from_iter(name.split('-')) else {
             return None;
         };
-        let (from, until) = (from.parse().ok()?, until.parse().ok()?);
+        let from = from.parse().ok()?;
+        let until = until.parse().ok()?;
         Some(Self {
             number: number.parse().ok()?,
             id: u64::from_str_radix(id, 16).ok().filter(|id| *id != 0)?,
@@ -61,7 +62,9 @@ impl Piece {
 impl fmt::Display for Piece {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Span { from, until } = self.marks.unwrap_or(Span { from: 0, until: 0 });
-        let (number, id, previous) = (self.number, self.id, self.previous);
+        let number = self.number;
+        let id = self.id;
+        let previous = self.previous;
         write!(f, "{number:010}-{id:x}-{previous:x}-{from}-{until}")
     }
 }
@@ -76,12 +79,14 @@ impl Chain {
     pub(super) fn new(name: String, owner: String, objects: &[String]) -> Self {
         let mut all = Vec::from_iter(objects.iter().filter_map(|name| Piece::parse(name)));
         all.sort_by_key(|piece| piece.number);
-        let (mut pieces, mut lost) = (HashMap::new(), Vec::new());
+        let mut pieces = HashMap::new();
+        let mut lost = Vec::new();
         for piece in all {
             let is_linked = piece.previous == 0 || pieces.contains_key(&piece.previous);
-            match is_linked && !pieces.contains_key(&piece.id) {
-                true => drop(pieces.insert(piece.id, piece)),
-                false => lost.extend(piece.marks),
+            if is_linked && !pieces.contains_key(&piece.id) {
+                drop(pieces.insert(piece.id, piece))
+            } else {
+                lost.extend(piece.marks)
             }
         }
         Self {
@@ -152,7 +157,8 @@ pub(super) fn describe(spans: &[Span]) -> Vec<RestorableSpan> {
         let from = Timestamp::from_second(span.from.saturating_add(999) / 1000).ok()?;
         let until = Timestamp::from_second(span.until / 1000).ok()?;
         let mut described = RestorableSpan::default();
-        (described.from, described.until) = (from.to_string(), until.to_string());
+        described.from = from.to_string();
+        described.until = until.to_string();
         (from <= until).then_some(described)
     };
     spans.iter().filter_map(seconds).collect()

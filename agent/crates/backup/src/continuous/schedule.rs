@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
 use super::capture::{self, MARK};
-use super::chains::require_alone;
+use super::chains::{Header, require_alone};
 use super::pieces::{self, Chain, MARK_DISTANCE_MAX, Span};
 use super::shipper::Shipper;
 use super::{Continuous, Storage, now, other, published};
@@ -59,8 +59,11 @@ impl Continuous {
         storage.require_owner(&ids).await?;
         self.spans.send_replace(published(&self.records));
         let mut headers = storage.headers().await?;
-        headers.retain(|(_, owner)| ids.contains(owner));
-        let owner = headers.last().map_or(&ids[0], |(_, owner)| owner).clone();
+        headers.retain(|header| ids.contains(&header.owner));
+        let owner = headers
+            .last()
+            .map_or(&ids[0], |header| &header.owner)
+            .clone();
         let mut current = self.resume(&storage, headers).await?;
         loop {
             let Some(shipper) = &mut current else {
@@ -79,7 +82,7 @@ impl Continuous {
     async fn resume(
         self: &Arc<Self>,
         storage: &Storage,
-        headers: Vec<(String, String)>,
+        headers: Vec<Header>,
     ) -> Result<Option<Shipper>> {
         for header in headers.into_iter().rev() {
             let chain = storage.chain(header).await?;
@@ -164,7 +167,8 @@ impl Continuous {
         ids: &[String],
         current: Option<&str>,
     ) -> Result<Option<String>> {
-        let (began, mut chains) = (now(), storage.chains().await?);
+        let began = now();
+        let mut chains = storage.chains().await?;
         let rival = require_alone(&chains, ids).err();
         chains.retain(|chain| ids.contains(&chain.owner));
         let retention = i64::try_from(self.config.retention.as_millis()).unwrap_or(i64::MAX);
@@ -173,7 +177,7 @@ impl Continuous {
         let (expired, kept): (Vec<_>, Vec<_>) =
             (chains.iter()).partition(|chain| expired.contains(&&chain.name) && !is_current(chain));
         self.spans.send_modify(|spans| {
-            // Those that were stored during the listing may be missing from it.
+            // Pieces that were stored during the listing may be missing from it.
             let recent = spans
                 .iter()
                 .filter(|span| span.until >= began)

@@ -38,7 +38,9 @@ impl Shipper {
         last: Option<(Piece, Mark)>,
     ) -> Self {
         let (marked, has_mark) = watch::channel(false);
-        let (this, storage, mut task) = (continuous.clone(), storage.clone(), JoinSet::new());
+        let this = continuous.clone();
+        let storage = storage.clone();
+        let mut task = JoinSet::new();
         task.spawn(this.ship(storage, chain.clone(), last, marked));
         Self {
             chain,
@@ -74,8 +76,11 @@ impl Continuous {
         marked: watch::Sender<bool>,
     ) -> Result<()> {
         let (previous, mark) = last.unzip();
-        let (mut previous, (mut cutter, mut queue)) = (previous.unwrap_or_default(), Cutter::new());
-        let (this, runtime, stop) = (self.clone(), Handle::current(), CancellationToken::new());
+        let mut previous = previous.unwrap_or_default();
+        let (mut cutter, mut queue) = Cutter::new();
+        let this = self.clone();
+        let runtime = Handle::current();
+        let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let capturing = spawn_blocking(move || {
             let capture = stop.run_until_cancelled(this.capture(mark, &mut cutter));
@@ -109,7 +114,8 @@ impl Continuous {
 
     pub(super) fn fail(&self, error: &impl ToString) {
         self.failure.send_modify(|failure| {
-            let (known, error) = (failure.take(), error.to_string());
+            let known = failure.take();
+            let error = error.to_string();
             if known.as_ref().is_none_or(|(known, _)| *known != error) {
                 warn!(error, location = %self.location, "the continuous backup failed");
             }

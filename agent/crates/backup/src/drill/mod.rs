@@ -112,7 +112,8 @@ impl Drills {
     /// If none could be run.
     pub async fn request(&self) -> Result<Drill, DrillError> {
         let chosen = self.nodes(|nodes| nodes.choose(|_| true).map(str::to_owned));
-        let (chosen, members) = (chosen.ok_or(DrillError::NoBackup)?, self.cluster.members());
+        let chosen = chosen.ok_or(DrillError::NoBackup)?;
+        let members = self.cluster.members();
         let member = members.iter().find(|member| member.id.as_str() == chosen);
         let member = member.ok_or(DrillError::NoBackup)?;
         let limit = scratch::DURATION_MAX * 2;
@@ -179,7 +180,8 @@ impl Drills {
         let published = self.records.get::<Record>(RECORDS, node)?;
         let mut record = published.clone().unwrap_or_default();
         if published.is_none() || record.interval != own.interval {
-            (record.since, record.interval) = (Timestamp::now(), own.interval);
+            record.since = Timestamp::now();
+            record.interval = own.interval;
         }
         record.is_running = false;
         // A node whose log was never shipped is ready too: its drill must fail.
@@ -194,23 +196,28 @@ impl Drills {
 
     /// The caller holds the turn.
     async fn drill(&self, own: &Own) -> Result<Drill, RecordError> {
-        let (node, began) = (self.node(), Instant::now());
+        let node = self.node();
+        let began = Instant::now();
         let mut record: Record = self.records.get(RECORDS, node)?.unwrap_or_default();
-        (record.attempted, record.is_running) = (Some(Timestamp::now()), true);
+        record.attempted = Some(Timestamp::now());
+        record.is_running = true;
         self.records.put(RECORDS, node, &record).await?;
         info!("backup drill started");
         let outcome = self.restore(own).await;
         let mut drill = Drill::default();
-        (drill.node, drill.finished) = (node.to_owned(), format!("{:.3}", Timestamp::now()));
+        drill.node = node.to_owned();
+        drill.finished = format!("{:.3}", Timestamp::now());
         drill.duration_ms = began.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-        (drill.checked, drill.skipped_database) = (outcome.checked, outcome.skipped_database);
+        drill.checked = outcome.checked;
+        drill.skipped_database = outcome.skipped_database;
         drill.error = (outcome.error).map(|it| redact(&it).chars().take(ERROR_CHARS_MAX).collect());
         if let Some(error) = &drill.error {
             error!(error, "the backup drill failed");
         } else {
             info!(duration_ms = drill.duration_ms, "backup drill passed");
         }
-        (record.last, record.is_running) = (Some(drill.clone()), false);
+        record.last = Some(drill.clone());
+        record.is_running = false;
         self.records.put(RECORDS, node, &record).await?;
         // The next decision must not rest on the state before this drill.
         self.published.send_replace(self.records.all(RECORDS)?);
@@ -234,7 +241,8 @@ impl Drills {
     }
 
     fn nodes<T>(&self, judge: impl FnOnce(&Nodes<'_>) -> T) -> T {
-        let (records, members) = (self.published.borrow().clone(), self.cluster.members());
+        let records = self.published.borrow().clone();
+        let members = self.cluster.members();
         let names = |wanted: fn(&&basic_membership::Member) -> bool| {
             (members.iter().filter(wanted).map(|it| it.id.as_str())).collect()
         };

@@ -46,7 +46,7 @@ pub struct PlannedDatabase {
 pub struct Outcome {
     /// What it has checked, in words.
     pub checked: Vec<String>,
-    /// It has not loaded the database into the engine.
+    /// The drill has not loaded the database into the engine.
     pub skipped_database: bool,
     /// Why it has failed.
     pub error: Option<String>,
@@ -57,7 +57,8 @@ impl Plan {
     pub const VARIABLE: &str = "BASIC_AGENT_DRILL_PLAN";
 
     pub(super) fn new(config: &Config, offsite: &OffsiteConfig) -> Self {
-        let (database, server) = (&config.database, config.database.primary());
+        let database = &config.database;
+        let server = config.database.primary();
         // A server's user cannot enter the agent's data directory.
         let scratch = match server {
             Some(server) => {
@@ -89,9 +90,10 @@ impl Plan {
     /// Where the backups are, and how they are read.
     pub fn storage(&self) -> (Location, OffsiteConfig) {
         let mut config = OffsiteConfig::default();
-        (config.endpoint, config.region) = (self.endpoint.clone(), self.region.clone());
-        (config.credentials_file, config.key_file) =
-            (self.credentials_file.clone(), self.key_file.clone());
+        config.endpoint = self.endpoint.clone();
+        config.region = self.region.clone();
+        config.credentials_file = self.credentials_file.clone();
+        config.key_file = self.key_file.clone();
         let url = self.url.as_deref().and_then(StorageUrl::parse);
         let directory = || Location::Directory(self.directory.clone());
         (url.map_or_else(directory, Location::Bucket), config)

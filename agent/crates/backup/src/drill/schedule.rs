@@ -31,7 +31,7 @@ pub(super) struct Record {
 
 pub(super) struct Nodes<'a> {
     pub(super) records: &'a [(String, Record)],
-    /// Those that were not removed.
+    /// The members that were not removed.
     pub(super) members: BTreeSet<&'a str>,
     pub(super) present: BTreeSet<&'a str>,
     pub(super) writer: Option<&'a str>,
@@ -127,8 +127,10 @@ mod tests {
     fn ended(error: Option<&str>) -> impl Fn(&mut Record) {
         move |record| {
             let mut drill = Drill::default();
-            (drill.finished, drill.error) = (time(DAY).to_string(), error.map(str::to_owned));
-            (record.attempted, record.last) = (Some(time(DAY - 1)), Some(drill));
+            drill.finished = time(DAY).to_string();
+            drill.error = error.map(str::to_owned);
+            record.attempted = Some(time(DAY - 1));
+            record.last = Some(drill);
         }
     }
 

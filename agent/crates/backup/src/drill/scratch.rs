@@ -1,6 +1,6 @@
 //! Runs the process of a drill in its scratch directory, which shares a disk with live data.
 //!
-//! It runs under the reaper, so neither it nor its database server outlives the agent.
+//! The process runs under the reaper, so neither it nor its database server outlives the agent.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -53,7 +53,8 @@ async fn prepare(plan: &Plan, stored: u64) -> io::Result<()> {
     created.map_err(|it| io::Error::other(format!("cannot create {}: {it}", path.display())))?;
     let live = plan.database.as_ref().map(|it| it.settings().data_dir);
     let live = spawn_blocking(move || live.as_deref().map_or(0, size_of)).await?;
-    let (needed, spare) = (2 * live + 3 * stored, spare_bytes(path)?);
+    let needed = 2 * live + 3 * stored;
+    let spare = spare_bytes(path)?;
     if spare <= needed {
         return Err(io::Error::other(format!(
             "the drill needs about {} in {}, and that disk can spare {}",
@@ -66,7 +67,8 @@ async fn prepare(plan: &Plan, stored: u64) -> io::Result<()> {
 }
 
 async fn supervise(plan: &Plan) -> io::Result<Outcome> {
-    let (outcome, last_line) = (watch::Sender::new(None), watch::Sender::new(String::new()));
+    let outcome = watch::Sender::new(None);
+    let last_line = watch::Sender::new(String::new());
     let senders = (outcome.clone(), last_line.clone());
     let on_line = move |line: &[u8]| match line.strip_prefix(Outcome::PREFIX.as_bytes()) {
         Some(json) => drop(senders.0.send_replace(serde_json::from_slice(json).ok())),
@@ -100,7 +102,7 @@ fn spare_bytes(path: &Path) -> io::Result<u64> {
     Ok(free.saturating_sub((size / 10).clamp(RESERVE_MIN, RESERVE_MAX)))
 }
 
-/// Of a file or a directory, without what is unreadable or behind a link inside it.
+/// The size of a file or a directory, without what is unreadable or behind a link inside it.
 fn size_of(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else {
         return path.metadata().map_or(0, |it| it.blocks() * 512);

@@ -1,6 +1,6 @@
 //! The process of a drill: restores the newest backup, and the continuous one, in the scratch directory.
 //!
-//! It only reads the storage. The agent watches the disk, and removes the directory.
+//! The process only reads the storage. The agent watches the disk, and removes the directory.
 
 use std::error::Error;
 use std::fs::{self, DirBuilder, File};
@@ -82,10 +82,8 @@ impl Worker {
             .await?;
         let key = config.key_file.as_deref().map(key::read).transpose()?;
         let source = Source::open(&file.path, key.as_ref())?;
-        let (database, mut files) = (
-            self.private.join("database"),
-            tempfile::tempfile_in(&self.private)?,
-        );
+        let database = self.private.join("database");
+        let mut files = tempfile::tempfile_in(&self.private)?;
         let redis = self.private.join("redis.rdb");
         let survey = self.unpack(
             source,
@@ -120,12 +118,14 @@ impl Worker {
         let storage = Storage::open(&location, &config)?;
         let fetched = storage.fetch(moment, &self.private, |_| {}).await?;
         let settings = self.plan.database.as_ref().map(PlannedDatabase::settings);
-        let (stream, scratch) = (fetched.database, &self.plan.scratch);
+        let stream = fetched.database;
+        let scratch = &self.plan.scratch;
         let replayed = basic_primary::replay(settings, stream, &fetched.end, scratch).await?;
         let moment = fetched.moment;
         (self.checked).push(format!("continuous backup: replayed up to {moment:.0}"));
         if let Some(stream) = fetched.files {
-            let (stream, mut unchecked) = (BufReader::new(stream), Vec::new());
+            let stream = BufReader::new(stream);
+            let mut unchecked = Vec::new();
             for (name, path) in &replayed.sqlite_files {
                 unchecked.extend(check_file(name, path)?);
             }
@@ -145,7 +145,8 @@ impl Worker {
         mut source: Source,
         [mut database, mut files, mut redis]: [&File; 3],
     ) -> Result<Survey> {
-        let (mut survey, mut documents) = (Survey::default(), Scratch::new(&self.private)?);
+        let mut survey = Survey::default();
+        let mut documents = Scratch::new(&self.private)?;
         while let Some(piece) = source.next_piece()? {
             survey.note(&piece);
             database.write_all(&piece.frame.attachment()?.unwrap_or_default())?;
@@ -160,7 +161,8 @@ impl Worker {
 
     fn files(&mut self, archive: &mut File) -> Result {
         archive.rewind()?;
-        let (copy, mut unchecked) = (self.private.join("file.sqlite"), Vec::new());
+        let copy = self.private.join("file.sqlite");
+        let mut unchecked = Vec::new();
         let found = check_archive(BufReader::new(archive), &copy, |name| {
             check_file(name, &copy).map(|remarks| unchecked.extend(remarks))
         })?;
@@ -187,8 +189,10 @@ impl Worker {
         let Some(database) = &self.plan.database else {
             return Ok(());
         };
-        let (settings, backup) = (database.settings(), backup.ok_or("it has no database")?);
-        let (is_sqlite, dump) = (settings.url.endpoint().is_none(), self.private.join("dump"));
+        let settings = database.settings();
+        let backup = backup.ok_or("it has no database")?;
+        let is_sqlite = settings.url.endpoint().is_none();
+        let dump = self.private.join("dump");
         if database.is_primary() {
             fs::rename(backup, &dump)?;
         } else {
@@ -196,29 +200,30 @@ impl Worker {
             basic_sql::extract_dump(BufReader::new(File::open(backup)?), &file)?;
             let has_dump = file.metadata()?.len() > 0;
             if !is_sqlite || !has_dump {
-                let cause = match has_dump {
-                    true => "the agent runs no server in this topology",
-                    false => "the backup has only the replicated rows",
+                let cause = if has_dump {
+                    "the agent runs no server in this topology"
+                } else {
+                    "the backup has only the replicated rows"
                 };
                 (self.checked).push(format!("database: read, but NOT LOADED, because {cause}"));
                 self.skipped_database = true;
                 return Ok(());
             }
         }
-        let checked = match is_sqlite {
-            true => check_sqlite(&dump),
-            false => {
-                check_dump(
-                    &settings,
-                    File::open(dump)?,
-                    &self.plan.scratch,
-                    &self.launcher,
-                )
-                .await
-            }
+        let checked = if is_sqlite {
+            check_sqlite(&dump)
+        } else {
+            check_dump(
+                &settings,
+                File::open(dump)?,
+                &self.plan.scratch,
+                &self.launcher,
+            )
+            .await
         };
         let checked = checked.map_err(|it| format!("the database cannot be restored: {it}"))?;
-        let (engine, tables) = (checked.engine, counted(checked.tables, "table"));
+        let engine = checked.engine;
+        let tables = counted(checked.tables, "table");
         self.checked
             .push(match (is_sqlite, checked.omitted.is_empty()) {
                 (true, true) => format!("database: {engine}'s integrity check passed on {tables}"),
@@ -262,7 +267,7 @@ fn check_file(name: &str, copy: &Path) -> io::Result<Vec<String>> {
     Ok(checked.omitted.into_iter().map(about).collect())
 }
 
-/// Also drops what follows the words with which MySQL quotes a row, because every reader sees the result.
+/// Truncates a text, at the latest where MySQL begins to quote a row, because every reader sees the result.
 fn shorten(text: &str, chars_max: usize) -> String {
     let quotes = [" near '", "Duplicate entry"].into_iter();
     let end = quotes
@@ -270,8 +275,9 @@ fn shorten(text: &str, chars_max: usize) -> String {
         .min();
     let kept = text[..end.unwrap_or(text.len())].chars().take(chars_max);
     let kept = String::from_iter(kept);
-    match kept.len() < text.len() {
-        true => kept + "…",
-        false => kept,
+    if kept.len() < text.len() {
+        kept + "…"
+    } else {
+        kept
     }
 }

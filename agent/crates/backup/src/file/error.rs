@@ -22,7 +22,7 @@ pub enum ArchiveError {
     /// There is no such collection.
     #[error("there is no collection {name}; no file was written. Collections: {known}")]
     NoCollection {
-        /// Its name.
+        /// The collection's name.
         name: String,
         /// The existing collections.
         known: String,

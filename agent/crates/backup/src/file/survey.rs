@@ -23,11 +23,11 @@ pub struct Survey {
     pub frames: u64,
     pub file_bytes: u64,
     pub encrypted: bool,
-    /// It holds the rows of a database.
+    /// The backup holds the rows of a database.
     pub database: bool,
-    /// It holds the files of replicated directories.
+    /// The backup holds the files of replicated directories.
     pub directories: bool,
-    /// It holds a snapshot of Redis.
+    /// The backup holds a snapshot of Redis.
     pub redis: bool,
     pub notes: BackupNotes,
     /// The ids of the cluster keys that decrypt its secret files.

@@ -79,7 +79,8 @@ impl Attachments<'_> {
         target: Target,
         chunk_of: fn(&Frame) -> Result<Option<Vec<u8>>, BackupError>,
     ) -> Result<T, Error> {
-        let (words, client) = (self.words, self.client);
+        let words = self.words;
+        let client = self.client;
         let mut source = Source::open(self.file, self.key)?;
         let next = || {
             while let Some(piece) = source.next_piece()? {

@@ -41,7 +41,7 @@ const NEVER_RESTORED: [(&str, &str); 6] = [
         "registered servers and operator actions on nodes",
     ),
 ];
-/// Those that only a merge brings back.
+/// Reserved collections that only a merge brings back.
 const ONLY_MERGED: [(&str, &str); 2] = [
     (
         "agent.proxy",
@@ -130,7 +130,8 @@ impl FileRestore<'_> {
         attachments: &Attachments<'_>,
         output: &mut dyn Console,
     ) -> Result<Report, Error> {
-        let (receiver, mut report) = (Receiver::read(attachments.client).await?, Report::default());
+        let receiver = Receiver::read(attachments.client).await?;
+        let mut report = Report::default();
         if !self.force {
             receiver.check_directories(survey)?;
         }

@@ -158,7 +158,8 @@ impl PointInTime<'_> {
         scratch: &Path,
         output: &mut dyn Console,
     ) -> Result<Report, Error> {
-        let (mut report, mut archive) = (Report::default(), None);
+        let mut report = Report::default();
+        let mut archive = None;
         if let Some(files) = &state.files {
             if !self.force {
                 receiver.require_directories(files.directories())?;

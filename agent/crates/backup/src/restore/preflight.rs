@@ -33,7 +33,7 @@ impl Receiver {
     pub(super) async fn read(client: &Client) -> Result<Self, Error> {
         let status: Status = client.get(Target::new("/v1/status")).await?.json()?;
         let report = match client.get(Target::new("/v1/directories")).await {
-            // It has no directories, or is older than they are.
+            // The agent has no directories, or its release predates them.
             Err(ClientError::Refused { refusal })
                 if matches!(refusal.status().as_u16(), 404 | 409) =>
             {
@@ -51,7 +51,7 @@ impl Receiver {
 
     pub(super) async fn has_redis(client: &Client) -> Result<bool, Error> {
         match client.get(Target::new("/v1/safety")).await {
-            // It is older than that route.
+            // The agent's release predates this route.
             Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Ok(false),
             response => Ok(response?.json::<Safety>()?.redis.is_some()),
         }

@@ -52,7 +52,8 @@ impl Recovery {
         }
         output.remark(&format!("restored the state of {moment:.3}"));
         let archive = |stream| {
-            let (contents, file) = (tempfile::tempdir_in(scratch)?, tempfile::tempfile()?);
+            let contents = tempfile::tempdir_in(scratch)?;
+            let file = tempfile::tempfile()?;
             ReplayedFiles::read(BufReader::new(stream), Default::default(), contents.path())?
                 .write_archive(BufWriter::new(&file))?;
             Ok(file)
@@ -78,9 +79,10 @@ impl Rebuilt {
         let files = uploads.files(archive).await?;
         let has_failed = files.failed > 0;
         Report::default().note_files(files, output);
-        match has_failed {
-            true => Err(unusable("some files cannot be restored")),
-            false => Ok(()),
+        if has_failed {
+            Err(unusable("some files cannot be restored"))
+        } else {
+            Ok(())
         }
     }
 }

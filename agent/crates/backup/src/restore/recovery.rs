@@ -31,15 +31,15 @@ const SILENCE: Duration = Duration::from_secs(7);
 
 /// The backup that a new cluster starts from.
 pub struct Recovery {
-    /// Its node's settings, with the access to the storage that has worked here.
+    /// The settings of the backup's node, with the access to the storage that has worked here.
     pub choices: Choices,
-    /// As `restore` takes it.
+    /// The backup's path or URL, as `restore` takes it.
     pub backup: PathBuf,
     pub location: Location,
     /// The time to restore from the continuous backup, instead of the backup's database and files.
     pub moment: Option<Timestamp>,
     pub(super) offsite: OffsiteConfig,
-    /// Private. It has the key, the credentials, and the backup's documents and Redis.
+    /// A private directory with the key, the credentials, and the backup's documents and Redis.
     pub(super) scratch: TempDir,
 }
 
@@ -161,7 +161,7 @@ impl Recovery {
         self.scratch.path().join("documents.backup")
     }
 
-    /// Empty if the backup has no Redis.
+    /// The file is empty if the backup has no Redis.
     fn snapshot(&self) -> PathBuf {
         self.scratch.path().join("redis.rdb")
     }
@@ -185,7 +185,8 @@ impl Recovery {
         );
         let file = file.await.map_err(unusable)?;
         self.backup = self.location.place_of(&name);
-        let (path, mut sealer) = (self.documents(), Sealer::plain());
+        let path = self.documents();
+        let mut sealer = Sealer::plain();
         let unwritable = |source| ArchiveError::Unwritable {
             path: path.clone(),
             source,
@@ -217,7 +218,8 @@ impl Recovery {
         let json = survey.notes.settings.as_ref().ok_or_else(lacking)?;
         let mut choices: Choices = serde_json::from_str(json).map_err(|_| lacking())?;
         let mut settings: DocumentMut = choices.settings.parse().map_err(|_| lacking())?;
-        let (access, backup) = (RecoveryKey::of(&self.offsite)?, &mut settings["backup"]);
+        let access = RecoveryKey::of(&self.offsite)?;
+        let backup = &mut settings["backup"];
         if let (Location::Bucket(url), Some(backup)) = (&self.location, backup.as_table_mut()) {
             backup.remove("endpoint");
             backup.extend(access.endpoint.map(|it| ("endpoint", value(it))));

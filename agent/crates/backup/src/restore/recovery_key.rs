@@ -1,6 +1,6 @@
 //! The recovery key: one line with the backup key and the access to the storage.
 //!
-//! It is `br1.` and a [`RecoveryKey`] as JSON, in base64 for URLs.
+//! The line is `br1.` and a [`RecoveryKey`] as JSON, in base64 for URLs.
 
 use std::fs::{self, File};
 use std::io::Read as _;

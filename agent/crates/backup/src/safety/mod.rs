@@ -29,7 +29,7 @@ use schedules::Schedule;
 
 /// By node.
 const SCHEDULES: Table = Table::new("agent.state.backup-schedules");
-/// Its only key is [`LAST`].
+/// The table's only key is [`LAST`].
 const TAKEOVERS: Table = Table::new("agent.state.takeovers");
 const LAST: &str = "last";
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -76,8 +76,9 @@ impl SafetyMonitor {
 
     /// The state now.
     pub fn report(&self) -> Safety {
-        let (status, live, mut safety) =
-            (self.writer.status().status, self.live(), Safety::default());
+        let status = self.writer.status().status;
+        let live = self.live();
+        let mut safety = Safety::default();
         safety.outage = redundancy::outage(&status, &live);
         (safety.redundancy, safety.hosts_may_fail) = redundancy::judge(&status, &live);
         if let Some(redis) = self.writer.redis().status() {
@@ -90,7 +91,8 @@ impl SafetyMonitor {
             .filter_map(|(_, it)| Some((it.newest?, it)));
         if let Some((taken, schedule)) = taken.max_by_key(|(taken, _)| *taken) {
             safety.backup_taken = Some(format!("{taken:.0}"));
-            (safety.backup_is_offsite, safety.backup_omits) = (schedule.is_offsite, schedule.omits);
+            safety.backup_is_offsite = schedule.is_offsite;
+            safety.backup_omits = schedule.omits;
         }
         let is_continuous = schedules.iter().any(|(_, it)| it.is_continuous);
         let newest = crate::continuous::newest_moment(&self.records).filter(|_| is_continuous);
@@ -106,8 +108,9 @@ impl SafetyMonitor {
 
     /// Keeps the records current for as long as the agent runs.
     pub async fn run(self: Arc<Self>) {
-        let (mut changes, mut is_stale, mut follows_another) =
-            (self.records.changes(SCHEDULES), true, false);
+        let mut changes = self.records.changes(SCHEDULES);
+        let mut is_stale = true;
+        let mut follows_another = false;
         loop {
             if is_stale && let Ok(schedules) = self.records.all(SCHEDULES) {
                 self.schedules.send_replace(schedules);
@@ -118,7 +121,8 @@ impl SafetyMonitor {
             {
                 debug!(%error, "the backup schedule cannot be published");
             }
-            let (status, node) = (self.writer.status(), self.node());
+            let status = self.writer.status();
+            let node = self.node();
             if status.is_writer && follows_another {
                 let takeover = Takeover {
                     node,
@@ -137,7 +141,8 @@ impl SafetyMonitor {
     }
 
     async fn publish_schedule(&self) -> Result<(), RecordError> {
-        let (node, schedules) = (self.node(), self.schedules.borrow().clone());
+        let node = self.node();
+        let schedules = self.schedules.borrow().clone();
         let published = schedules
             .iter()
             .find(|(of, _)| *of == node)
@@ -148,7 +153,8 @@ impl SafetyMonitor {
                 None => Ok(()),
             };
         };
-        let (is_listed, report) = (backups.is_listed(), backups.report());
+        let is_listed = backups.is_listed();
+        let report = backups.report();
         let omitted = report.files.first().and_then(|kept| kept.omitted.as_ref());
         let mut schedule = Schedule {
             since: Timestamp::now(),
@@ -167,7 +173,8 @@ impl SafetyMonitor {
                 schedule.since = published.since;
             }
             if !is_listed {
-                (schedule.newest, schedule.omits) = (published.newest, published.omits);
+                schedule.newest = published.newest;
+                schedule.omits = published.omits;
             }
         }
         if published != Some(&schedule) {

@@ -14,9 +14,10 @@ pub(super) struct Live {
     pub(super) replicas: usize,
 }
 
-/// Also returns how many hosts may fail.
+/// Returns the redundancy, and how many hosts may fail.
 pub(super) fn judge(status: &DatabaseStatus, live: &Live) -> (Redundancy, usize) {
-    let (report, failover) = (&status.report, &status.failover);
+    let report = &status.report;
+    let failover = &status.failover;
     let ready = (report.nodes.iter())
         .filter(|it| it.state == State::Ready && live.nodes.contains(&it.node));
     let ready = BTreeSet::from_iter(ready.map(|it| &it.node));
@@ -62,7 +63,8 @@ pub(super) fn include_redis(safety: &mut Safety, redis: DatabaseStatus, live: &L
     }
     safety.hosts_may_fail = safety.hosts_may_fail.min(hosts);
     let outage = outage(&redis, live).map(|cause| format!("Redis: {cause}"));
-    (safety.outage, safety.redis) = (safety.outage.take().or(outage), Some(redis));
+    safety.outage = safety.outage.take().or(outage);
+    safety.redis = Some(redis);
 }
 
 /// Why this node accepts no writes.

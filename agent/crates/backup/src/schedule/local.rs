@@ -22,7 +22,7 @@ use tracing::{info, warn};
 use super::Contents;
 use crate::storage::{MARKER_FILE, backup_name, time_of};
 
-/// In the data directory.
+/// This file is in the data directory.
 const SERIES_FILE: &str = "backups.json";
 
 /// All methods block.
@@ -38,9 +38,9 @@ pub(super) struct Local {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Series {
-    /// Identifies the history of their rows.
+    /// Identifies the history of the backups' rows.
     position: Position,
-    /// Newest first.
+    /// The files' names, newest first.
     names: Vec<String>,
     /// What each lacks, by name.
     omitted: BTreeMap<String, Vec<String>>,
@@ -64,7 +64,8 @@ impl Local {
         let mut series = self.stored_series();
         let describe = |file: BackupFile| {
             let mut kept = KeptBackup::default();
-            (kept.omitted, kept.file) = (series.omitted.remove(&file.name), file);
+            kept.omitted = series.omitted.remove(&file.name);
+            kept.file = file;
             kept
         };
         self.files().into_iter().map(describe).collect()
@@ -88,7 +89,7 @@ impl Local {
         if !omitted.is_empty() {
             warn!(name, ?omitted, "the scheduled backup omits some data");
         }
-        self.rotate(series, (name, omitted), position)
+        self.rotate(series, name, omitted, position)
     }
 
     /// Backups below an empty mount point would be lost with the host, unnoticed.
@@ -117,7 +118,8 @@ impl Local {
     fn rotate(
         &self,
         mut series: Series,
-        (newest, omitted): (String, Vec<String>),
+        newest: String,
+        omitted: Vec<String>,
         position: Position,
     ) -> io::Result<()> {
         let is_continued = series.position.shares_lineage(&position);
@@ -133,7 +135,8 @@ impl Local {
         for expired in expire(&mut names, self.config.keep.into(), &series.omitted) {
             fs::remove_file(self.directory.join(expired))?;
         }
-        (series.position, series.names) = (position, names);
+        series.position = position;
+        series.names = names;
         series.marked = Some(self.directory.clone());
         replace(&self.series, &serde_json::to_vec(&series)?)
     }

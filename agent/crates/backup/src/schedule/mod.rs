@@ -67,9 +67,9 @@ enum Destination {
 /// The state as of the latest attempt.
 #[derive(Debug, Default)]
 struct History {
-    /// Newest first.
+    /// The backups, newest first.
     files: Vec<KeptBackup>,
-    /// Until then, an empty `files` says nothing.
+    /// The storage has been listed. Until then, an empty `files` says nothing.
     is_listed: bool,
     next: Option<Timestamp>,
     error: Option<String>,
@@ -163,9 +163,10 @@ impl Backups {
         }
     }
 
-    /// The same, with the schedule and what each backup lacks.
+    /// Like [`Self::status`], with the schedule and what each backup lacks.
     pub fn report(&self) -> BackupReport {
-        let (history, mut report) = (self.history.borrow(), BackupReport::default());
+        let history = self.history.borrow();
+        let mut report = BackupReport::default();
         report.directory = self.destination.to_string();
         report.interval_ms = self
             .config
@@ -173,11 +174,13 @@ impl Backups {
             .as_millis()
             .try_into()
             .unwrap_or(u64::MAX);
-        (report.keep, report.encrypted) = (self.config.keep, self.config.key_file.is_some());
+        report.keep = self.config.keep;
+        report.encrypted = self.config.key_file.is_some();
         let next = history.next.filter(|next| *next > Timestamp::now());
         report.next = next.map(|next| format!("{next:.0}"));
         report.last_success = history.files.first().map(|kept| kept.file.taken.clone());
-        (report.last_failure, report.error) = (history.last_failure.clone(), history.error.clone());
+        report.last_failure = history.last_failure.clone();
+        report.error = history.error.clone();
         report.files.clone_from(&history.files);
         report.restorable = self.continuous.get().map(|it| it.restorable());
         report
@@ -185,7 +188,9 @@ impl Backups {
 
     /// Takes backups for as long as the agent runs.
     pub async fn run(self: Arc<Self>, cluster: Cluster) {
-        let (interval, mut delay, mut failures) = (self.config.interval, Duration::ZERO, 0);
+        let interval = self.config.interval;
+        let mut delay = Duration::ZERO;
+        let mut failures = 0;
         let mut backoff_max = interval.min(REMOTE_RETRY_MAX);
         if let Destination::Local(local) = &self.destination {
             self.refresh(local).await;
@@ -193,10 +198,8 @@ impl Backups {
                 .newest()
                 .map(|taken| Timestamp::now().duration_since(taken));
             let age = age.and_then(|age| Duration::try_from(age).ok());
-            (delay, backoff_max) = (
-                age.map_or(delay, |age| interval.saturating_sub(age)),
-                interval,
-            );
+            delay = age.map_or(delay, |age| interval.saturating_sub(age));
+            backoff_max = interval;
         }
         loop {
             if failures > 0 || !self.is_offsite() {
@@ -228,8 +231,8 @@ impl Backups {
                 history.error = outcome.err();
                 if let Some(error) = &history.error {
                     let failure = history.last_failure.get_or_insert_default();
-                    (failure.at, failure.error) =
-                        (format!("{:.0}", Timestamp::now()), error.clone());
+                    failure.at = format!("{:.0}", Timestamp::now());
+                    failure.error = error.clone();
                 }
             });
         }
@@ -257,8 +260,9 @@ impl Backups {
     }
 
     async fn take(self: &Arc<Self>, local: &Arc<Local>) -> io::Result<()> {
-        let ((rows, position), this, local) =
-            (self.rows().await?, Arc::clone(self), Arc::clone(local));
+        let (rows, position) = self.rows().await?;
+        let this = Arc::clone(self);
+        let local = Arc::clone(local);
         let redis = self.snapshot().await;
         spawn_blocking(move || local.store(this.contents(rows, redis)?, position)).await?
     }
@@ -276,7 +280,7 @@ impl Backups {
         Ok((Some(rows), database.position().unwrap_or_default()))
     }
 
-    /// Blocks.
+    /// Opens the parts of a backup. This blocks.
     fn contents(&self, rows: Option<basic_sql::Backup>, redis: Snapshot) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.get().map(Directories::archive);

@@ -55,12 +55,11 @@ impl Backups {
         remote: &Remote,
         cluster: &Cluster,
     ) -> Result<Duration, Error> {
-        let (config, url) = (remote.config.clone(), remote.url.clone());
+        let config = remote.config.clone();
+        let url = remote.url.clone();
         let opening = spawn_blocking(move || Repository::open(&config, &url));
-        let (repository, ids) = (
-            opening.await.map_err(io::Error::from)??,
-            cluster_ids(&remote.records).await?,
-        );
+        let repository = opening.await.map_err(io::Error::from)??;
+        let ids = cluster_ids(&remote.records).await?;
         let interval = self.config.interval;
         // The data of a node that is cut off may be stale, so the others go first.
         let period = if sees_majority(cluster) {
@@ -101,7 +100,8 @@ impl Backups {
         let catalog = repository.catalog().await?;
         let delay = remaining(&catalog, ids, period);
         self.history.send_modify(|history| {
-            (history.files, history.is_listed) = (catalog.files(), true);
+            history.files = catalog.files();
+            history.is_listed = true;
             history.next = Timestamp::now().checked_add(delay).ok();
             // Another node has since taken a backup, and applied the retention.
             let newest = history.files.first().map(|kept| &kept.file.name);
@@ -119,10 +119,12 @@ impl Backups {
     ) -> Result<(), Error> {
         let id = owner.as_ref().map_or(id, |owner| &owner.id).to_owned();
         if owner.is_none() {
-            let (id, cluster) = (id.clone(), self.about.cluster.clone());
+            let id = id.clone();
+            let cluster = self.about.cluster.clone();
             repository.claim(&Owner { id, cluster }).await?;
         }
-        let (this, taken) = (Arc::clone(self), Timestamp::now());
+        let this = Arc::clone(self);
+        let taken = Timestamp::now();
         let name = backup_name(&self.about.node, taken);
         let (rows, position) = self.rows().await?;
         let redis = self.snapshot().await;

@@ -43,13 +43,14 @@ impl Cipher {
         }
     }
 
-    /// Keyed, so that the storage cannot confirm a guess of the content.
+    /// The hash is keyed, so that the storage cannot confirm a guess of the content.
     pub(super) fn id(&self, content: &[u8]) -> Id {
         Id(*blake3::keyed_hash(&self.id_key, content).as_bytes())
     }
 
     pub(crate) fn seal(&self, name: &str, msg: &[u8]) -> io::Result<Vec<u8>> {
-        let (mut nonce, aad) = ([0; NONCE_BYTES], name.as_bytes());
+        let mut nonce = [0; NONCE_BYTES];
+        let aad = name.as_bytes();
         getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
         let sealed = self.aead.encrypt(&nonce.into(), Payload { msg, aad });
         let sealed = sealed.map_err(|_| io::Error::other("the object is too long to encrypt"))?;
@@ -57,7 +58,8 @@ impl Cipher {
     }
 
     pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Vec<u8>> {
-        let (corrupt, aad) = (|| Error::Corrupt(name.to_owned()), name.as_bytes());
+        let corrupt = || Error::Corrupt(name.to_owned());
+        let aad = name.as_bytes();
         let (head, rest) = object
             .split_first_chunk::<HEAD_BYTES>()
             .ok_or_else(corrupt)?;
@@ -65,9 +67,12 @@ impl Cipher {
             .split_first_chunk::<NONCE_BYTES>()
             .ok_or_else(corrupt)?;
         let opened = self.aead.decrypt(nonce.into(), Payload { msg, aad });
-        opened.map_err(|_| match head[0] == FORMAT && *head != self.head {
-            true => Error::WrongKey,
-            false => corrupt(),
+        opened.map_err(|_| {
+            if head[0] == FORMAT && *head != self.head {
+                Error::WrongKey
+            } else {
+                corrupt()
+            }
         })
     }
 }

@@ -18,9 +18,9 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Location {
-    /// As in `[backup] url`.
+    /// A bucket and a prefix, as in `[backup] url`.
     Bucket(StorageUrl),
-    /// As in `[backup] dir`.
+    /// A directory, as in `[backup] dir`.
     Directory(PathBuf),
 }
 

@@ -82,7 +82,8 @@ impl Storage {
             Location::Bucket(url) => Store::Bucket(Repository::open(config, url)?),
             Location::Directory(path) => {
                 let secret = config.key_file.as_ref().map(read).transpose()?;
-                let (path, cipher) = (path.clone(), secret.as_deref().map(Cipher::new));
+                let path = path.clone();
+                let cipher = secret.as_deref().map(Cipher::new);
                 Store::Directory(Arc::new(Directory { path, cipher }))
             }
         }))

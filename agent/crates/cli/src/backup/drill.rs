@@ -41,9 +41,10 @@ impl Drill {
         let request = client.post(Target::new("/v1/backups/drill"), Bytes::from_static(b"{}"));
         let response = block_on(async { Ok(request.await?) })?;
         let report: Report = response.json()?;
-        match self.show.format.json {
-            true => output.document(&response.body)?,
-            false => output.text(&describe(&report))?,
+        if self.show.format.json {
+            output.document(&response.body)?
+        } else {
+            output.text(&describe(&report))?
         }
         report.error.map_or(Ok(()), |_| Err(CliError::Attention))
     }
@@ -59,7 +60,8 @@ fn work(output: &mut Output) -> Result<(), CliError> {
 }
 
 fn describe(report: &Report) -> String {
-    let (node, time) = (shown(&report.node), span(report.duration_ms));
+    let node = shown(&report.node);
+    let time = span(report.duration_ms);
     let verdict = match &report.error {
         None => format!("the drill passed on {node}, in {time}\n"),
         Some(error) => format!(

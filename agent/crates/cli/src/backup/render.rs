@@ -132,11 +132,10 @@ pub(super) fn print_merge(
         ..
     } = response.json()?;
     if survey.database && report.database.is_none() {
-        let why = match report.has_failed {
-            true => "the cause follows",
-            false => {
-                "a merge leaves it as it is. To replace it with the backup's, use `restore --as-new --delete-newer`, or on new hosts `restore --all`"
-            }
+        let why = if report.has_failed {
+            "the cause follows"
+        } else {
+            "a merge leaves it as it is. To replace it with the backup's, use `restore --as-new --delete-newer`, or on new hosts `restore --all`"
         };
         output.text(&format!("THE DATABASE WAS NOT RESTORED: {why}\n"))?;
     }

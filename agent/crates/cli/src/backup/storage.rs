@@ -53,11 +53,13 @@ impl List {
             let mut report = BackupReport::default();
             let spans = Storage::from(repository).restorable().await;
             report.restorable = Some(spans.map_err(unusable)?).filter(|spans| !spans.is_empty());
-            (report.directory, report.encrypted, report.files) =
-                (url.to_string(), true, catalog.files());
-            match self.show.format.json {
-                true => output.document(serde_json::json!(report).to_string().as_bytes())?,
-                false => output.text(&backups(report, output))?,
+            report.directory = url.to_string();
+            report.encrypted = true;
+            report.files = catalog.files();
+            if self.show.format.json {
+                output.document(serde_json::json!(report).to_string().as_bytes())?
+            } else {
+                output.text(&backups(report, output))?
             }
             catalog
                 .unreadable

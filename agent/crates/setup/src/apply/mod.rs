@@ -56,7 +56,8 @@ impl Chores {
         undo: Undo,
         output: &mut dyn Operator,
     ) -> Result<Self> {
-        let (config, application) = (&node.loaded.config, node.loaded.application());
+        let config = &node.loaded.config;
+        let application = node.loaded.application();
         let is_first = matches!(request.origin, Origin::App);
         for left in Inspector::new(config, application)
             .inspect()
@@ -68,7 +69,8 @@ impl Chores {
         if own.ip().is_loopback() {
             plan.note(format!("other hosts cannot reach this node at {own}; for that, give --advertise ADDRESS:9400"));
         }
-        let (peers, proxy) = (format!("{own} for other nodes"), config.proxy.listen);
+        let peers = format!("{own} for other nodes");
+        let proxy = config.proxy.listen;
         plan.found(
             "agent",
             format!("{peers}, and {proxy} for clients"),
@@ -153,7 +155,8 @@ impl Chores {
             " when the agent first starts"
         };
         if request.is_service {
-            let (app, server) = (self.app_units.iter(), self.plan.server_units.iter());
+            let app = self.app_units.iter();
+            let server = self.plan.server_units.iter();
             steps.extend(app.map(|unit| {
                 format!("stop and disable {unit}; the agent starts it where the app runs")
             }));
@@ -224,7 +227,8 @@ impl Chores {
     }
 
     fn write_files(&mut self, node: &NewNode) -> Result<()> {
-        let (file, data_dir) = (&node.file, &self.plan.data_dir);
+        let file = &node.file;
+        let data_dir = &self.plan.data_dir;
         self.undo.preserve(file)?;
         if !data_dir.exists() {
             self.undo.push(format!("rm -rf {}", quoted(data_dir)))?;
@@ -353,7 +357,8 @@ impl Chores {
         self.takeover
             .write(&self.plan.data_dir)
             .map_err(about(&self.plan.data_dir))?;
-        let (app, server) = (line(&self.app_units), line(&self.plan.server_units));
+        let app = line(&self.app_units);
+        let server = line(&self.plan.server_units);
         if !app.is_empty() || !server.is_empty() {
             output.remark("before you start the agent, as root, run what --service would have:");
         }

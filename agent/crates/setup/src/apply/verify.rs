@@ -58,7 +58,8 @@ pub(super) fn service(
     front_page_works: Option<bool>,
     needs_app: bool,
 ) -> Result<()> {
-    let (client, mut fine_at) = (Client::new(&loaded.config)?, Instant::now());
+    let client = Client::new(&loaded.config)?;
+    let mut fine_at = Instant::now();
     loop {
         let status = block_on(fetch::status_at(loaded.config.api.listen))?;
         let error = status

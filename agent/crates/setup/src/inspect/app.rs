@@ -18,7 +18,7 @@ use super::sockets::{self, Address};
 pub struct App {
     /// The one that was launched.
     pub main: Process,
-    /// That one, its descendants, and the other processes of its unit.
+    /// The main process, its descendants, and the other processes of its unit.
     pub family: Vec<Process>,
     unit: Option<String>,
 }
@@ -33,10 +33,10 @@ pub enum Hidden {
     /// The URL names another host.
     #[error("it runs on another host")]
     Remote,
-    /// Its processes are another user's.
+    /// The app's processes are another user's.
     #[error("this user lacks the permission to look at its processes")]
     Permission,
-    /// Its paths are not this host's.
+    /// The app's paths are not this host's.
     #[error("it runs in a container")]
     Container,
     /// The listener only passes requests on.
@@ -53,13 +53,13 @@ pub enum Hidden {
 pub struct Usage {
     /// Files that it has opened for writing, except its logs.
     pub files: BTreeSet<PathBuf>,
-    /// Those that it has locked.
+    /// The files that the app has locked.
     pub locked: BTreeSet<PathBuf>,
-    /// Its standard output and error, and other logs.
+    /// The app's standard output and error, and other logs.
     pub logs: BTreeSet<PathBuf>,
     /// The working directories of its processes. PHP changes into a script's for each request.
     pub directories: BTreeSet<PathBuf>,
-    /// Its connections to known kinds of servers.
+    /// The app's connections to known kinds of servers.
     pub connections: BTreeSet<Connection>,
 }
 
@@ -184,9 +184,10 @@ fn listener(url: &AppUrl, all: &[Process]) -> Result<Process, Hidden> {
     let mut candidates = all.iter().filter(|process| process.name != "systemd");
     let holder = candidates.find(holds).ok_or_else(|| {
         let is_denied = all.iter().any(|process| process.descriptors().is_err());
-        match is_denied || !rustix::process::geteuid().is_root() {
-            true => Hidden::Permission,
-            false => Hidden::Container,
+        if is_denied || !rustix::process::geteuid().is_root() {
+            Hidden::Permission
+        } else {
+            Hidden::Container
         }
     })?;
     // A server that reloads its code runs under a copy of itself.

@@ -40,7 +40,7 @@ struct Known {
 }
 
 impl Inspector {
-    /// For a node with these settings.
+    /// An inspector for a node with these settings.
     pub fn new(config: &Config, application: &ApplicationConfig) -> Self {
         Self {
             config: config.clone(),
@@ -119,7 +119,8 @@ impl Inspector {
     }
 
     fn database(&self, path: &Path) -> Finding {
-        let (shown, database) = (path.display(), &self.config.database);
+        let shown = path.display();
+        let database = &self.config.database;
         let next = match &database.url {
             None => format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\""),
             Some(_) if database.replicates_pages() => {
@@ -234,9 +235,10 @@ fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
             "{} has been written since the app started",
             example.display()
         ))
-        .next(match is_ignored {
-            true => "remove it from [app] ignore on every node".to_owned(),
-            false => format!("add {it} to [app] directories on every node"),
+        .next(if is_ignored {
+            "remove it from [app] ignore on every node".to_owned()
+        } else {
+            format!("add {it} to [app] directories on every node")
         })
 }
 

@@ -30,7 +30,7 @@ pub struct Files {
     pub written: BTreeSet<PathBuf>,
     /// SQLite databases that were written in that time, or are open. They are not in `written`.
     pub databases: BTreeSet<PathBuf>,
-    /// Its user's other SQLite databases.
+    /// The other SQLite databases of the app's user.
     pub idle_databases: BTreeSet<PathBuf>,
     /// Lock files, and other files that it has locked.
     pub locks: BTreeSet<PathBuf>,
@@ -58,7 +58,8 @@ impl Files {
                 files.locks.extend(usage.locked.get(path).cloned());
             }
         }
-        let (user, started) = (app.user(), app.main.start_time());
+        let user = app.user();
+        let started = app.main.start_time();
         files.locks.retain(|path| roots.contain(path));
         let mut deployed = Vec::new();
         walk(roots, |path, metadata| {
@@ -71,9 +72,10 @@ impl Files {
                 files.locks.extend(is_small.then(|| path.to_owned()));
             } else if names::is_disposable_file(path) || is_known(path) {
             } else if may_be_sqlite(path, metadata) && is_sqlite(path) {
-                match is_written {
-                    true => files.databases.insert(path.to_owned()),
-                    false => files.idle_databases.insert(path.to_owned()),
+                if is_written {
+                    files.databases.insert(path.to_owned())
+                } else {
+                    files.idle_databases.insert(path.to_owned())
                 };
             } else if is_written && may_be_deployed(path) {
                 deployed.push(path.to_owned());
@@ -97,7 +99,8 @@ fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
             visit(path, &metadata);
         }
     }
-    let (mut seen, mut count) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut count = 0;
     while let Some((directory, depth)) = queue.pop_front().filter(|_| count < ENTRIES_MAX) {
         if !seen.insert(directory.clone()) || names::is_disposable_directory(&directory) {
             continue;

@@ -83,7 +83,8 @@ impl Inspections {
 
     /// The last result.
     pub fn report(&self) -> Inspection {
-        let (mut inspection, settings) = (self.last.borrow().clone(), self.settings.borrow());
+        let mut inspection = self.last.borrow().clone();
+        let settings = self.settings.borrow();
         let application = settings.application();
         let directories = self.directories.iter().flat_map(Directories::status);
         let worst = directories.max_by_key(|directory| directory.recent_conflicts);

@@ -14,13 +14,13 @@ const DESCRIPTORS_MAX: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Process {
-    /// Its id.
+    /// The process id.
     pub pid: u32,
-    /// Its parent's id.
+    /// The parent's id.
     pub parent: u32,
     /// The name of its program, cut off by the kernel after 15 bytes.
     pub name: String,
-    /// In clock ticks since the boot.
+    /// The start time, in clock ticks since the boot.
     started: u64,
 }
 
@@ -73,7 +73,7 @@ impl Process {
         Self::of(self.pid).is_some_and(|now| now.started == self.started)
     }
 
-    /// Its parent, that one's parent, and so on.
+    /// The process's parent, that one's parent, and so on.
     pub fn ancestors(&self) -> impl Iterator<Item = Self> + use<> {
         iter::successors(Self::of(self.parent), |process| Self::of(process.parent))
     }
@@ -87,7 +87,7 @@ impl Process {
         SystemTime::now().checked_sub(uptime.saturating_sub(Duration::from_millis(after_boot)))
     }
 
-    /// Its command line, unless it has overwritten that. It may hold secrets.
+    /// The command line, unless the process has overwritten it. It may hold secrets.
     pub fn arguments(&self) -> Vec<String> {
         let text = self.read("cmdline");
         text.split_terminator('\0').map(str::to_owned).collect()
@@ -102,7 +102,7 @@ impl Process {
             .collect()
     }
 
-    /// Its working directory.
+    /// The process's working directory.
     pub fn directory(&self) -> Option<PathBuf> {
         fs::read_link(self.path("cwd")).ok()
     }
@@ -113,14 +113,14 @@ impl Process {
         Some(path.to_str()?.trim_end_matches(" (deleted)").into())
     }
 
-    /// Its effective user.
+    /// The process's effective user.
     pub fn user(&self) -> Option<u32> {
         let status = self.read("status");
         let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
         ids.split_whitespace().nth(1)?.parse().ok()
     }
 
-    /// Its umask, in octal.
+    /// The process's umask, in octal.
     pub fn umask(&self) -> Option<String> {
         let status = self.read("status");
         let mask = status

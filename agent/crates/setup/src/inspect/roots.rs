@@ -32,11 +32,11 @@ const FIRST_PERSON: u32 = 1000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Root {
-    /// Without symbolic links.
+    /// The directory, without symbolic links.
     pub path: PathBuf,
     /// Why it may be the app's.
     pub reason: String,
-    /// It is meant for data, whatever it holds. Otherwise it may be the program's.
+    /// The directory is meant for data, whatever it holds. Otherwise it may be the program's.
     pub is_for_data: bool,
 }
 
@@ -99,7 +99,8 @@ pub struct Roots {
 impl Roots {
     /// `account` is that of [`App::user`].
     pub fn of(app: &App, account: Option<&Account>, usage: &Usage) -> Self {
-        let (mut roots, directory) = (Self::default(), app.main.directory().unwrap_or_default());
+        let mut roots = Self::default();
+        let directory = app.main.directory().unwrap_or_default();
         let is_usual = ["/home", "/root", "/opt", "/srv", "/var/www"]
             .iter()
             .any(|it| directory.starts_with(it));
@@ -222,7 +223,8 @@ impl Roots {
 
     fn add_owned(&mut self, programs: &[String], account: &Account) {
         let is_owned = |path: &PathBuf| path.metadata().is_ok_and(|it| account.may_own(&it));
-        let (mut owned, mut level) = (Vec::new(), Vec::from(SERVICE_TREES.map(PathBuf::from)));
+        let mut owned = Vec::new();
+        let mut level = Vec::from(SERVICE_TREES.map(PathBuf::from));
         for _ in 0..OWNED_DEPTH_MAX {
             let below = level.iter().flat_map(|path| children(path));
             let below =
@@ -255,7 +257,7 @@ impl Roots {
         self.iter().any(|root| path.starts_with(&root.path))
     }
 
-    /// In the order in which they were added.
+    /// The roots, in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = &Root> {
         self.directories.iter()
     }

@@ -41,11 +41,11 @@ const KNOWN: [(Service, &[&str], u16, &str); 4] = [
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Server {
-    /// Its kind.
+    /// The server's kind.
     pub service: Service,
-    /// Its main process.
+    /// The server's main process.
     pub process: Process,
-    /// Empty without the permission to see them.
+    /// The server's addresses. The list is empty without the permission to see them.
     pub addresses: Vec<Address>,
 }
 
@@ -101,7 +101,7 @@ impl fmt::Display for Service {
 }
 
 impl Server {
-    /// Those in this network namespace.
+    /// The servers in this network namespace.
     pub fn all(sockets: &[Socket]) -> Vec<Self> {
         let server = |process: Process| {
             let service = Service::of_program(&process.name)?;

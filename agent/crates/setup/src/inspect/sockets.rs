@@ -73,7 +73,7 @@ impl Socket {
 
 /// All TCP and Unix sockets.
 pub fn streams() -> Vec<Socket> {
-    // These come first because they are quicker to read, and a connection may be short.
+    // Unix sockets come first because they are quicker to read, and a connection may be short.
     let mut sockets = unix().unwrap_or_default();
     sockets.extend(tcp());
     sockets
@@ -156,7 +156,8 @@ fn unix() -> io::Result<Vec<Socket>> {
     kernel.set_read_timeout(Some(Duration::from_secs(1)))?;
     kernel.send(&request)?;
 
-    let (mut found, mut buffer) = (Vec::new(), vec![0; 1 << 15]);
+    let mut found = Vec::new();
+    let mut buffer = vec![0; 1 << 15];
     // The dump ends with a message of another type.
     'dump: loop {
         let length = kernel.read(&mut buffer)?;
@@ -191,7 +192,8 @@ fn parse_unix(body: &[u8]) -> Option<(Socket, u64)> {
         local: None,
         remote: None,
     };
-    let (mut peer, mut rest) = (0, body.get(16..)?);
+    let mut peer = 0;
+    let mut rest = body.get(16..)?;
     while let Some(length) = bytes_at(rest, 0).map(u16::from_ne_bytes) {
         let value = rest.get(4..length.into())?;
         match u16::from_ne_bytes(bytes_at(rest, 2)?) {
@@ -276,7 +278,8 @@ mod tests {
         let listener = UnixListener::bind(&path).unwrap();
         let _client = UnixStream::connect(&path).unwrap();
         let _accepted = listener.accept().unwrap();
-        let (own, address) = (Process::current().unwrap().sockets(), Address::Unix(path));
+        let own = Process::current().unwrap().sockets();
+        let address = Address::Unix(path);
         let mut sockets = unix().unwrap();
         sockets.retain(|socket| own.contains(&socket.inode));
         let count = |test: &dyn Fn(&Socket) -> bool| sockets.iter().filter(|it| test(it)).count();

@@ -17,19 +17,20 @@ pub(crate) struct NewAccount {
 impl NewAccount {
     pub(crate) fn create(&self, undo: &mut Undo) -> Result<()> {
         let Self { name, password, .. } = self;
-        let (create, drop) = match self.is_postgres {
-            true => (
+        let (create, drop) = if self.is_postgres {
+            (
                 format!(
                     "SET log_statement = none; SET log_min_error_statement = panic; CREATE ROLE {name} SUPERUSER LOGIN PASSWORD '{password}'"
                 ),
                 format!("DROP ROLE IF EXISTS {name}"),
-            ),
-            false => (
+            )
+        } else {
+            (
                 format!(
                     "CREATE USER {name}@'127.0.0.1' IDENTIFIED BY '{password}'; GRANT ALL ON *.* TO {name}@'127.0.0.1' WITH GRANT OPTION"
                 ),
                 format!("DROP USER IF EXISTS {name}@'127.0.0.1'"),
-            ),
+            )
         };
         // The server may just have been started again.
         let dropping = format!(

@@ -27,10 +27,8 @@ pub(super) struct Configuration {
 
 impl Configuration {
     pub(super) fn read(app: &App, usage: &Usage, roots: &Roots) -> Self {
-        let (directory, arguments) = (
-            app.main.directory().unwrap_or_default(),
-            app.main.arguments(),
-        );
+        let directory = app.main.directory().unwrap_or_default();
+        let arguments = app.main.arguments();
         let mut entries = launch::variables(&app.main);
         for (place, pair) in arguments.windows(2).enumerate() {
             entries.push(

@@ -36,7 +36,8 @@ pub(super) fn decide(
 }
 
 fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
-    let (used, files) = (used_servers(observed), &observed.files);
+    let used = used_servers(observed);
+    let files = &observed.files;
     if used.len() > 1 || !used.is_empty() && !files.databases.is_empty() {
         let servers = used
             .iter()
@@ -89,7 +90,7 @@ fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()>
     }
 }
 
-/// Those that it was connected to, or else those that its configuration names.
+/// The servers that the app was connected to, or else those that its configuration names.
 pub(super) fn used_servers(observed: &Observed) -> Vec<Used> {
     let connections = observed
         .usage

@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     pub(crate) processes: Vec<Process>,
     /// The app's main process, if stopping its unit should end that.
     pub(crate) in_unit: Option<Process>,
-    /// It must still work after the takeover.
+    /// The front page works now, so it must still work after the takeover.
     pub(crate) front_page_works: bool,
     found: Vec<Found>,
     notes: Vec<String>,
@@ -118,7 +118,8 @@ impl Plan {
 
     /// Neither text may hold a secret.
     pub(crate) fn found(&mut self, topic: &'static str, what: impl Display, why: impl Display) {
-        let (what, why) = (what.to_string(), why.to_string());
+        let what = what.to_string();
+        let why = why.to_string();
         self.found.push(Found { topic, what, why });
     }
 

@@ -61,7 +61,7 @@ struct Chooser<'a> {
     data_dir: &'a Path,
     /// Files that only their directory replicates.
     state: BTreeSet<&'a Path>,
-    /// With the reasons.
+    /// The chosen directories, each with the reason.
     chosen: BTreeMap<PathBuf, String>,
     /// Paths in those that stay local.
     local: BTreeSet<PathBuf>,
@@ -115,7 +115,8 @@ pub(super) fn decide(
         ));
     }
 
-    let (mut named, mut ignore) = (InlineTable::new(), BTreeSet::new());
+    let mut named = InlineTable::new();
+    let mut ignore = BTreeSet::new();
     for (path, why) in &chosen {
         if path
             .ancestors()
@@ -275,15 +276,14 @@ impl<'a> Chooser<'a> {
             None => return Ok(()),
         };
         for entry in &entries {
-            let is_program = match entry.is_dir() {
-                true => !self.chosen.keys().any(|it| it.starts_with(entry)),
-                false => {
-                    !self.state.contains(&**entry)
-                        && (names::is_code(entry)
-                            || file_name(entry).starts_with('.')
-                            || is_executable(entry)
-                            || self.observed.configuration.files.contains(entry))
-                }
+            let is_program = if entry.is_dir() {
+                !self.chosen.keys().any(|it| it.starts_with(entry))
+            } else {
+                !self.state.contains(&**entry)
+                    && (names::is_code(entry)
+                        || file_name(entry).starts_with('.')
+                        || is_executable(entry)
+                        || self.observed.configuration.files.contains(entry))
             };
             self.local.extend(is_program.then(|| entry.clone()));
         }
@@ -368,7 +368,8 @@ impl<'a> Chooser<'a> {
         let code = siblings
             .iter()
             .filter(|it| names::is_code(it) || self.programs.contains(it));
-        let (files, extension) = (&self.observed.files, file.extension().unwrap_or_default());
+        let files = &self.observed.files;
+        let extension = file.extension().unwrap_or_default();
         DATA_EXTENSIONS.iter().any(|it| extension == *it)
             && !["package", "composer", "config"]
                 .iter()

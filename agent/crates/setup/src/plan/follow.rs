@@ -145,7 +145,8 @@ fn copy_files(plan: &mut Plan, choices: &Choices) -> Result<()> {
     for (table, item) in settings.iter_mut() {
         for item in (item.as_table_mut().into_iter()).flat_map(choices::named_files) {
             let named = item.as_str().unwrap_or_default();
-            let (path, own) = (Path::new(named), std::fs::read_to_string(named).ok());
+            let path = Path::new(named);
+            let own = std::fs::read_to_string(named).ok();
             let is_planned = plan.secrets.iter().any(|(planned, _)| planned == path);
             // This host's own certificate may be newer, but the backups need their one key.
             let is_here =
@@ -154,7 +155,7 @@ fn copy_files(plan: &mut Plan, choices: &Choices) -> Result<()> {
             else {
                 continue;
             };
-            // It may be a numbered copy already.
+            // The file may be a numbered copy already.
             let name = file_name(path).trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
             let name = format!("{}-{name}", plan.secrets.len());
             let copy = plan.data_dir.join(name);

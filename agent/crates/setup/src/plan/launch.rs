@@ -14,7 +14,7 @@ use super::{Request, Result, refuse, units};
 
 /// The name of `[app] environment_file` in the data directory.
 pub(crate) const ENVIRONMENT_FILE: &str = "app.env";
-/// That of the packaged unit.
+/// The umask of the packaged unit.
 const SERVICE_UMASK: &str = "0027";
 /// Programs that start an app again when it is stopped.
 const SUPERVISORS: [&str; 7] = [
@@ -67,7 +67,7 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         plan.set("app", "unit", &unit);
         plan.found("unit", &unit, "the app runs in it");
         plan.in_unit = Some(main.clone());
-        // For jobs, which would otherwise run as root.
+        // The user is set for the jobs, which would otherwise run as root.
         if let Some(account) = &observed.account {
             plan.set("app", "user", &account.name);
         }
@@ -135,9 +135,10 @@ fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<
         "the app runs with it, in no systemd unit of its own",
     );
     // The umask decides who may read the app's new files.
-    let inherited = match request.is_service {
-        true => Some(SERVICE_UMASK.to_owned()),
-        false => Process::current().and_then(|own| own.umask()),
+    let inherited = if request.is_service {
+        Some(SERVICE_UMASK.to_owned())
+    } else {
+        Process::current().and_then(|own| own.umask())
     };
     let umask = main
         .umask()
@@ -171,7 +172,8 @@ pub(crate) fn unit_of(process: &Process) -> Option<String> {
 
 /// A process's command line, with an absolute path for the program. `None` if it has overwritten that.
 pub(crate) fn command_of(process: &Process) -> Option<Vec<String>> {
-    let (mut words, program) = (process.arguments(), process.program()?);
+    let mut words = process.arguments();
+    let program = process.program()?;
     let first = PathBuf::from(words.first()?);
     let search = process
         .environment()

@@ -30,7 +30,8 @@ pub(super) struct Observed {
 impl Observed {
     pub(super) fn of(client: &Client, unit: Option<&str>) -> Result<Self, Hidden> {
         let mut app = App::find(&client.url, unit)?;
-        let (servers, mut usage) = (Server::all(&sockets::streams()), Usage::default());
+        let servers = Server::all(&sockets::streams());
+        let mut usage = Usage::default();
         thread::scope(|scope| {
             let requests = scope.spawn(|| {
                 let began = Instant::now();

@@ -17,7 +17,8 @@ pub(super) struct Recipe(Vec<Table>);
 impl Recipe {
     pub(super) fn of(observed: Option<&Observed>, client: &Client) -> Self {
         let responds = |recipe: &Table| {
-            let (wanted, path) = (text(recipe, "response")?, text(recipe, "health")?);
+            let wanted = text(recipe, "response")?;
+            let path = text(recipe, "health")?;
             Some(String::from_utf8_lossy(&client.get(path).ok()?.body).contains(wanted))
         };
         let is_seen = |recipe: &Table,
@@ -47,7 +48,7 @@ impl Recipe {
         text(recipe, "name")
     }
 
-    /// Those that exist.
+    /// The recipe's directories that exist.
     pub(super) fn directories(&self, observed: &Observed) -> Vec<PathBuf> {
         let bases = || {
             observed

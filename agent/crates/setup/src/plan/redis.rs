@@ -27,7 +27,7 @@ const VERSION_MIN: u32 = 7;
 
 /// A running server that the agent can take over.
 pub(crate) struct LocalRedis {
-    /// With the login that it accepts.
+    /// The server's address, with the login that it accepts.
     access: redis::Config,
     unit: String,
     command: Vec<String>,
@@ -41,9 +41,10 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     let mut used = Vec::from_iter(connections.map(|it| it.address.clone()));
     let given = request.value("redis.url");
     let named = Vec::from_iter(observed.configuration.redis_urls().filter_map(parse));
-    let why = match used.is_empty() {
-        true => "the app's configuration names it",
-        false => "the app connects to it",
+    let why = if used.is_empty() {
+        "the app's configuration names it"
+    } else {
+        "the app connects to it"
     };
     let is_served = |at: &Address| observed.servers.iter().any(|it| it.is_at(at));
     used.extend(named.iter().map(address).filter(is_served));
@@ -115,7 +116,8 @@ pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()
             None => access.password_file = Some(path),
         }
     }
-    let (servers, at) = (Server::all(&sockets::streams()), address(&wanted));
+    let servers = Server::all(&sockets::streams());
+    let at = address(&wanted);
     let is_there = |it: &&Server| it.service == Service::Redis && it.is_at(&at);
     if let Some(server) = servers.iter().find(is_there) {
         let refused = |cause| {
@@ -222,7 +224,8 @@ impl LocalRedis {
     }
 
     fn take_over(self, plan: &mut Plan, why: &str) -> Result<()> {
-        let (host, port) = (&self.access.host, self.access.port);
+        let host = &self.access.host;
+        let port = self.access.port;
         plan.found(
             "redis",
             format!("{host}:{port}, in {}", self.data_dir.display()),
@@ -296,7 +299,8 @@ fn command_of(property: &str) -> Option<Vec<String>> {
     if line.contains('$') || line.split(' ').any(str::is_empty) {
         return None;
     }
-    let (mut kept, mut words) = (Vec::new(), line.split(' '));
+    let mut kept = Vec::new();
+    let mut words = line.split(' ');
     while let Some(word) = words.next() {
         match word {
             "--supervised" | "--daemonize" => drop(words.next()),

@@ -98,10 +98,7 @@ impl LocalServer {
     /// The name of the app's database.
     pub(super) fn database_of(&mut self, configuration: Option<&Configuration>) -> Result<String> {
         let all = self.databases()?;
-        let in_use = self.query(match self.is_postgres() {
-            true => "SELECT datname FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
-            false => "SELECT db FROM information_schema.processlist",
-        })?;
+        let in_use = self.query(if self.is_postgres() { "SELECT datname FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()" } else { "SELECT db FROM information_schema.processlist" })?;
         let only =
             |test: &dyn Fn(&String) -> bool| match Vec::from_iter(all.iter().filter(|it| test(it)))
                 [..]
@@ -123,28 +120,22 @@ impl LocalServer {
     }
 
     fn databases(&mut self) -> Result<Vec<String>> {
-        self.query(match self.is_postgres() {
-            true => "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'",
-            false => "SELECT schema_name FROM information_schema.schemata
-                      WHERE schema_name NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')",
-        })
+        self.query(if self.is_postgres() { "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'" } else { "SELECT schema_name FROM information_schema.schemata
+                      WHERE schema_name NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')" })
     }
 
     /// The relay passes a socket's clients on by TCP, where the server cannot see their user.
     pub(super) fn check_socket_login(&mut self, account: Option<&Account>) -> Result<()> {
-        let logins = self.query(match self.is_postgres() {
-            true => "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL
-                     AND NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'trust' AND address = '127.0.0.1' AND 'all' = ANY (database))",
-            false => "SELECT user FROM mysql.user WHERE host = 'localhost'
-                      AND (plugin IN ('unix_socket', 'auth_socket') OR authentication_string = 'invalid' OR @@skip_name_resolve)",
-        })?;
-        let sessions = self.query(match self.is_postgres() {
-            true => "SELECT usename FROM pg_stat_activity WHERE client_port = -1 AND pid <> pg_backend_pid()",
-            false => "SELECT user FROM information_schema.processlist WHERE host = 'localhost' AND db IS NOT NULL",
-        })?;
-        let is_apps = |login: &&String| match sessions.is_empty() {
-            true => account.is_some_and(|it| it.name == **login && it.user != 0),
-            false => sessions.contains(login),
+        let logins = self.query(if self.is_postgres() { "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL
+                     AND NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'trust' AND address = '127.0.0.1' AND 'all' = ANY (database))" } else { "SELECT user FROM mysql.user WHERE host = 'localhost'
+                      AND (plugin IN ('unix_socket', 'auth_socket') OR authentication_string = 'invalid' OR @@skip_name_resolve)" })?;
+        let sessions = self.query(if self.is_postgres() { "SELECT usename FROM pg_stat_activity WHERE client_port = -1 AND pid <> pg_backend_pid()" } else { "SELECT user FROM information_schema.processlist WHERE host = 'localhost' AND db IS NOT NULL" })?;
+        let is_apps = |login: &&String| {
+            if sessions.is_empty() {
+                account.is_some_and(|it| it.name == **login && it.user != 0)
+            } else {
+                sessions.contains(login)
+            }
         };
         match logins.iter().find(is_apps) {
             Some(login) => Err(refuse(
@@ -216,9 +207,10 @@ impl LocalServer {
         database: &str,
         wanted: &str,
     ) -> Result<()> {
-        let taken = self.query(match self.is_postgres() {
-            true => "SELECT rolname FROM pg_roles",
-            false => "SELECT user FROM mysql.user",
+        let taken = self.query(if self.is_postgres() {
+            "SELECT rolname FROM pg_roles"
+        } else {
+            "SELECT user FROM mysql.user"
         })?;
         let is_plain = |name: &&str| {
             name.starts_with(|c: char| c.is_ascii_lowercase())
@@ -324,10 +316,8 @@ impl LocalServer {
                 .socket()
                 .and_then(Path::parent)
                 .unwrap_or("127.0.0.1".as_ref());
-            let (psql, host) = (
-                self.program(&["psql"]),
-                format!("--host={}", directory.display()),
-            );
+            let psql = self.program(&["psql"]);
+            let host = format!("--host={}", directory.display());
             let owner = format!("--reuid={}", self.server.process.user().unwrap_or(0));
             let client = [
                 "setpriv",
@@ -352,10 +342,8 @@ impl LocalServer {
             ],
             None => ["--host=127.0.0.1".to_owned(), port],
         };
-        let (client, options) = (
-            self.program(&["mariadb", "mysql"]),
-            ["-NBr", &place[0], &place[1]],
-        );
+        let client = self.program(&["mariadb", "mysql"]);
+        let options = ["-NBr", &place[0], &place[1]];
         let logins: [&[&str]; 3] = [
             &["--no-defaults", "--user=root"],
             &[],
@@ -374,7 +362,8 @@ fn without_own_options(words: Vec<String>, is_postgres: bool) -> Vec<String> {
     } else {
         &OWN_OPTIONS
     };
-    let (mut kept, mut words) = (Vec::new(), words.into_iter());
+    let mut kept = Vec::new();
+    let mut words = words.into_iter();
     while let Some(word) = words.next() {
         if OWN_POSTGRES_OPTIONS.contains(&&*word) && is_postgres {
             words.next();

@@ -28,7 +28,7 @@ const CONFIG_DIR: &str = "/etc/basic-agent";
 const STATE_DIR: &str = "/var/lib/basic-agent";
 pub(crate) const UNIT: &str = "basic-agent.service";
 const USER_DEFAULT: &str = "basic-agent";
-/// It sorts before the operator's own drop-ins, so those win.
+/// This file sorts before the operator's own drop-ins, so those win.
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
 /// What root needs to keep the owners of files, and to run, inspect and stop the app as another user.
 const ROOT_CAPABILITIES: &str =
@@ -81,10 +81,12 @@ impl Service {
         Ok(())
     }
 
-    /// Changes nothing.
+    /// Decides the unit's user and drop-in, and changes nothing.
     pub fn plan(loaded: &Loaded) -> Result<Self, Error> {
-        let (application, server) = (loaded.application(), loaded.config.database.primary());
-        let (mut owners, mut writable) = (BTreeSet::new(), BTreeSet::new());
+        let application = loaded.application();
+        let server = loaded.config.database.primary();
+        let mut owners = BTreeSet::new();
+        let mut writable = BTreeSet::new();
         for path in sqlite_file(loaded)
             .iter()
             .chain(application.directories.values())
@@ -144,7 +146,8 @@ impl Service {
             Some(owner) => owner.to_string(),
             None => USER_DEFAULT.to_owned(),
         };
-        let (user, group) = (run(&["id", "-nu", &user])?, run(&["id", "-ng", &user])?);
+        let group = run(&["id", "-ng", &user])?;
+        let user = run(&["id", "-nu", &user])?;
 
         let mut drop_in = format!(
             "# Written by `basic-agent init` or `join`. Make changes with `systemctl edit basic-agent`.\n[Service]\nUser={user}\n"
@@ -313,8 +316,9 @@ pub(crate) fn run_with(words: &[&str], input: Stdio) -> Result<String, ServiceEr
         .stdin(input)
         .output();
     let output = output.map_err(|error| failed(error.to_string()))?;
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(failed(text(&output.stderr))),
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(failed(text(&output.stderr)))
     }
 }

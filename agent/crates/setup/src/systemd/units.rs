@@ -17,7 +17,7 @@ const MYSQL_UNITS: [&str; 5] = [
     "mysqld.service",
 ];
 
-/// Empty if there is no systemd.
+/// A unit's property, which is empty if there is no systemd.
 pub(crate) fn property(unit: &str, name: &str) -> String {
     service::run(&[
         "systemctl",

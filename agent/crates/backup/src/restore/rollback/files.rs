@@ -42,7 +42,8 @@ pub(super) async fn restore(
     if keys.peek().map_err(at)?.is_some() {
         send(FileRestore::Keys(keys.take("").map_err(at)?)).await?;
     }
-    let (mut all, mut restored) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut restored = 0;
     while let Some(id) = versions.peek().map_err(at)?.and_then(FileId::of_key) {
         let file = FileRestore::File {
             id: id.clone(),

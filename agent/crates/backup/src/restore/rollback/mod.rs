@@ -118,7 +118,8 @@ pub(super) async fn execute(
         Ok::<_, Error>(())
     }
     .await;
-    let (written, deleted) = (rollback.done.written, rollback.done.deleted);
+    let written = rollback.done.written;
+    let deleted = rollback.done.deleted;
     let refused = rollback.done.refused.len() as u64;
     let ended = match outcome {
         Ok(()) => RollbackStage::Ended {
@@ -175,7 +176,8 @@ impl Rollback {
         let mut then = Then::new(scratch, name);
         let client = self.client.clone();
         let mut now = Now::new(&client, name);
-        let (mut before, mut after) = (then.next().map_err(at)?, now.next().await?);
+        let mut before = then.next().map_err(at)?;
+        let mut after = now.next().await?;
         loop {
             output.count("compared", name.as_str(), self.done.total());
             let order = match (&before, &after) {
@@ -221,7 +223,8 @@ impl Rollback {
         if left.is_some_and(|left| left <= TTL_MIN_MS) {
             return Ok(());
         }
-        let (key, bytes) = (&change.key, text.len());
+        let key = &change.key;
+        let bytes = text.len();
         let put = Operation {
             op: Op::Put,
             collection: public_name(key.collection().as_str()).to_owned(),
@@ -329,9 +332,10 @@ impl Done {
     }
 
     fn note(&mut self, operation: &Operation) {
-        match operation.op == Op::Delete {
-            true => self.deleted += 1,
-            false => self.written += 1,
+        if operation.op == Op::Delete {
+            self.deleted += 1
+        } else {
+            self.written += 1
         }
     }
 

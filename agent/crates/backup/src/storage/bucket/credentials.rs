@@ -17,10 +17,8 @@ pub(super) struct Credentials {
 impl Credentials {
     /// The error completes the sentence "the file ...".
     pub(super) fn read(path: &Path) -> Result<Self, &'static str> {
-        let (file, mut text) = (
-            File::open(path).map_err(|_| "cannot be read")?,
-            String::new(),
-        );
+        let file = File::open(path).map_err(|_| "cannot be read")?;
+        let mut text = String::new();
         if file.metadata().map_err(|_| "cannot be read")?.mode() & 0o007 != 0 {
             return Err("is world-readable; run `chmod 600` on it");
         }
@@ -29,7 +27,8 @@ impl Credentials {
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
-        let (mut values, mut is_default) = (BTreeMap::new(), true);
+        let mut values = BTreeMap::new();
+        let mut is_default = true;
         for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
             if line.starts_with('[') {
                 is_default = line == "[default]";

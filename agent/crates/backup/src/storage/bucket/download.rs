@@ -22,7 +22,7 @@ impl Repository {
         self.download_frames(name, |_| true, file, progress).await
     }
 
-    /// The same without the database and the files.
+    /// Like [`Self::download`], without the database and the files.
     ///
     /// # Errors
     /// If the storage fails, or an object is missing or corrupt.
@@ -48,10 +48,8 @@ impl Repository {
                 })
                 .buffered(CONCURRENCY);
         let sealer = Sealer::sealed(&self.cipher.file_key);
-        let (mut sealer, mut bytes) = (
-            sealer.map_err(|error| io::Error::other(error.to_string()))?,
-            0,
-        );
+        let mut sealer = sealer.map_err(|error| io::Error::other(error.to_string()))?;
+        let mut bytes = 0;
         file.write_all(&sealer.header())?;
         while let Some((kind, body)) = frames.try_next().await? {
             file.write_all(&sealer.frame(kind, &body).map_err(io::Error::other)?)?;

@@ -22,12 +22,14 @@ impl Repository {
         holder: &str,
         work: impl Future<Output = Result<T>>,
     ) -> Result<Option<T>> {
-        let (name, began) = (format!("locks/{holder}"), Instant::now());
+        let name = format!("locks/{holder}");
+        let began = Instant::now();
         self.put_json(&name, &holder).await?;
         let holding = async {
-            match self.is_alone(holder).await? {
-                true => work.await.map(Some),
-                false => Ok(None),
+            if self.is_alone(holder).await? {
+                work.await.map(Some)
+            } else {
+                Ok(None)
             }
         };
         let outcome = tokio::select! {

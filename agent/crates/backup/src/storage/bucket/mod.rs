@@ -51,12 +51,12 @@ pub struct Repository {
 pub(crate) struct Summary {
     /// The [`Owner::id`] of its cluster.
     pub(crate) owner: String,
-    /// Identifies the history of its rows.
+    /// Identifies the history of the backup's rows.
     pub(crate) position: Position,
     pub(crate) taken: Timestamp,
     pub(crate) finished: Timestamp,
     pub(crate) omitted: Vec<String>,
-    /// Compressed, with the chunks that other backups share.
+    /// The compressed size, with the chunks that other backups share.
     bytes: u64,
     index: Vec<index::Id>,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Summary {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Catalog {
-    /// With their names, newest first.
+    /// The backups with their names, newest first.
     pub(crate) backups: Vec<(String, Summary)>,
     /// The objects that are not a backup of this key.
     pub unreadable: Vec<Error>,
@@ -73,7 +73,7 @@ pub struct Catalog {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Owner {
-    /// Random, because clusters often have the same name.
+    /// The id is random, because clusters often have the same name.
     pub(crate) id: String,
     pub(crate) cluster: String,
 }
@@ -106,14 +106,12 @@ impl Repository {
             summary.map(|summary| (name, summary))
         };
         let names = self.list("backups").await?.into_keys();
-        let (mut results, mut catalog) = (
-            stream::iter(names).map(read).buffered(CONCURRENCY),
-            Catalog::default(),
-        );
+        let mut results = stream::iter(names).map(read).buffered(CONCURRENCY);
+        let mut catalog = Catalog::default();
         while let Some(result) = results.next().await {
             match result {
                 Ok(backup) => catalog.backups.push(backup),
-                // It has just expired.
+                // The backup has just expired.
                 Err(Error::Missing(_)) => {}
                 Err(error @ (Error::Corrupt(_) | Error::WrongKey)) => {
                     catalog.unreadable.push(error);
@@ -168,8 +166,10 @@ impl Repository {
 
     /// The objects directly in a folder, by name. Another cluster's prefix may lie below it.
     pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, ObjectMeta>> {
-        let (folder, mut found) = (self.path(folder), BTreeMap::new());
-        let (mut objects, start) = (self.store.list(Some(&folder)), format!("{folder}/"));
+        let folder = self.path(folder);
+        let mut found = BTreeMap::new();
+        let mut objects = self.store.list(Some(&folder));
+        let start = format!("{folder}/");
         while let Some(object) = objects.try_next().await? {
             let name = object.location.as_ref().strip_prefix(&start);
             if let Some(name) = name.filter(|name| !name.contains('/')) {

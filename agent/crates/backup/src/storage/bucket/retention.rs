@@ -48,7 +48,8 @@ fn expire(
     keep: usize,
     limit: Timestamp,
 ) -> (Vec<Summary>, Vec<String>) {
-    let (mut kept, mut expired) = (Vec::<Summary>::new(), Vec::new());
+    let mut kept = Vec::<Summary>::new();
+    let mut expired = Vec::new();
     for (name, summary) in backups {
         let successors = kept.iter().filter(|it| {
             it.owner == summary.owner && it.position.shares_lineage(&summary.position)
@@ -58,9 +59,10 @@ fn expire(
             && successors
                 .clone()
                 .any(|it| it.omitted.len() <= summary.omitted.len());
-        match is_superseded {
-            true => expired.push(name),
-            false => kept.push(summary),
+        if is_superseded {
+            expired.push(name)
+        } else {
+            kept.push(summary)
         }
     }
     (kept, expired)

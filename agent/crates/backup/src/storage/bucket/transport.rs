@@ -40,7 +40,7 @@ pub(super) fn connect(
         .with_bucket_name(bucket)
         .with_access_key_id(credentials.id)
         .with_secret_access_key(credentials.secret)
-        // Not every provider has it.
+        // Not every provider has bulk deletion.
         .with_disable_bulk_delete(true)
         .with_retry(RetryConfig {
             max_retries: 5,
@@ -105,7 +105,7 @@ impl HttpService for Transport {
         let (head, body) = request.into_parts();
         let url = Url::parse(&head.uri.to_string()).map_err(|error| self.failure(&error))?;
         let mut request = self.0.request(head.method, url).headers(head.headers);
-        // Its `is_empty` is inverted for an object's content.
+        // The body's `is_empty` is inverted for an object's content.
         if body.content_length() != 0 {
             request = request.body(body.collect().await?.to_bytes());
         }
@@ -126,8 +126,8 @@ impl HttpService for Transport {
         }
         let length = body.len();
         let mut whole = HttpResponse::new(body.into());
-        (*whole.status_mut(), *whole.headers_mut()) =
-            (response.status(), response.headers().clone());
+        *whole.status_mut() = response.status();
+        *whole.headers_mut() = response.headers().clone();
         // A proxy may send it in chunks, and the library needs the length.
         whole
             .headers_mut()

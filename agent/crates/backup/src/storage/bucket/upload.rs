@@ -31,7 +31,7 @@ const CHECKED_ONE_IN: u8 = 8;
 struct Object {
     name: String,
     sealed: Vec<u8>,
-    /// It is uploaded only if the stored one is corrupt.
+    /// The storage has the chunk, so it is uploaded only if that copy is corrupt.
     exists: bool,
 }
 
@@ -151,10 +151,8 @@ impl Splitter {
         } else {
             frame.files()
         };
-        let (Some(content), Some(magic)) = (
-            content.map_err(io::Error::other)?,
-            frame.packed().first_chunk(),
-        ) else {
+        let content = content.map_err(io::Error::other)?;
+        let Some((content, magic)) = content.zip(frame.packed().first_chunk()) else {
             self.cut(1)?;
             return self.append(Tag::of(frame.kind), frame.packed());
         };
@@ -201,9 +199,10 @@ impl Splitter {
             };
             (self.objects.blocking_send(object)).map_err(|_| io::ErrorKind::BrokenPipe)?;
         }
-        match self.objects.is_closed() {
-            true => Err(io::ErrorKind::BrokenPipe.into()),
-            false => Ok(id),
+        if self.objects.is_closed() {
+            Err(io::ErrorKind::BrokenPipe.into())
+        } else {
+            Ok(id)
         }
     }
 }
