@@ -36,6 +36,7 @@ export interface Member {
 export interface Finding {
   severity: string;
   code: string;
+  kind: string;
   node?: string;
   subject?: string;
   fact: string;

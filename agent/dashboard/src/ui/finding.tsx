@@ -18,7 +18,7 @@ export const FindingItem = ({ finding, open, children }: Parent & { finding: Fin
         <span>
           <span class="row">
             <span class={`badge ${tone(finding.severity)}`}>
-              {term(finding.severity)} · {term(finding.code)}
+              {term(finding.severity)} · {term(finding.kind)}
             </span>
             {finding.node && <strong>{finding.node}</strong>}
             {finding.since && <Time at={finding.since} />}

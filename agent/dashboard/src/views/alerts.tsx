@@ -81,7 +81,7 @@ export function Alerts({ cluster }: ClusterProps) {
 }
 
 function AlertItem({ alert, open }: { alert: Alert; open: boolean }) {
-  const { name, node } = alert;
+  const { name, kind, node } = alert;
   return (
     <FindingItem finding={{ ...alert, code: name, fact: alert.summary }} open={open}>
       <div class="row">
@@ -90,8 +90,8 @@ function AlertItem({ alert, open }: { alert: Alert; open: boolean }) {
           <Action
             label="Silence"
             needs="write"
-            subject={`${term(name)} ${node ?? ""}`}
-            run={({ duration, why }) => post("alerts/silences", { name, node, duration, reason: why, by })}
+            subject={`${term(kind)} ${node ?? ""}`}
+            run={({ duration, why }) => post("alerts/silences", { name: kind, node, duration, reason: why, by })}
           >
             <p>{t("Matching alerts stay visible, but nobody is notified.")}</p>
             <Field label="Duration, such as 30m, 2h or 1d">

@@ -11,7 +11,7 @@ export function useFindings(cluster: Cluster) {
   // This agent's own findings are fresher, and do not wait for a node that has just died.
   const own = cluster.findings.map((finding) => ({
     node: report.data?.findings.find(
-      (other) => other.reported_by.includes(cluster.self) && other.code === finding.code && other.node === cluster.self,
+      (other) => other.reported_by.includes(cluster.self) && other.kind === finding.kind && other.node === cluster.self,
     )?.node,
     ...finding,
   }));
@@ -22,7 +22,7 @@ export function useFindings(cluster: Cluster) {
 export const FindingList = ({ findings }: { findings: Finding[] }) => (
   <div class="findings">
     {findings.map((finding, index) => (
-      <FindingItem key={[finding.code, finding.node, finding.subject].join()} finding={finding} open={index === 0} />
+      <FindingItem key={[finding.kind, finding.node, finding.subject].join()} finding={finding} open={index === 0} />
     ))}
   </div>
 );
