@@ -20,7 +20,7 @@ pub enum AlertState {
 /// One problem, however many nodes report it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alert {
-    /// A hash of name, severity, node and subject.
+    /// A hash of name, severity, node and subject. If alerts of several kinds share those, the later ones have a suffix.
     pub id: String,
     /// A finding's code or a rule's name.
     pub name: String,
@@ -60,7 +60,7 @@ pub struct Silence {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewSilence {
-    /// Only alerts of this name.
+    /// Only alerts of this name or kind.
     pub name: Option<String>,
     /// Only alerts about this node.
     pub node: Option<String>,

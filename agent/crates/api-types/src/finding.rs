@@ -1,5 +1,6 @@
 //! Findings: what needs attention, with cause, evidence and next step.
 
+use std::fmt;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ pub enum Severity {
     Warning,
 }
 
-/// What a finding is about, the more urgent first.
+/// What a finding is about, the more urgent first. Several kinds of problem can share a code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Code {
@@ -145,6 +146,12 @@ pub enum Code {
     /// A code that only a newer agent knows.
     #[serde(other)]
     Unknown,
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// One thing that needs attention.

@@ -16,8 +16,11 @@ pub mod data;
 pub mod database;
 pub mod event_kind;
 pub mod events;
+#[doc(hidden)]
+pub mod exact;
 pub mod files;
 pub mod finding;
+mod finding_kind;
 pub mod https;
 pub mod inspection;
 pub mod jobfirst;

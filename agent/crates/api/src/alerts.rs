@@ -7,6 +7,8 @@ use basic_agent_api_types::Attribution;
 use basic_agent_api_types::alerts::{
     AlertList, AlertReceiverStatus, AlertRules, ClusterFindings, NewSilence, Silence,
 };
+use basic_agent_api_types::exact;
+use basic_agent_config::{Hint, nearest};
 use basic_agent_observe::alerts::{Alerts, SilenceError};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -29,14 +31,14 @@ pub fn routes(alerts: Alerts) -> OpenApiRouter {
 
 /// Lists the cluster's alerts, silences and receivers.
 #[utoipa::path(get, path = "/v1/alerts", responses((status = 200, body = AlertList)))]
-async fn list(State(alerts): State<Alerts>) -> Json<AlertList> {
-    Json(alerts.list().await)
+async fn list(State(alerts): State<Alerts>) -> Json<exact::AlertList> {
+    Json(alerts.exact_list().await)
 }
 
 /// Lists the findings of all nodes.
 #[utoipa::path(get, path = "/v1/findings", responses((status = 200, body = ClusterFindings)))]
-async fn findings(State(alerts): State<Alerts>) -> Json<ClusterFindings> {
-    Json(alerts.cluster_findings().await)
+async fn findings(State(alerts): State<Alerts>) -> Json<exact::ClusterFindings> {
+    Json(alerts.exact_cluster_findings().await)
 }
 
 /// Lists what this node monitors.
@@ -53,24 +55,27 @@ async fn silence(
     JsonBody(new): JsonBody<NewSilence>,
 ) -> Result<(StatusCode, Json<Silence>), Problem> {
     let actor = caller.actor(new.by.as_deref(), new.reason.as_deref())?;
-    // An alert may come from a rule that only another node has.
-    if let Some(name) = &new.name
-        && !alerts.rules().rules.iter().any(|rule| rule.name == *name)
-        && !alerts
-            .list()
-            .await
-            .alerts
-            .iter()
-            .any(|alert| alert.name == *name)
-    {
-        return Err(Problem::bad_request(
-            "no alert has this name; `basic-agent status --coverage` lists them",
-        ));
+    if let Some(name) = &new.name {
+        check_name(&alerts, name).await?;
     }
     Ok((
         StatusCode::CREATED,
         Json(alerts.silences().create(new, &actor).await?),
     ))
+}
+
+async fn check_name(alerts: &Alerts, name: &str) -> Result<(), Problem> {
+    let rules = alerts.rules().rules;
+    let names = || rules.iter().map(|rule| rule.name.as_str());
+    // An alert may come from a rule or a kind that only another node has.
+    let has_name = |alert: &exact::Alert| alert.name == name || alert.kind == name;
+    if names().any(|known| known == name) || alerts.exact_list().await.alerts.iter().any(has_name) {
+        return Ok(());
+    }
+    let hint = nearest(name, names()).map_or(Hint::None, |name| Hint::Nearest(name.to_owned()));
+    Err(Problem::bad_request(format!(
+        "no alert has this name; `basic-agent status --coverage` lists them{hint}"
+    )))
 }
 
 /// Ends a silence.

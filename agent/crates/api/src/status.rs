@@ -54,8 +54,11 @@ async fn ready(State(monitor): State<Monitor>) -> Reply<Probe> {
 
 /// Returns this node's health and findings.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
-async fn status(State(monitor): State<Monitor>) -> Json<Status> {
-    Json(monitor.status())
+async fn status(State(monitor): State<Monitor>) -> Json<serde_json::Value> {
+    let (status, findings) = monitor.exact_status();
+    let mut body = serde_json::json!(status);
+    body["findings"] = serde_json::json!(findings);
+    Json(body)
 }
 
 /// Returns the metrics as Prometheus or OpenMetrics text.

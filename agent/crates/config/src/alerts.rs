@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Code, Severity};
+use basic_agent_api_types::exact::Kind;
+use basic_agent_api_types::finding::Severity;
 use toml_edit::Value;
 
 use super::hook::WebhookUrl;
 use super::value::{Choice, Setting, ValueError};
+use super::{Fault, Hint, nearest};
 
 /// When alerts fire, and who is notified.
 #[derive(Debug, Clone, PartialEq)]
@@ -25,7 +27,7 @@ pub struct AlertsConfig {
     pub receivers: BTreeMap<String, AlertReceiver>,
 }
 
-/// A threshold on a metric or, without a metric, an override for the finding of the same name.
+/// A threshold on a metric or, without a metric, an override for the findings of that kind or code.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlertRule {
     /// The name of the metric.
@@ -111,21 +113,35 @@ impl Setting for PrivateUrl {
 }
 
 impl AlertRule {
-    /// What the rule of this name lacks.
-    pub(super) fn missing(&self, name: &str) -> Option<&'static str> {
-        let is_finding =
-            serde_json::from_value(name.into()).is_ok_and(|code: Code| code != Code::Unknown);
-        match (
-            self.metric.is_some(),
-            self.above.or(self.below).is_some(),
-            is_finding,
-        ) {
-            (true, _, true) => Some("a name that is not a finding's code"),
-            (true, false, _) => Some("above or below"),
-            (false, true, _) => Some("metric"),
-            (false, false, false) => Some("metric, or a name that `status --coverage` lists"),
-            (true, true, false) | (false, false, true) => None,
-        }
+    /// What is wrong with the rule of this name.
+    pub(super) fn fault(&self, name: &str) -> Option<Fault> {
+        let kind = Kind::named(name);
+        let has_limit = self.above.or(self.below).is_some();
+        let needs = match self.metric {
+            // A threshold may have the name of a kind, so that new kinds leave it valid.
+            Some(_) if kind.is_some_and(|kind| kind.code().to_string() == name) => {
+                "a name that is not a finding's code"
+            }
+            Some(_) if !has_limit => "above or below",
+            None if has_limit => "metric",
+            None if kind.is_none() => return Some(unknown_alert(name)),
+            _ => return None,
+        };
+        Some(Fault::Incomplete { needs })
+    }
+}
+
+fn unknown_alert(name: &str) -> Fault {
+    let kinds = Vec::from_iter(Kind::ALL.iter().map(Kind::to_string));
+    match nearest(name, kinds.iter().map(String::as_str)) {
+        Some(kind) => Fault::Value(ValueError::NotAChoice {
+            value: name.to_owned(),
+            expected: "a finding's kind or code, so the table needs metric",
+            hint: Hint::Nearest(kind.to_owned()),
+        }),
+        None => Fault::Incomplete {
+            needs: "metric, or a name that `status --coverage` lists",
+        },
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::https::MaintenanceSet;
 use basic_agent_api_types::millis;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -92,9 +92,9 @@ impl MaintenanceMode {
 }
 
 impl Monitored for MaintenanceMode {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let finding = |since| {
-            Finding::warning(Code::OperatorDecision, "the site is in maintenance mode")
+            Finding::warning(Kind::MaintenanceMode, "the site is in maintenance mode")
                 .subject("maintenance")
                 .since(UNIX_EPOCH + Duration::from_millis(since))
                 .cause("an operator has turned it on; `basic-agent audit` shows who and why")

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::https::{CertificateList, CertificateStatus};
 use basic_agent_api_types::{millis, rfc3339, rfc3339_of_ms};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -94,19 +94,24 @@ impl<'a> Entry<'a> {
     /// A domain has no certificate, or its last order failed.
     fn order_finding(&self) -> Option<Finding> {
         let (name, due) = (self.name, self.next_order?);
-        let code = Code::SettingsNotApplied;
         let Some(error) = &self.error else {
-            let waiting = Finding::warning(code, format!("{name} has no certificate yet"))
-                .cause("the first order has not finished")
-                .next("`basic-agent certificates` shows its progress");
+            let waiting = Finding::warning(
+                Kind::CertificatePending,
+                format!("{name} has no certificate yet"),
+            )
+            .cause("the first order has not finished")
+            .next("`basic-agent certificates` shows its progress");
             return self.validity.is_none().then_some(waiting);
         };
         let finding = match self.validity {
             Some(_) => Finding::warning(
-                code,
+                Kind::CertificateRenewalFailed,
                 format!("the certificate for {name} cannot be renewed"),
             ),
-            None => Finding::error(code, format!("{name} has no certificate")),
+            None => Finding::error(
+                Kind::CertificateMissing,
+                format!("{name} has no certificate"),
+            ),
         };
         let retry = rfc3339_of_ms(due.max(millis(SystemTime::now())));
         Some(finding.cause(error).evidence(format!("the next attempt is at {retry}")).next(format!(
@@ -117,13 +122,14 @@ impl<'a> Entry<'a> {
 
     fn expiry_finding(&self, node: &str, now: SystemTime) -> Option<Finding> {
         let validity = self.validity.filter(|it| it.is_expiring(now))?;
-        let (severity, verb) = match validity.has_expired(now) {
-            true => (Severity::Error, "expired"),
-            false => (Severity::Warning, "expires"),
+        let name = self.name;
+        let time = rfc3339(validity.not_after);
+        let fact = |verb| format!("the certificate for {name} {verb} at {time}");
+        let finding = if validity.has_expired(now) {
+            Finding::error(Kind::CertificateExpired, fact("expired"))
+        } else {
+            Finding::warning(Kind::CertificateExpiring, fact("expires"))
         };
-        let (name, time) = (self.name, rfc3339(validity.not_after));
-        let fact = format!("the certificate for {name} {verb} at {time}");
-        let finding = Finding::new(severity, Code::TokenExpiring, fact);
         Some(match self.next_order {
             Some(_) => finding
                 .cause(
@@ -141,7 +147,7 @@ impl<'a> Entry<'a> {
 }
 
 impl Monitored for Certificates {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let of_entry = |entry: Entry<'_>| {
             let subject = format!("certificate {}", entry.name);
             let found = [

@@ -38,8 +38,8 @@ impl Reader {
             severity: self.optional(&alerts::RULE_SEVERITY),
             enabled: self.required(&alerts::ENABLED),
         };
-        if let Some(needs) = self.table.as_ref().and_then(|(_, name)| rule.missing(name)) {
-            self.incomplete(needs);
+        if let Some(fault) = self.table.as_ref().and_then(|(_, name)| rule.fault(name)) {
+            self.incomplete(fault);
         }
         rule
     }
@@ -47,7 +47,7 @@ impl Reader {
     fn alert_receiver(&mut self) -> Option<AlertReceiver> {
         let url = self.optional(&alerts::URL);
         if url.is_none() {
-            self.incomplete("url");
+            self.incomplete(Fault::Incomplete { needs: "url" });
         }
         Some(AlertReceiver {
             format: self.required(&alerts::FORMAT),
@@ -58,7 +58,7 @@ impl Reader {
     }
 
     /// Reports what the current table lacks, unless a refused value may be the reason.
-    fn incomplete(&mut self, needs: &'static str) {
+    fn incomplete(&mut self, fault: Fault) {
         if self.faulty.is_empty() {
             self.problems.push(Problem {
                 origin: self
@@ -69,7 +69,7 @@ impl Reader {
                     .table
                     .as_ref()
                     .map(|(family, name)| family.header(name)),
-                fault: Fault::Incomplete { needs },
+                fault,
             });
         }
     }

@@ -22,6 +22,21 @@ fn set_is_refused(assignment: &str, problem: &str) {
 }
 
 #[test]
+fn an_alert_rule_names_a_kind_a_code_or_a_metric() {
+    let rules = "[alert_rules.job-failed]\nenabled = false\n[alert_rules.database]\nfor = \"1m\"\n\
+        [alert_rules.certificate-expiring]\nmetric = \"days\"\nbelow = 3\n";
+    assert_eq!(Given::nothing().file(rules).config().alerts.rules.len(), 3);
+    let problems = Given::nothing()
+        .file("[alert_rules.job-faild]\nenabled = false\n")
+        .problems();
+    assert_eq!(problems.len(), 1);
+    assert!(
+        problems[0].ends_with("did you mean \"job-failed\"?"),
+        "{problems:?}"
+    );
+}
+
+#[test]
 fn an_unknown_key_is_refused_with_a_suggestion() {
     file_is_refused(
         "[node]\nid = \"n1\"\n\n[peer]\nlisten = \"127.0.0.1:1\"\n\nadvertize = \"127.0.0.1:1\"\n",

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::sinks::{SinkState, SinkStatus};
 use basic_agent_config::sink::SinkSettings;
 use basic_agent_control::monitor::{Encoder, Monitored};
@@ -92,7 +92,7 @@ impl Sinks {
 }
 
 impl Monitored for Sinks {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         self.statuses()
             .unwrap_or_default()
             .iter()
@@ -164,7 +164,7 @@ fn is_failing(sink: &SinkStatus) -> bool {
 fn findings(sink: &SinkStatus) -> impl Iterator<Item = Finding> {
     let name = &sink.name;
     let failing = is_failing(sink).then(|| {
-        Finding::error(Code::SinkFailing, format!("sink {name} cannot deliver"))
+        Finding::error(Kind::SinkFailing, format!("sink {name} cannot deliver"))
             .cause(sink.error.clone().unwrap_or_default())
             .evidence(format!("it is {:.0} s behind", sink.lag_seconds))
             .next(format!(
@@ -173,7 +173,7 @@ fn findings(sink: &SinkStatus) -> impl Iterator<Item = Finding> {
     });
     let dead = (sink.dead_letters > 0).then(|| {
         Finding::warning(
-            Code::SinkDeadLetters,
+            Kind::SinkDeadLetters,
             format!("sink {name} has dead letters"),
         )
         .cause("the receiver rejected them, or their requests could not be built")
@@ -184,7 +184,7 @@ fn findings(sink: &SinkStatus) -> impl Iterator<Item = Finding> {
     });
     let differing = (!sink.differing_nodes.is_empty()).then(|| {
         Finding::warning(
-            Code::SinkSettingsDiffer,
+            Kind::SinkSettingsDiffer,
             format!("the settings of sink {name} differ between nodes"),
         )
         .cause("the configuration was changed on some nodes only; the owner's applies")
@@ -199,20 +199,22 @@ fn findings(sink: &SinkStatus) -> impl Iterator<Item = Finding> {
         .as_ref()
         .filter(|last| last.differing > 0 || last.error.is_some())
         .map(|last| {
-            Finding::warning(
-                Code::SinkInconsistent,
-                format!("sink {name} failed verification"),
-            )
-            .cause(
-                last.error
-                    .as_deref()
-                    .unwrap_or("the receiver lost, rejected or changed data"),
-            )
-            .evidence(format!(
-                "{} of {} keys differed at {}",
-                last.differing, last.checked, last.at
-            ))
-            .next(format!("run `basic-agent sync repair --target {name}`"))
+            let kind = if last.differing > 0 {
+                Kind::SinkInconsistent
+            } else {
+                Kind::SinkUnverified
+            };
+            Finding::warning(kind, format!("sink {name} failed verification"))
+                .cause(
+                    last.error
+                        .as_deref()
+                        .unwrap_or("the receiver lost, rejected or changed data"),
+                )
+                .evidence(format!(
+                    "{} of {} keys differed at {}",
+                    last.differing, last.checked, last.at
+                ))
+                .next(format!("run `basic-agent sync repair --target {name}`"))
         });
     [failing, dead, differing, inconsistent]
         .into_iter()

@@ -1,23 +1,22 @@
 //! Lists what is monitored. The findings' descriptions come from the manual, so the two cannot differ.
 
 use basic_agent_api_types::alerts::AlertRuleStatus;
+use basic_agent_api_types::exact::Kind;
 use basic_agent_config::AlertsConfig;
 
+use super::rules::Rule;
 use super::thresholds;
 
 const RUNBOOK: &str = include_str!("../../runbook.md");
 
 pub(super) fn rules(config: &AlertsConfig, exposition: &str) -> Vec<AlertRuleStatus> {
-    let status = |name: &str, condition, runbook: &str| {
-        let rule = config.rules.get(name);
-        let duration = rule
-            .and_then(|rule| rule.fire_after)
-            .unwrap_or(config.fire_after);
+    let status = |name: &str, kind: &str, condition, runbook: &str| {
+        let rule = Rule::of(config, name, kind);
         AlertRuleStatus {
-            name: name.to_owned(),
+            name: kind.to_owned(),
             condition,
-            duration: humantime::format_duration(duration).to_string(),
-            enabled: rule.is_none_or(|rule| rule.enabled),
+            duration: humantime::format_duration(rule.fire_after).to_string(),
+            enabled: rule.enabled,
             runbook: runbook.to_owned(),
         }
     };
@@ -29,44 +28,68 @@ pub(super) fn rules(config: &AlertsConfig, exposition: &str) -> Vec<AlertRuleSta
             let series = thresholds::samples(rule, exposition).count();
             status(
                 name,
+                name,
                 format!("{} ({series} series)", thresholds::condition(rule)),
                 thresholds::RUNBOOK,
             )
         });
-    rows()
-        .map(|(name, condition, command)| status(name, condition.to_owned(), command))
-        .chain(thresholds)
-        .collect()
+    let findings = rows().map(|row| {
+        let code = row.kind.code().to_string();
+        status(
+            &code,
+            &row.kind.to_string(),
+            row.condition.to_owned(),
+            row.command,
+        )
+    });
+    findings.chain(thresholds).collect()
 }
 
-/// The code, condition and command in each row of the runbook.
-fn rows() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+struct Row {
+    kind: Kind,
+    condition: &'static str,
+    command: &'static str,
+}
+
+/// The rows of the runbook that begin with a kind.
+fn rows() -> impl Iterator<Item = Row> {
     RUNBOOK.lines().filter_map(|line| {
         let mut cells = line
-            .strip_prefix("| `")?
+            .strip_prefix('|')?
             .split('|')
-            .map(|cell| cell.trim_matches([' ', '`']));
-        Some((cells.next()?, cells.next()?, cells.next()?))
+            .map(|cell| cell.trim_matches([' ', '`', '↳']));
+        Some(Row {
+            kind: Kind::named(cells.next()?)?,
+            condition: cells.next()?,
+            command: cells.next()?,
+        })
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use basic_agent_api_types::finding::Code;
-    use utoipa::PartialSchema as _;
+    use super::*;
 
     #[test]
-    fn the_runbook_has_a_row_for_every_finding() {
-        let schema = serde_json::json!(Code::schema());
-        let codes: BTreeSet<_> = schema["enum"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter_map(|code| code.as_str())
-            .collect();
-        let rows: BTreeSet<_> = super::rows().map(|row| row.0).chain(["unknown"]).collect();
-        assert_eq!(&codes ^ &rows, BTreeSet::new(), "update docs/runbook.md");
+    fn the_runbook_has_one_row_with_a_command_for_every_kind() {
+        for &kind in Kind::ALL {
+            let own = Vec::from_iter(rows().filter(|row| row.kind == kind));
+            assert_eq!(own.len(), 1, "{kind} needs one row in docs/runbook.md");
+            assert!(own[0].command.starts_with("basic-agent "), "{kind}");
+        }
+        assert_eq!(RUNBOOK.matches("| `basic-agent ").count(), Kind::ALL.len());
+    }
+
+    #[test]
+    fn the_runbook_lists_every_kind_below_its_code() {
+        let mut code = None;
+        for Row { kind, .. } in rows() {
+            if kind.to_string() == kind.code().to_string() {
+                code = Some(kind.code());
+            } else {
+                assert_eq!(Some(kind.code()), code, "{kind}");
+                assert!(RUNBOOK.contains(&format!("| ↳`{kind}` |")), "{kind}");
+            }
+        }
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::{Alert, AlertList, AlertState};
+use basic_agent_api_types::alerts::{self, AlertState};
+use basic_agent_api_types::exact::{Alert, AlertList};
 use basic_agent_api_types::finding::Severity;
 use serde::{Deserialize, Serialize};
 
-use super::{ALERTS_MAX, silences};
+use super::{ALERTS_MAX, merge, silences};
 
 /// Extra time before an alert resolves whose reporters are unreachable, for another node to detect the problem.
 const HANDOVER: Duration = Duration::from_secs(60);
@@ -33,7 +34,18 @@ impl Entry {
     /// Whether a successor would act differently on `stored`. A change to the text alone is not
     /// worth a write.
     pub(super) fn differs(&self, stored: &Self) -> bool {
-        self.notified != stored.notified || self.alert.reported_by != stored.alert.reported_by
+        self.notified != stored.notified
+            || self.alert.kind != stored.alert.kind
+            || self.alert.reported_by != stored.alert.reported_by
+    }
+
+    /// Whether an alert of another kind takes over, so that an upgrade or a change of cause does not notify again.
+    fn may_become(&self, alert: &Alert) -> bool {
+        // An agent without kinds reports and stores only the code.
+        let is_code = [&self.alert, alert].iter().any(|it| it.kind == it.name);
+        let is_alike =
+            alert.state == AlertState::Firing && alert.silenced_by == self.alert.silenced_by;
+        is_code || is_alike
     }
 }
 
@@ -45,24 +57,26 @@ impl Ledger {
         resolve_after: Duration,
         now: Instant,
     ) {
-        for alert in &list.alerts {
+        let (mut current, new) = self.pair(&list.alerts);
+        for alert in new {
             if alert.state == AlertState::Firing
                 && alert.severity <= severity
                 && self.0.len() < ALERTS_MAX
             {
-                let new = || Entry {
+                let mut entry = Entry {
                     alert: alert.clone(),
                     notified: false,
                     sent: None,
                     absent_since: None,
                     rejections: 0,
                 };
-                self.0.entry(alert.id.clone()).or_insert_with(new);
+                while self.0.contains_key(&entry.alert.id) {
+                    merge::extend_id(&mut entry.alert);
+                }
+                current.insert(entry.alert.id.clone(), alert);
+                self.0.insert(entry.alert.id.clone(), entry);
             }
         }
-        self.0.retain(|_, entry| {
-            entry.notified || silences::matching(&list.silences, &entry.alert).is_none()
-        });
         let is_unreachable =
             |node: &String| list.unreachable.iter().any(|missing| missing.node == *node);
         for Entry {
@@ -72,12 +86,13 @@ impl Ledger {
         } in self.0.values_mut()
         {
             // Pending counts too: a node that restarts or takes over begins the duration again.
-            if let Some(current) = list.alerts.iter().find(|current| current.id == alert.id) {
-                *alert = Alert {
+            if let Some(&current) = current.get(&alert.id) {
+                *alert = current.clone().map(|current| alerts::Alert {
+                    id: alert.id.clone(),
                     state: AlertState::Firing,
                     since: alert.since.clone(),
-                    ..current.clone()
-                };
+                    ..current
+                });
                 *absent_since = None;
             } else if alert.node.as_ref().is_some_and(is_unreachable) {
                 // An alert about a node does not resolve just because the node died.
@@ -93,6 +108,29 @@ impl Ledger {
                 }
             }
         }
+        self.0.retain(|_, entry| {
+            entry.notified || silences::matching(&list.silences, &entry.alert).is_none()
+        });
+    }
+
+    /// The alerts that continue an entry, by the entry's id, and the other alerts. The entry's own kind comes first.
+    fn pair<'a>(&self, alerts: &'a [Alert]) -> (BTreeMap<String, &'a Alert>, Vec<&'a Alert>) {
+        let mut paired = BTreeMap::new();
+        let mut others = Vec::from_iter(alerts);
+        for may_change in [false, true] {
+            for (id, entry) in &self.0 {
+                let continues = |alert: &&Alert| {
+                    merge::identity(alert) == merge::identity(&entry.alert)
+                        && (alert.kind == entry.alert.kind || may_change && entry.may_become(alert))
+                };
+                if !paired.contains_key(id)
+                    && let Some(index) = others.iter().position(continues)
+                {
+                    paired.insert(id.clone(), others.remove(index));
+                }
+            }
+        }
+        (paired, others)
     }
 
     /// What to send, most urgent first. `repeat` is for a receiver that forgets alerts unless they are sent again.
@@ -135,7 +173,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use basic_agent_api_types::alerts::AlertState::{Firing, Pending, Resolved};
-    use basic_agent_api_types::finding::{Code, Finding};
+    use basic_agent_api_types::exact::{Finding, Kind};
     use basic_agent_api_types::series::UnreachableNode;
 
     use super::super::rules::alert;
@@ -146,21 +184,16 @@ mod tests {
         subject: Option<&str>,
         steps: &[(u64, Option<AlertState>, bool)],
     ) -> Vec<(u64, AlertState)> {
-        let finding = Finding {
-            subject: subject.map(Into::into),
-            ..Finding::error(Code::DiskFull, "")
-        };
-        let alert = Alert {
-            reported_by: vec!["n1".into()],
-            ..alert("a".into(), finding, "n1")
-        };
+        let mut finding = Finding::error(Kind::DiskFull, "");
+        finding.subject = subject.map(Into::into);
+        let mut alert = alert(finding, "n1");
+        alert.reported_by = vec!["n1".into()];
         let (mut ledger, start, mut sent) = (Ledger::default(), Instant::now(), Vec::new());
         for &(second, state, down) in steps {
             let list = AlertList {
-                alerts: Vec::from_iter(state.map(|state| Alert {
-                    state,
-                    ..alert.clone()
-                })),
+                alerts: Vec::from_iter(
+                    state.map(|state| alert.clone().map(|alert| alerts::Alert { state, ..alert })),
+                ),
                 unreachable: Vec::from_iter(down.then(|| UnreachableNode {
                     node: "n1".into(),
                     error: String::new(),

@@ -5,7 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use basic_agent_api_types::alerts::{Alert, AlertState};
+use basic_agent_api_types::alerts::{self, AlertState};
+use basic_agent_api_types::exact::Alert;
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::AlertFormat::{self, Alertmanager, DingTalk, WeCom, Webhook};
 use basic_agent_config::{AlertReceiver, Printable};
@@ -14,6 +15,7 @@ use basic_agent_http::{Client, Error, Url};
 use ring::hmac;
 use serde_json::{Value, json};
 
+use super::merge::identity;
 use super::rules::json_name;
 
 pub(super) const ALERTMANAGER_REPEAT: Duration = Duration::from_secs(30);
@@ -105,20 +107,23 @@ fn body(format: AlertFormat, cluster: &str, alerts: &[Alert], now: SystemTime) -
 }
 
 fn paragraph(alert: &Alert) -> String {
-    let Alert {
+    let alerts::Alert {
         name,
         summary,
         cause,
         next,
         since,
         ..
-    } = alert;
+    } = &alert.released;
     let (state, severity) = (
         json_name(alert.state).to_uppercase(),
         json_name(alert.severity),
     );
     let node = alert.node.as_deref().unwrap_or("cluster");
     let mut text = format!("\n\n[{state}] {name} ({severity}, {node})\n{summary}\nSince: {since}");
+    if alert.kind != *name {
+        text.push_str(&format!("\nKind: {}", alert.kind));
+    }
     if alert.state == AlertState::Firing {
         text.push_str(&format!("\nCause: {cause}\nNext: {next}"));
     }
@@ -134,6 +139,10 @@ fn for_alertmanager(alert: &Alert, cluster: &str, now: SystemTime) -> Value {
             labels[name] = json!(value);
         }
     }
+    // Alertmanager identifies an alert by its labels, so only a second kind with the same ones gets another.
+    if identity(alert) != alert.id {
+        labels["id"] = json!(alert.id);
+    }
     let ends = if alert.state == AlertState::Resolved {
         now
     } else {
@@ -141,7 +150,7 @@ fn for_alertmanager(alert: &Alert, cluster: &str, now: SystemTime) -> Value {
     };
     json!({
         "labels": labels,
-        "annotations": {"summary": alert.summary, "description": alert.cause, "runbook": alert.next},
+        "annotations": {"kind": alert.kind, "summary": alert.summary, "description": alert.cause, "runbook": alert.next},
         // The reporter's clock may be ahead, and a start after the end is rejected.
         "startsAt": rfc3339(now).min(alert.since.clone()),
         "endsAt": rfc3339(ends),
@@ -187,7 +196,7 @@ fn robot_outcome(response: &[u8]) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::finding::{Code, Finding};
+    use basic_agent_api_types::exact::{Finding, Kind};
 
     use super::super::rules::alert;
     use super::*;
@@ -196,16 +205,13 @@ mod tests {
     fn the_longest_alerts_stay_within_the_robots_limits() {
         for text in ["\"", "告警", "<@", "\x1b"].map(|text| text.repeat(5000)) {
             let name = "n".repeat(64);
-            let finding = Finding::error(Code::DiskFull, &text)
+            let finding = Finding::error(Kind::CertificateRenewalFailed, &text)
                 .cause(&text)
                 .next(&text);
-            let alerts = vec![
-                Alert {
-                    state: AlertState::Firing,
-                    ..alert(name.clone(), finding, &name)
-                };
-                50
-            ];
+            let mut alert = alert(finding, &name);
+            alert.name = name.clone();
+            alert.state = AlertState::Firing;
+            let alerts = vec![alert; 50];
             let body = |format| {
                 body(
                     format,
@@ -218,6 +224,19 @@ mod tests {
             let content = body(WeCom)["text"]["content"].as_str().unwrap().to_owned();
             assert!(content.len() <= 2048 && !content.contains("<@") && !content.contains('\x1b'));
         }
+    }
+
+    #[test]
+    fn alertmanager_keeps_the_released_labels_and_tells_two_kinds_apart() {
+        let mut alert = alert(Finding::error(Kind::DatabaseDrift, ""), "n1");
+        let sent = for_alertmanager(&alert, "c", SystemTime::now());
+        let released =
+            json!({"alertname": "database", "cluster": "c", "severity": "error", "node": "n1"});
+        assert_eq!(sent["labels"], released);
+        assert_eq!(sent["annotations"]["kind"], "database-drift");
+        alert.id.push_str("-database-drift");
+        let second = for_alertmanager(&alert, "c", SystemTime::now());
+        assert_ne!(second["labels"], released);
     }
 
     #[test]

@@ -1,27 +1,28 @@
 //! Alerts: findings and thresholds that persist, with one notification per cluster.
 //!
 //! Every node evaluates its own findings and metrics (`rules`, `thresholds`). For each receiver one node
-//! (`notifier`) collects all nodes' alerts, compares them with what has been sent (`ledger`) and posts the
-//! difference (`message`). The ledger and the `silences` are replicated records, so another node can take over.
+//! (`notifier`) collects all nodes' alerts (`merge`), compares them with what has been sent (`ledger`) and posts
+//! the difference (`message`). The ledger and the `silences` are replicated records, so another node can take over.
 
 mod coverage;
 mod ledger;
+mod merge;
 mod message;
 mod notifier;
 mod rules;
 mod silences;
 mod thresholds;
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Instant;
 
-use basic_agent_api_types::alerts::{
-    Alert, AlertList, AlertReceiverStatus, AlertRules, AlertState, ClusterFinding, ClusterFindings,
-};
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::alerts::{self, AlertReceiverStatus, AlertRules, AlertState};
+use basic_agent_api_types::exact::{Alert, AlertList, ClusterFindings, Finding, Kind, WithKind};
 use basic_agent_config::{AlertsConfig, Config};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
@@ -81,7 +82,7 @@ impl Alerts {
                 config.borrow().alerts.receivers.keys().cloned(),
             )))
         });
-        rpc.handle(FINDINGS, move |()| ready(Ok(source.findings())));
+        rpc.handle(FINDINGS, move |()| ready(Ok(source.exact_findings())));
         Self {
             silences: Silences {
                 records: records.clone(),
@@ -103,11 +104,7 @@ impl Alerts {
             loop {
                 tokio::time::sleep(self.config().interval).await;
                 let (config, now) = (self.config(), Instant::now());
-                let findings = self
-                    .monitor
-                    .findings()
-                    .into_iter()
-                    .map(|finding| (rules::json_name(finding.code), finding));
+                let findings = self.monitor.exact_findings().into_iter();
                 let exceeded =
                     rates.exceeded(&config.rules, &self.exposition(&config), self.node(), now);
                 let alerts =
@@ -132,35 +129,30 @@ impl Alerts {
     }
 
     /// The alerts of all nodes, each once.
-    pub async fn list(&self) -> AlertList {
+    pub async fn list(&self) -> alerts::AlertList {
+        let list = self.exact_list().await;
+        alerts::AlertList {
+            alerts: Alert::strip(list.alerts),
+            silences: list.silences,
+            receivers: list.receivers,
+            unreachable: list.unreachable,
+        }
+    }
+
+    /// [`Alerts::list`] with kinds.
+    #[doc(hidden)]
+    pub async fn exact_list(&self) -> AlertList {
         let (reports, unreachable) =
             fan_out::split::<Report>(self.rpc.call_all(REPORT, &(), fan_out::TIMEOUT).await);
         // A failing store must not hide the alerts about it.
         let silences = self.silences.active().unwrap_or_default();
-        let (mut merged, mut receivers) = (BTreeMap::<String, Alert>::new(), Vec::new());
-        for (node, report) in reports {
+        let mut receivers = Vec::new();
+        let reports = reports.into_iter().map(|(node, report)| {
             receivers.extend(report.receivers);
-            for alert in report.alerts {
-                let known = merged.entry(alert.id.clone()).or_insert_with(|| Alert {
-                    silenced_by: silences::matching(&silences, &alert),
-                    ..alert.clone()
-                });
-                known.state = known.state.min(alert.state);
-                known.since = alert.since.min(known.since.clone());
-                known.reported_by.push(node.clone());
-            }
-        }
-        let mut alerts: Vec<_> = merged.into_values().collect();
-        alerts.sort_by_cached_key(|alert| {
-            (
-                alert.state,
-                alert.severity,
-                alert.name.clone(),
-                alert.node.clone(),
-            )
+            (node, report.alerts)
         });
         AlertList {
-            alerts,
+            alerts: merge::alerts(reports, &silences),
             silences,
             receivers,
             unreachable,
@@ -168,37 +160,22 @@ impl Alerts {
     }
 
     /// The current findings of all nodes, each once.
-    pub async fn cluster_findings(&self) -> ClusterFindings {
+    pub async fn cluster_findings(&self) -> alerts::ClusterFindings {
+        let list = self.exact_cluster_findings().await;
+        alerts::ClusterFindings {
+            findings: WithKind::strip(list.findings),
+            unreachable: list.unreachable,
+        }
+    }
+
+    /// [`Alerts::cluster_findings`] with kinds.
+    #[doc(hidden)]
+    pub async fn exact_cluster_findings(&self) -> ClusterFindings {
         let (nodes, unreachable) = fan_out::split::<Vec<Finding>>(
             self.rpc.call_all(FINDINGS, &(), fan_out::TIMEOUT).await,
         );
-        let mut merged = BTreeMap::<_, Vec<ClusterFinding>>::new();
-        for (node, findings) in nodes {
-            for finding in findings {
-                let finding = rules::locate(finding, &node);
-                let alike = merged
-                    .entry((
-                        finding.severity,
-                        finding.code,
-                        finding.node.clone(),
-                        finding.subject.clone(),
-                    ))
-                    .or_default();
-                // Two findings of one node are different problems.
-                match alike
-                    .iter_mut()
-                    .find(|known| !known.reported_by.contains(&node))
-                {
-                    Some(known) => known.reported_by.push(node.clone()),
-                    None => alike.push(ClusterFinding {
-                        finding,
-                        reported_by: vec![node.clone()],
-                    }),
-                }
-            }
-        }
         ClusterFindings {
-            findings: merged.into_values().flatten().collect(),
+            findings: merge::findings(nodes),
             unreachable,
         }
     }
@@ -206,13 +183,11 @@ impl Alerts {
     /// Sends a test alert from this node. `None` if it has no such receiver.
     pub async fn test(&self, name: &str) -> Option<AlertReceiverStatus> {
         let receiver = self.config().receivers.remove(name)?;
-        let finding = Finding::warning(Code::Unknown, "this is a test notification")
+        let finding = rules::custom("test", "this is a test notification")
             .cause("basic-agent alerts test")
             .next("nothing");
-        let alert = Alert {
-            state: AlertState::Firing,
-            ..rules::alert("test".to_owned(), finding, self.node())
-        };
+        let mut alert = rules::alert(finding, self.node());
+        alert.state = AlertState::Firing;
         let sent = message::send(&receiver, self.cluster_name(), &[alert]).await;
         Some(AlertReceiverStatus {
             name: name.to_owned(),
@@ -246,12 +221,12 @@ impl Alerts {
 }
 
 impl Monitored for Alerts {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let failing = |AlertReceiverStatus {
                            name, error, node, ..
                        }: &AlertReceiverStatus| {
             let finding = Finding::warning(
-                Code::AlertReceiverFails,
+                Kind::AlertReceiverFails,
                 format!("alerts do not reach the receiver {name}"),
             )
             .subject(name)

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::{AlertList, AlertReceiverStatus};
+use basic_agent_api_types::alerts::AlertReceiverStatus;
+use basic_agent_api_types::exact::AlertList;
 use basic_agent_config::{AlertFormat, AlertReceiver};
 use basic_agent_control::owner;
 use basic_agent_control::records::{RecordError, Records, Table};
@@ -38,7 +39,7 @@ pub(super) async fn run(alerts: &Alerts) {
         let owned = owned(alerts).await;
         notifiers.retain(|name, _| owned.contains_key(name));
         if !notifiers.is_empty() {
-            let list = alerts.list().await;
+            let list = alerts.exact_list().await;
             join_all(
                 notifiers
                     .iter_mut()

@@ -1,10 +1,11 @@
 //! Turns one node's current problems into pending and firing alerts.
 
 use std::collections::BTreeMap;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::alerts::{Alert, AlertState};
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::alerts::{self, AlertState};
+use basic_agent_api_types::exact::{Alert, Finding};
+use basic_agent_api_types::finding::{self, Code, Severity};
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{AlertsConfig, Printable};
 use serde::Serialize;
@@ -26,73 +27,120 @@ const CLUSTER_WIDE: [Code; 8] = [
     Code::TooFewNodes,
 ];
 
-/// Remembers since when each condition has held, by alert id.
+/// Remembers since when each condition has held, by alert id and then by kind.
 #[derive(Default)]
-pub(super) struct Evaluator(BTreeMap<String, (Instant, String)>);
+pub(super) struct Evaluator(BTreeMap<String, BTreeMap<String, Onset>>);
+
+struct Onset {
+    at: Instant,
+    since: String,
+}
+
+/// The settings of one kind of alert. Those of the kind's own table win over those of its code's.
+pub(super) struct Rule {
+    pub(super) enabled: bool,
+    pub(super) fire_after: Duration,
+    severity: Option<Severity>,
+}
 
 impl Evaluator {
-    /// `problems` are findings with the names of their alerts.
+    /// Alerts of several kinds can have the same id here. `merge` tells them apart.
     pub(super) fn evaluate(
         &mut self,
         config: &AlertsConfig,
         node: &str,
-        problems: impl Iterator<Item = (String, Finding)>,
+        findings: impl Iterator<Item = Finding>,
         now: Instant,
     ) -> Vec<Alert> {
-        let mut earlier = std::mem::take(&mut self.0);
-        let mut alerts = Vec::new();
-        for (name, mut finding) in problems {
-            let rule = config.rules.get(&name);
-            finding.severity = rule
-                .and_then(|rule| rule.severity)
-                .unwrap_or(finding.severity);
-            let mut alert = alert(name, finding, node);
-            if rule.is_some_and(|rule| !rule.enabled)
-                || self.0.contains_key(&alert.id)
-                || alerts.len() >= ALERTS_MAX
+        let mut current = Vec::<(Alert, Rule)>::new();
+        for mut finding in findings {
+            let rule = Rule::of(config, &name(&finding), &finding.kind);
+            finding.severity = rule.severity.unwrap_or(finding.severity);
+            let alert = alert(finding, node);
+            let is_same = |other: &Alert| other.id == alert.id && other.kind == alert.kind;
+            if rule.enabled
+                && current.len() < ALERTS_MAX
+                && !current.iter().any(|(other, _)| is_same(other))
             {
-                continue;
+                current.push((alert, rule));
             }
-            let (began, since) = earlier.remove(&alert.id).unwrap_or((now, alert.since));
-            if now - began
-                >= rule
-                    .and_then(|rule| rule.fire_after)
-                    .unwrap_or(config.fire_after)
-            {
+        }
+
+        let mut ended = std::mem::take(&mut self.0);
+        let continued: Vec<_> = current
+            .iter()
+            .map(|(alert, _)| ended.get_mut(&alert.id)?.remove(&alert.kind))
+            .collect();
+        let mut alerts = Vec::new();
+        for ((mut alert, rule), continued) in current.into_iter().zip(continued) {
+            // A problem that keeps changing its kind must still fire, unless the kind has a duration of its own.
+            let replaced = || {
+                let shared = Rule::of(config, &alert.name, &alert.name);
+                let (_, onset) = ended.get_mut(&alert.id)?.pop_first()?;
+                (rule.fire_after == shared.fire_after).then_some(onset)
+            };
+            let onset = continued.or_else(replaced).unwrap_or_else(|| Onset {
+                at: now,
+                since: alert.since.clone(),
+            });
+            if now - onset.at >= rule.fire_after {
                 alert.state = AlertState::Firing;
             }
-            self.0.insert(alert.id.clone(), (began, since.clone()));
-            alerts.push(Alert { since, ..alert });
+            alert.since = onset.since.clone();
+            let kinds = self.0.entry(alert.id.clone()).or_default();
+            kinds.insert(alert.kind.clone(), onset);
+            alerts.push(alert);
         }
         alerts
     }
 }
 
+impl Rule {
+    pub(super) fn of(config: &AlertsConfig, name: &str, kind: &str) -> Self {
+        // A threshold may be older than the kind whose name it has.
+        let own = config.rules.get(kind).filter(|rule| rule.metric.is_none());
+        let tables = || own.into_iter().chain(config.rules.get(name));
+        let fire_after = tables().find_map(|table| table.fire_after);
+        Self {
+            enabled: tables().next().is_none_or(|table| table.enabled),
+            fire_after: fire_after.unwrap_or(config.fire_after),
+            severity: tables().find_map(|table| table.severity),
+        }
+    }
+}
+
+/// A warning that has no code, and whose alert has this name.
+pub(super) fn custom(name: &str, fact: impl Into<String>) -> Finding {
+    Finding::named(name, finding::Finding::warning(Code::Unknown, fact))
+}
+
 /// A pending alert that begins now.
-pub(super) fn alert(name: String, finding: Finding, reporter: &str) -> Alert {
-    let Finding {
-        severity,
-        node,
-        subject,
-        fact,
-        cause,
-        next,
-        ..
-    } = locate(finding, reporter);
-    let identity = serde_json::json!([name, severity, node, subject]).to_string();
-    Alert {
-        id: blake3::hash(identity.as_bytes()).to_hex()[..16].to_owned(),
-        name,
-        severity,
-        state: AlertState::Pending,
-        node,
-        subject: subject.as_deref().map(shorten),
-        summary: shorten(&fact),
-        cause: shorten(&cause),
-        next: shorten(&next),
-        since: rfc3339(SystemTime::now()),
-        reported_by: Vec::new(),
-        silenced_by: None,
+pub(super) fn alert(finding: Finding, reporter: &str) -> Alert {
+    let name = name(&finding);
+    locate(finding, reporter).map(|finding| {
+        let identity = serde_json::json!([name, finding.severity, finding.node, finding.subject]);
+        alerts::Alert {
+            id: blake3::hash(identity.to_string().as_bytes()).to_hex()[..16].to_owned(),
+            name,
+            severity: finding.severity,
+            state: AlertState::Pending,
+            node: finding.node,
+            subject: finding.subject.as_deref().map(shorten),
+            summary: shorten(&finding.fact),
+            cause: shorten(&finding.cause),
+            next: shorten(&finding.next),
+            since: rfc3339(SystemTime::now()),
+            reported_by: Vec::new(),
+            silenced_by: None,
+        }
+    })
+}
+
+/// The name of a finding's alert.
+fn name(finding: &Finding) -> String {
+    match finding.code {
+        Code::Unknown => finding.kind.clone(),
+        code => code.to_string(),
     }
 }
 
@@ -103,7 +151,8 @@ pub(super) fn locate(mut finding: Finding, reporter: &str) -> Finding {
     if finding.node.is_none() && finding.subject.is_none() && !cluster_wide {
         finding.node = Some(reporter.to_owned());
     }
-    for text in [&mut finding.fact, &mut finding.cause, &mut finding.evidence] {
+    let texts = &mut finding.released;
+    for text in [&mut texts.fact, &mut texts.cause, &mut texts.evidence] {
         *text = text
             .replace(" (this node)", "")
             .replace("this node", reporter);
@@ -125,41 +174,4 @@ fn shorten(text: &str) -> String {
         text.replace_range(text.floor_char_boundary(TEXT_BYTES_MAX).., "…");
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use basic_agent_config::{Config, Sources};
-
-    use super::*;
-
-    #[test]
-    fn a_condition_must_hold_without_a_break() {
-        let config = Config::load(&Sources::default()).unwrap().config.alerts;
-        let (mut evaluator, start) = (Evaluator::default(), Instant::now());
-        let (pending, firing) = (Some(AlertState::Pending), Some(AlertState::Firing));
-        for (second, state) in [
-            (0, pending),
-            (10, None),
-            (15, pending),
-            (29, pending),
-            (30, firing),
-        ] {
-            let problem = state.map(|_| {
-                (
-                    "disk-full".to_owned(),
-                    Finding::error(Code::DiskFull, second.to_string()),
-                )
-            });
-            let alerts = evaluator.evaluate(
-                &config,
-                "n1",
-                problem.into_iter(),
-                start + Duration::from_secs(second),
-            );
-            assert_eq!(alerts.first().map(|alert| alert.state), state);
-        }
-    }
 }

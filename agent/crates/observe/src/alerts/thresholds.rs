@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::Finding;
 use basic_agent_config::AlertRule;
+
+use super::rules::custom;
 
 /// The period over which a counter's rate is taken.
 const RATE_WINDOW: Duration = Duration::from_secs(60);
@@ -15,14 +17,14 @@ pub(super) const RUNBOOK: &str = "basic-agent status";
 pub(super) struct Rates(BTreeMap<String, VecDeque<(Instant, f64)>>);
 
 impl Rates {
-    /// A finding, with its rule's name, for each series beyond a threshold.
+    /// A finding for each series beyond a threshold.
     pub(super) fn exceeded(
         &mut self,
         rules: &BTreeMap<String, AlertRule>,
         exposition: &str,
         node: &str,
         now: Instant,
-    ) -> Vec<(String, Finding)> {
+    ) -> Vec<Finding> {
         let mut earlier = std::mem::take(&mut self.0);
         let mut exceeded = Vec::new();
         for (name, rule) in rules {
@@ -52,15 +54,12 @@ impl Rates {
                         (value * 1e4).round() / 1e4,
                         if is_counter { " per second" } else { "" },
                     );
-                    let mut finding = Finding::warning(
-                        Code::Unknown,
-                        format!("{metric}{labels} is {value}{unit}"),
-                    )
-                    .about(node)
-                    .cause(condition(rule))
-                    .next(RUNBOOK);
+                    let mut finding = custom(name, format!("{metric}{labels} is {value}{unit}"))
+                        .about(node)
+                        .cause(condition(rule))
+                        .next(RUNBOOK);
                     finding.subject = (!labels.is_empty()).then(|| labels.to_owned());
-                    exceeded.push((name.clone(), finding));
+                    exceeded.push(finding);
                 }
             }
         }

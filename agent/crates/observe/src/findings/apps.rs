@@ -6,7 +6,7 @@ use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
 use basic_membership::{Member, MemberState};
 
-use super::{Code, Facts, Finding, heard, status_command};
+use super::{Facts, Finding, Kind, heard, status_command};
 
 /// The text in a probe's error that indicates a 4xx response.
 const CLIENT_ERROR: &str = "answered with status 4";
@@ -47,7 +47,7 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
     let error = error.unwrap_or("it does not respond");
     let finding = if error.starts_with(CLIENT_ERROR) {
         Finding::error(
-            Code::AppMistaken,
+            Kind::AppMistaken,
             format!("the server at {url} does not recognise that path: it may not be the app"),
         )
         .cause("another process has taken the app's port, or [app] health names a path that the app does not have")
@@ -57,7 +57,7 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
         .evidence(format!("it {error}, {} times in a row", facts.health.consecutive_failures))
     } else {
         Finding::error(
-            Code::AppUnhealthy,
+            Kind::AppUnhealthy,
             format!(
                 "the local app is not healthy; {}",
                 consequence(facts, "requests go to the other nodes")
@@ -93,7 +93,7 @@ fn unhealthy_elsewhere(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     }
     let reason = app.reason.clone();
     let finding = Finding::warning(
-        Code::AppUnhealthy,
+        Kind::AppUnhealthy,
         format!(
             "the app of {} is not healthy; {}",
             member.id,
@@ -117,7 +117,7 @@ fn without_endpoint(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     let announced = member.metadata.app.address.as_deref().unwrap_or("none");
     Some(
         Finding::error(
-            Code::NoEndpoint,
+            Kind::NoEndpoint,
             format!(
                 "{} gets no requests although it is active",
                 facts.named(member)
@@ -156,7 +156,7 @@ fn unreachable(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
         ),
     };
     let finding = Finding::error(
-        Code::AppUnreachable,
+        Kind::AppUnreachable,
         format!(
             "the app of {} is unreachable from this node, although its agent reports it as healthy",
             facts.named(member)
@@ -211,14 +211,14 @@ mod tests {
 
     #[test]
     fn a_stopped_app_and_another_service_at_its_address_are_distinguished() {
-        let down = own_app("cannot connect").only(Code::AppUnhealthy);
+        let down = own_app("cannot connect").only(Kind::AppUnhealthy);
         assert!(
             down.is_error() && down.evidence.starts_with("4 consecutive checks"),
             "{down:?}"
         );
         let unwell = own_app("answered with status 503 Service Unavailable");
-        unwell.only(Code::AppUnhealthy);
-        let mistaken = own_app("answered with status 404 Not Found").only(Code::AppMistaken);
+        unwell.only(Kind::AppUnhealthy);
+        let mistaken = own_app("answered with status 404 Not Found").only(Kind::AppMistaken);
         assert!(mistaken.next.contains("basic-agent doctor"), "{mistaken:?}");
     }
 
@@ -228,7 +228,7 @@ mod tests {
         Arc::make_mut(&mut fixture.member("n2").metadata)
             .app
             .healthy = false;
-        let found = fixture.only(Code::AppUnhealthy);
+        let found = fixture.only(Kind::AppUnhealthy);
         assert!(
             !found.is_error() && found.node.as_deref() == Some("n2"),
             "{found:?}"
@@ -243,7 +243,7 @@ mod tests {
         fixture
             .endpoints
             .retain(|known| known.endpoint.id.as_str() != "n3");
-        let found = fixture.only(Code::NoEndpoint);
+        let found = fixture.only(Kind::NoEndpoint);
         assert!(found.evidence.contains("10.0.0.3:8080"), "{found:?}");
     }
 
@@ -254,7 +254,7 @@ mod tests {
         known.failing = UNREACHABLE_AFTER;
         known.failing_for = Some(Duration::from_secs(9));
         known.last_error = Some("connection refused".to_owned());
-        let found = fixture.only(Code::AppUnreachable);
+        let found = fixture.only(Kind::AppUnreachable);
         assert_eq!(found.cause, "connection refused");
         assert!(found.since.is_some() && found.next.contains("curl -i http://10.0.0.2:8080"));
         fixture.endpoint("n2").failing = 1;
@@ -270,7 +270,7 @@ mod tests {
         let mut fixture = own_app("cannot connect");
         assert!(
             fixture
-                .only(Code::AppUnhealthy)
+                .only(Kind::AppUnhealthy)
                 .fact
                 .ends_with("other nodes")
         );
@@ -279,7 +279,7 @@ mod tests {
         }
         assert!(
             fixture
-                .only(Code::AppUnhealthy)
+                .only(Kind::AppUnhealthy)
                 .fact
                 .ends_with("still get requests")
         );

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use basic_membership::{ClockOffset, Member};
 use basic_sync::storage::DatedAhead;
 
-use super::{Code, Facts, Finding, rfc3339};
+use super::{Facts, Finding, Kind, rfc3339};
 use basic_agent_control::clock::{AHEAD_MAX_MS, OwnClockAhead};
 
 /// Beyond this offset, the wrong one of two concurrent writes may win.
@@ -32,7 +32,7 @@ fn own_ahead(facts: &Facts<'_>) -> Option<Finding> {
     let fact =
         format!("this node's clock is {ahead_ms} ms ahead of most other nodes; it refuses writes");
     Some(
-        Finding::error(Code::ClockOff, fact)
+        Finding::error(Kind::ClockAhead, fact)
             .about(facts.own_id)
             .since(since)
             .cause("this machine's clock is not synchronised; its writes would override newer ones")
@@ -83,7 +83,7 @@ fn other(member: &Member) -> Option<Finding> {
     );
     // The member detects this itself and announces it.
     let finding = if member.metadata.clock_ahead && offset.0 > 0 {
-        Finding::error(Code::ClockOff, format!("{fact}; it refuses writes"))
+        Finding::error(Kind::ClockAhead, format!("{fact}; it refuses writes"))
             .cause("its clock is not synchronised; its writes would override newer ones")
             .next(format!(
                 "synchronise the clock on the host of {} (NTP; `timedatectl` shows the state); writes then resume automatically",
@@ -118,9 +118,9 @@ fn compared(facts: &Facts<'_>) -> String {
 
 fn skew_finding(ms: u64, fact: String) -> Finding {
     if ms > OFFSET_ERROR_MS {
-        Finding::error(Code::ClockOff, fact)
+        Finding::error(Kind::ClockOff, fact)
     } else {
-        Finding::warning(Code::ClockOff, fact)
+        Finding::warning(Kind::ClockOff, fact)
     }
 }
 
@@ -137,7 +137,7 @@ fn dated_ahead(facts: &Facts<'_>, one: &DatedAhead) -> Finding {
         |member| member.id.to_string(),
     );
     let finding = Finding::warning(
-        Code::DatedAhead,
+        Kind::DatedAhead,
         format!("{writes} writes from {name} have timestamps ahead of this node's clock, up to {until}"),
     )
     .cause(format!(
@@ -184,12 +184,12 @@ mod tests {
     #[test]
     fn a_clock_that_is_behind_is_a_warning_and_an_hour_behind_an_error() {
         assert_eq!(offsets(400, -400).findings(), []);
-        let off = offsets(-700, 0).only(Code::ClockOff);
+        let off = offsets(-700, 0).only(Kind::ClockOff);
         assert!(
             !off.is_error() && off.fact.contains("700 ms behind"),
             "{off:?}"
         );
-        let hour = offsets(-3_600_000, 5).only(Code::ClockOff);
+        let hour = offsets(-3_600_000, 5).only(Kind::ClockOff);
         assert!(
             hour.is_error() && hour.node.as_deref() == Some("n2"),
             "{hour:?}"
@@ -202,7 +202,7 @@ mod tests {
         let mut metadata = (*fixture.member("n3").metadata).clone();
         metadata.clock_ahead = true;
         fixture.member("n3").metadata = Arc::new(metadata);
-        let off = fixture.only(Code::ClockOff);
+        let off = fixture.only(Kind::ClockOff);
         assert!(
             off.is_error() && off.node.as_deref() == Some("n3"),
             "{off:?}"
@@ -213,13 +213,13 @@ mod tests {
 
     #[test]
     fn a_clock_ahead_of_only_this_node_blocks_no_writes() {
-        let off = offsets(700, 0).only(Code::ClockOff);
+        let off = offsets(700, 0).only(Kind::ClockOff);
         assert!(!off.is_error() && !off.fact.contains("refuses"), "{off:?}");
     }
 
     #[test]
     fn the_local_clock_is_wrong_if_all_others_agree() {
-        let own = offsets(3_600_000, 3_600_010).only(Code::ClockOff);
+        let own = offsets(3_600_000, 3_600_010).only(Kind::ClockOff);
         assert!(
             own.is_error() && own.node.as_deref() == Some("n1"),
             "{own:?}"
@@ -234,13 +234,13 @@ mod tests {
             ahead_ms: 3_600_000,
             since: now(),
         });
-        let own = fixture.only(Code::ClockOff);
+        let own = fixture.only(Kind::ClockAhead);
         assert!(own.is_error() && own.fact.contains("refuses writes"));
         assert!(own.evidence.contains("n3: -3600010 ms"), "{own:?}");
         for id in ["n2", "n3"] {
             fixture.member(id).clock_offset = None;
         }
-        let alone = fixture.only(Code::ClockOff);
+        let alone = fixture.only(Kind::ClockAhead);
         assert!(alone.evidence.contains("no other node"), "{alone:?}");
     }
 
@@ -248,7 +248,7 @@ mod tests {
     fn extreme_clock_offsets_are_reported_like_any_other() {
         for extreme in [i64::MIN, i64::MAX] {
             let fixture = offsets(extreme, extreme);
-            assert!(fixture.only(Code::ClockOff).is_error());
+            assert!(fixture.only(Kind::ClockOff).is_error());
         }
     }
 
@@ -268,7 +268,7 @@ mod tests {
             latest: Timestamp::from_millis(1_800_003_600_000),
             key: Key::new(Collection::new("users").unwrap(), "u1").unwrap(),
         }];
-        let found = fixture.only(Code::DatedAhead);
+        let found = fixture.only(Kind::DatedAhead);
         assert!(!found.is_error());
         assert_eq!(found.node.as_deref(), Some("n3"));
         assert!(found.fact.contains("4 writes from n3"), "{found:?}");
@@ -276,6 +276,6 @@ mod tests {
         assert!(found.evidence.contains("users/u1"), "{found:?}");
         fixture.dated_ahead[0].origin.replica = ReplicaId([8; 16]);
         fixture.dated_ahead[0].latest = Timestamp::LAST;
-        assert_eq!(fixture.only(Code::DatedAhead).node, None);
+        assert_eq!(fixture.only(Kind::DatedAhead).node, None);
     }
 }

@@ -3,7 +3,7 @@
 use basic_sql::{Error, NodeReport, Report};
 
 use super::apps::is_witness;
-use super::{Code, Facts, Finding, Severity};
+use super::{Facts, Finding, Kind, Severity};
 
 pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     report.nodes.iter().flat_map(|node| {
@@ -17,7 +17,7 @@ pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
 pub(super) fn only_witnesses(facts: &Facts<'_>) -> Option<Finding> {
     let finding = || {
         Finding::error(
-            Code::Database,
+            Kind::OnlyWitnesses,
             "only witnesses are known to this node, so no requests are served",
         )
         .cause("a witness votes on the writer, and has neither an app nor a database")
@@ -33,21 +33,16 @@ fn finding(node: &NodeReport, problem: &Error) -> Finding {
         Severity::Error
     };
     let rotation = if node.serving { "in" } else { "out of" };
-    Finding {
-        node: Some(node.node.clone()),
-        cause: problem.message.clone(),
-        evidence: format!(
+    let fact = format!(
+        "the database of {} needs attention ({})",
+        node.node, problem.code
+    );
+    Finding::new(severity, Kind::of_database(problem.code), fact)
+        .about(&node.node)
+        .cause(&problem.message)
+        .evidence(format!(
             "its state is {}, and its app is {rotation} rotation",
             node.state
-        ),
-        next: problem.next.clone(),
-        ..Finding::new(
-            severity,
-            Code::Database,
-            format!(
-                "the database of {} needs attention ({})",
-                node.node, problem.code
-            ),
-        )
-    }
+        ))
+        .next(&problem.next)
 }

@@ -2,7 +2,7 @@
 
 use basic_sync::net::DiskFailure;
 
-use super::{Code, Facts, Finding};
+use super::{Facts, Finding, Kind};
 use basic_agent_control::os::resources::bytes;
 
 /// Reports only the first of a stall, a write failure and low space, plus any corruption. A stalled
@@ -30,7 +30,7 @@ fn corrupt(facts: &Facts<'_>) -> Option<Finding> {
     };
     Some(
         Finding::error(
-            Code::StoreCorrupt,
+            Kind::StoreCorrupt,
             format!("the store in {place} is corrupt"),
         )
         .cause("the disk or the memory is failing, or another program changed the file")
@@ -44,7 +44,7 @@ fn stuck(facts: &Facts<'_>) -> Option<Finding> {
     let place = facts.config.node.data_dir.display();
     Some(
         Finding::error(
-            Code::DiskStuck,
+            Kind::DiskStuck,
             format!("the disk under {place} is not responding: this node refuses local and replicated writes"),
         )
         .cause("the drive or its controller is failing, a network file system is unavailable, or a volume is throttled; reads of data in memory continue")
@@ -68,7 +68,7 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
     });
     let finding = if *full {
         Finding::error(
-            Code::DiskFull,
+            Kind::DiskFull,
             format!("the disk under {place} is full: this node refuses local and replicated writes"),
         )
         .cause("there is no free space, or a quota is exhausted; acknowledged writes are safe, and reads continue")
@@ -77,7 +77,7 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
         ))
     } else {
         Finding::error(
-            Code::DiskFailed,
+            Kind::DiskFailed,
             format!("the last write to the disk under {place} failed"),
         )
         .cause("the drive or its controller is failing; acknowledged writes are safe, and each new write tries the disk again")
@@ -92,11 +92,11 @@ fn free_space(facts: &Facts<'_>) -> Option<Finding> {
     let (free, total) = (bytes(space.free), bytes(space.total));
     let finding = if space.is_critical() {
         let fact = format!("the disk under the data directory is full: {free} are left");
-        Finding::error(Code::DiskNearlyFull, fact)
+        Finding::error(Kind::DiskNearlyFull, fact)
             .cause("writes are refused when no space is left; acknowledged writes are safe")
     } else {
         let fact = format!("the disk under the data directory is nearly full: {free} are left");
-        Finding::warning(Code::DiskNearlyFull, fact)
+        Finding::warning(Kind::DiskNearlyFull, fact)
             .cause("the agent or another process on this machine is filling the disk")
     };
     Some(
@@ -126,12 +126,12 @@ mod tests {
             }),
             ..Fixture::healthy()
         };
-        let warning = fixture(200 << 20).only(Code::DiskNearlyFull);
+        let warning = fixture(200 << 20).only(Kind::DiskNearlyFull);
         assert!(
             !warning.is_error() && warning.fact.contains("200.0 MiB"),
             "{warning:?}"
         );
-        assert!(fixture(1 << 20).only(Code::DiskNearlyFull).is_error());
+        assert!(fixture(1 << 20).only(Kind::DiskNearlyFull).is_error());
         let unknown = Fixture {
             disk: None,
             ..Fixture::healthy()
@@ -145,12 +145,12 @@ mod tests {
         fixture.corruption.documents = 2;
         assert!(
             fixture
-                .only(Code::StoreCorrupt)
+                .only(Kind::StoreCorrupt)
                 .next
                 .contains("start a peer")
         );
         fixture.corruption.table = Some(basic_sync::storage::Table::Meta);
-        assert!(fixture.only(Code::StoreCorrupt).next.contains("bootstrap"));
+        assert!(fixture.only(Kind::StoreCorrupt).next.contains("bootstrap"));
     }
 
     /// A store whose last write failed two seconds ago.
@@ -169,7 +169,7 @@ mod tests {
     fn a_write_refused_for_lack_of_space_is_reported_with_the_free_space() {
         let mut fixture = failing(true);
         // The file system reports free space, as when a quota is exhausted.
-        let full = fixture.only(Code::DiskFull);
+        let full = fixture.only(Kind::DiskFull);
         assert!(full.is_error() && full.since.is_some(), "{full:?}");
         for part in ["2.0s ago", "as the system said", "50.0 GiB of 100.0 GiB"] {
             assert!(full.evidence.contains(part), "{part}: {full:?}");
@@ -178,12 +178,12 @@ mod tests {
             free: 0,
             total: 100 << 30,
         });
-        fixture.only(Code::DiskFull);
+        fixture.only(Kind::DiskFull);
     }
 
     #[test]
     fn a_failing_disk_is_distinguished_from_a_full_one() {
-        let failed = failing(false).only(Code::DiskFailed);
+        let failed = failing(false).only(Kind::DiskFailed);
         assert!(failed.evidence.contains("as the system said"), "{failed:?}");
     }
 
@@ -191,7 +191,7 @@ mod tests {
     fn a_stuck_disk_is_reported_before_its_earlier_findings() {
         let mut fixture = failing(true);
         fixture.store.stuck = Some(Duration::from_millis(6200));
-        let stuck = fixture.only(Code::DiskStuck);
+        let stuck = fixture.only(Kind::DiskStuck);
         assert!(
             stuck.is_error() && stuck.evidence.contains("6.2s"),
             "{stuck:?}"

@@ -15,7 +15,7 @@ use basic_sync::net::{Corruption, DiskStatus, LinkStatus};
 use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
-use super::{Code, Facts, Finding};
+use super::{Facts, Finding, Kind};
 use crate::events::{EventId, HookStatus, JournalStatus};
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::clock::OwnClockAhead;
@@ -159,12 +159,13 @@ impl Fixture {
         })
     }
 
-    /// The only finding there is, which must have this code.
-    pub(super) fn only(&self, code: Code) -> Finding {
+    /// The only finding there is, which must have this kind.
+    #[track_caller]
+    pub(super) fn only(&self, kind: Kind) -> Finding {
         let findings = self.findings();
         match findings.as_slice() {
-            [finding] if finding.code == code => finding.clone(),
-            other => panic!("expected one {code:?}, found {other:#?}"),
+            [finding] if finding.kind == kind.to_string() => finding.clone(),
+            other => panic!("expected one {kind}, found {other:#?}"),
         }
     }
 }

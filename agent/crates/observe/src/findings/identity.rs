@@ -2,7 +2,7 @@
 
 use basic_membership::diagnostics::{ContestedId, IdentityConflict};
 
-use super::{Code, Facts, Finding, rfc3339};
+use super::{Facts, Finding, Kind, rfc3339};
 
 /// Covers both a duplicate of this node's id and duplicates among other nodes.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
@@ -25,7 +25,7 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
         .conflict
         .map_or(facts.own_address, |conflict| conflict.own);
     let finding = Finding::error(
-        Code::IdentityConflict,
+        Kind::IdentityConflict,
         format!(
             "two processes have the node id {id}: this one at {own}, another at {rival}; neither accepts writes"
         ),
@@ -69,7 +69,7 @@ fn of_others(contested: &ContestedId) -> Finding {
         .collect();
     let claimants = claimants.join(" and ");
     Finding::error(
-        Code::IdentityConflict,
+        Kind::IdentityConflict,
         format!("several processes use the node id {id}: {claimants}"),
     )
     .about(id)
@@ -101,7 +101,7 @@ mod tests {
             rival: "10.0.0.9:9400".parse().unwrap(),
             since: now() - Duration::from_secs(60),
         });
-        let silent = fixture.only(Code::IdentityConflict);
+        let silent = fixture.only(Kind::IdentityConflict);
         assert!(silent.is_error() && silent.since.is_some());
         for part in ["10.0.0.1:9400", "10.0.0.9:9400", "neither accepts writes"] {
             assert!(silent.fact.contains(part), "{silent:?}");
@@ -114,7 +114,7 @@ mod tests {
             address: "10.0.0.9:9400".parse().unwrap(),
             last: now(),
         });
-        let heard = fixture.only(Code::IdentityConflict);
+        let heard = fixture.only(Kind::IdentityConflict);
         assert!(heard.evidence.contains("incarnation 7"), "{heard:?}");
     }
 
@@ -130,7 +130,7 @@ mod tests {
             claimants: vec![claimant(1, "10.0.0.2:9400"), claimant(2, "10.0.0.8:9400")],
             since: now(),
         }];
-        let found = fixture.only(Code::IdentityConflict);
+        let found = fixture.only(Kind::IdentityConflict);
         assert_eq!(found.node.as_deref(), Some("n2"));
         assert!(found.fact.contains("10.0.0.2:9400") && found.fact.contains("10.0.0.8:9400"));
     }

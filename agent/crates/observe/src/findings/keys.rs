@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basic_membership::transport::keyring::KEYS_MAX;
 use basic_membership::{KeyId, Member};
 
-use super::{Code, Facts, Finding};
+use super::{Facts, Finding, Kind};
 
 /// Live members that differ in their installed or active keys.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
@@ -40,7 +40,7 @@ fn unfinished(members: &[&Member]) -> Finding {
         })
         .collect();
     let finding = Finding::warning(
-        Code::KeysDiffer,
+        Kind::KeysDiffer,
         "not all members have the same keys: a rotation is not finished",
     )
     .evidence(format!(
@@ -126,20 +126,20 @@ mod tests {
             fixture([&[NEW, OLD], &[NEW, OLD], &[NEW, OLD]]).findings(),
             []
         );
-        let found = fixture([&[NEW, OLD], &[NEW, OLD], &[OLD, NEW]]).only(Code::KeysDiffer);
+        let found = fixture([&[NEW, OLD], &[NEW, OLD], &[OLD, NEW]]).only(Kind::KeysDiffer);
         assert!(
             found.evidence.contains("n3: 00000001, 00000002"),
             "{found:?}"
         );
-        fixture([&[NEW, OLD], &[OLD], &[OLD]]).only(Code::KeysDiffer);
-        let joined = fixture([&[NEW, OLD], &[NEW, OLD], &[NEW]]).only(Code::KeysDiffer);
+        fixture([&[NEW, OLD], &[OLD], &[OLD]]).only(Kind::KeysDiffer);
+        let joined = fixture([&[NEW, OLD], &[NEW, OLD], &[NEW]]).only(Kind::KeysDiffer);
         assert!(joined.next.ends_with("keys retire 00000001"), "{joined:?}");
         assert_eq!(
             fixture([&[NEW], &[], &[NEW]]).findings(),
             [],
             "nothing waits for it"
         );
-        let found = fixture([&[OLD, NEW], &[OLD, NEW], &[]]).only(Code::KeysDiffer);
+        let found = fixture([&[OLD, NEW], &[OLD, NEW], &[]]).only(Kind::KeysDiffer);
         assert!(found.cause.contains("n3 announces no key"), "{found:?}");
         let mut away = fixture([&[NEW], &[NEW], &[OLD]]);
         away.member("n3").live = false;
@@ -150,7 +150,7 @@ mod tests {
     fn a_member_whose_key_ring_is_full_is_named_with_the_remedy() {
         let full: Vec<String> = (1..=KEYS_MAX).map(|n| format!("{n:08x}")).collect();
         let full: Vec<&str> = full.iter().map(String::as_str).collect();
-        let found = fixture([&[OLD, "000000ff"], &[OLD, "000000ff"], &full]).only(Code::KeysDiffer);
+        let found = fixture([&[OLD, "000000ff"], &[OLD, "000000ff"], &full]).only(Kind::KeysDiffer);
         assert!(found.cause.contains("n3 cannot install"), "{found:?}");
         assert!(found.next.contains("keys retire"), "{found:?}");
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basic_membership::{Member, MemberState, NodeId};
 
-use super::{Code, Facts, Finding, heard, status_command};
+use super::{Facts, Finding, Kind, heard, status_command};
 
 /// How long a removed node may take to notice, leave gracefully and stop.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 
 fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
     Finding::error(
-        Code::MemberFailed,
+        Kind::MemberFailed,
         format!("member {} has failed", member.id),
     )
     .cause("its agent or machine stopped, or the network is partitioned")
@@ -52,7 +52,14 @@ fn called_failed(facts: &Facts<'_>, member: &Member) -> Finding {
         "an operator marked {} as failed; it receives no requests",
         facts.named(member)
     );
-    decided(facts, member, fact, "fail", format!("revive {}", member.id))
+    let finding = Finding::warning(Kind::MemberMarkedFailed, fact);
+    decided(
+        facts,
+        member,
+        finding,
+        "fail",
+        format!("revive {}", member.id),
+    )
 }
 
 fn suspect(facts: &Facts<'_>, member: &Member) -> Finding {
@@ -63,7 +70,7 @@ fn suspect(facts: &Facts<'_>, member: &Member) -> Finding {
         "its machine or network is slow; it will be marked as failed if it stays silent"
     };
     Finding::warning(
-        Code::MemberSuspect,
+        Kind::MemberSuspect,
         format!(
             "member {} is suspect; it still receives requests",
             member.id
@@ -81,7 +88,7 @@ fn suspect(facts: &Facts<'_>, member: &Member) -> Finding {
 fn maintenance(facts: &Facts<'_>, member: &Member) -> Finding {
     let id = &member.id;
     Finding::warning(
-        Code::OperatorDecision,
+        Kind::MemberInMaintenance,
         format!("member {id} is in maintenance: drained, and its agent is down"),
     )
     .cause(order(facts, &member.id, "drain"))
@@ -97,10 +104,11 @@ fn drained(facts: &Facts<'_>, member: &Member) -> Finding {
         "an operator drained {}; it receives no new requests",
         facts.named(member)
     );
+    let finding = Finding::warning(Kind::MemberDrained, fact);
     decided(
         facts,
         member,
-        fact,
+        finding,
         "drain",
         format!("undrain {}", member.id),
     )
@@ -112,18 +120,19 @@ fn weightless(facts: &Facts<'_>, member: &Member) -> Finding {
         facts.named(member)
     );
     let undo_command = format!("weight {} default", member.id);
-    decided(facts, member, fact, "weight", undo_command)
+    let finding = Finding::warning(Kind::MemberWeightZero, fact);
+    decided(facts, member, finding, "weight", undo_command)
 }
 
 /// A reminder of an operator's decision, with the command that reverts it.
 fn decided(
     facts: &Facts<'_>,
     member: &Member,
-    fact: String,
+    finding: Finding,
     decision: &str,
     undo_command: String,
 ) -> Finding {
-    Finding::warning(Code::OperatorDecision, fact)
+    finding
         .cause(order(facts, &member.id, decision))
         .evidence(liveness_evidence(facts, member))
         .next(format!(
@@ -135,7 +144,7 @@ fn removed(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     let age = facts.now.duration_since(member.since).unwrap_or_default();
     (age > REMOVAL_MAX).then(|| {
         Finding::warning(
-            Code::RemovedStillRuns,
+            Kind::RemovedStillRuns,
             format!(
                 "{} was removed, but its agent is still running",
                 facts.named(member)
@@ -204,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_failure_is_reported_with_silence_and_phi() {
-        let found = fixture(MemberState::Failed, "", false, MINUTE).only(Code::MemberFailed);
+        let found = fixture(MemberState::Failed, "", false, MINUTE).only(Kind::MemberFailed);
         assert!(found.is_error());
         assert_eq!(found.evidence, "no heartbeat for 4.0s, phi 19.5 (limit 8)");
         assert!(
@@ -215,22 +224,30 @@ mod tests {
 
     #[test]
     fn an_operator_decision_is_no_error_and_names_how_to_undo_it() {
-        for (state, decision, live, undo_command) in [
-            (MemberState::Failed, "fail", true, "basic-agent revive n2"),
+        for (kind, state, decision, live, undo_command) in [
             (
+                Kind::MemberMarkedFailed,
+                MemberState::Failed,
+                "fail",
+                true,
+                "basic-agent revive n2",
+            ),
+            (
+                Kind::MemberInMaintenance,
                 MemberState::Maintenance,
                 "drain",
                 false,
                 "basic-agent undrain n2",
             ),
             (
+                Kind::MemberDrained,
                 MemberState::Draining,
                 "drain",
                 true,
                 "basic-agent undrain n2",
             ),
         ] {
-            let found = fixture(state, decision, live, MINUTE).only(Code::OperatorDecision);
+            let found = fixture(state, decision, live, MINUTE).only(kind);
             assert!(!found.is_error(), "{found:?}");
             assert!(found.next.ends_with(undo_command), "{found:?}");
             assert!(found.cause.contains("ann") && found.cause.ends_with("new disk"));
@@ -243,7 +260,7 @@ mod tests {
         assert_eq!(leaving.findings(), []);
         let mut weightless = fixture(MemberState::Active, "weight", true, MINUTE);
         weightless.member("n2").directive.weight = Some(0);
-        let found = weightless.only(Code::OperatorDecision);
+        let found = weightless.only(Kind::MemberWeightZero);
         assert!(
             !found.is_error() && found.cause.contains("ann"),
             "{found:?}"
@@ -262,7 +279,7 @@ mod tests {
         );
         assert_eq!(fresh.findings(), []);
         let late = fixture(MemberState::Removed, "removed", true, MINUTE);
-        let found = late.only(Code::RemovedStillRuns);
+        let found = late.only(Kind::RemovedStillRuns);
         assert!(found.cause.contains("ann"), "{found:?}");
         let gone = fixture(MemberState::Removed, "removed", false, MINUTE);
         assert_eq!(gone.findings(), []);
@@ -271,13 +288,11 @@ mod tests {
     #[test]
     fn a_suspicion_notes_a_possible_local_stall() {
         let mut fixture = fixture(MemberState::Suspect, "", true, MINUTE);
-        let doubt = fixture.only(Code::MemberSuspect);
+        let doubt = fixture.only(Kind::MemberSuspect);
         assert!(doubt.next.contains("basic-agent status --api"), "{doubt:?}");
         fixture.gossip.removals_held = true;
         let findings = fixture.findings();
-        let held = findings
-            .iter()
-            .find(|found| found.code == Code::MemberSuspect);
+        let held = findings.iter().find(|found| found.kind == "member-suspect");
         assert!(held.unwrap().cause.contains("this agent stalled"));
     }
 }

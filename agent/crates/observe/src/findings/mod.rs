@@ -2,7 +2,7 @@
 //!
 //! Pure functions turn [`Facts`] into [`Finding`]s, most urgent first. There is one file per subject and one
 //! function per finding. An error means that something is not working. A warning needs a look, or is a reminder of
-//! an operator's decision. Each finding has a [`Code`] that is stable across versions, for scripts.
+//! an operator's decision. Each finding has a [`Kind`] that is stable across versions, for scripts.
 
 mod apps;
 mod clocks;
@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-pub(super) use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::Severity;
 use basic_balancer::EndpointSnapshot;
 use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Diagnostics, Member, NodeId, RosterEntry};
@@ -159,6 +160,7 @@ fn status_command(member: &Member) -> String {
 mod tests {
     use super::fixture::Fixture;
     use super::*;
+    use basic_agent_api_types::finding::Code;
     use basic_membership::MemberState;
 
     #[test]
@@ -196,6 +198,7 @@ mod tests {
         let found = &json[0];
         assert_eq!(found["severity"], "error");
         assert_eq!(found["code"], "member-failed");
+        assert_eq!(found["kind"], "member-failed");
         assert_eq!(found["node"], "n3");
         for field in ["fact", "since", "cause", "evidence", "next"] {
             assert!(

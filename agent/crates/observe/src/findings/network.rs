@@ -5,7 +5,7 @@ use std::time::Duration;
 use basic_membership::{Member, MemberState, NodeId, RejectReason, Rejection};
 use basic_sync::net::LinkStatus;
 
-use super::{Code, Facts, Finding, START_MAX};
+use super::{Facts, Finding, Kind, START_MAX};
 
 /// Rejected datagrams older than this are not reported.
 const REJECTION_RECENT: Duration = Duration::from_secs(120);
@@ -75,9 +75,14 @@ fn foreign_peer(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
         ),
         _ => return None,
     };
+    let kind = match rejection.reason {
+        RejectReason::AddressTaken => Kind::AddressTaken,
+        RejectReason::FormerLife => Kind::OldIncarnation,
+        _ => Kind::StrangeAgent,
+    };
     let handshakes = facts.peer_port.other_secret + facts.peer_port.other_cluster;
     Some(
-        Finding::error(Code::StrangeAgent, fact)
+        Finding::error(kind, fact)
             .since(rejection.first)
             .cause(cause)
             .evidence(format!(
@@ -107,7 +112,7 @@ fn not_reached(facts: &Facts<'_>) -> Option<Finding> {
     };
     Some(
         Finding::error(
-            Code::NotReached,
+            Kind::NotReached,
             format!("other nodes cannot reach this one at {}, its advertised address", facts.own_address),
         )
         .about(facts.own_id)
@@ -134,7 +139,7 @@ fn alone(facts: &Facts<'_>) -> Option<Finding> {
         unresolved.join("; ")
     };
     Some(
-        Finding::error(Code::Alone, "no other member was found")
+        Finding::error(Kind::Alone, "no other member was found")
             .cause(cause)
             .evidence(format!(
                 "no response for {:.0?} from: {}",
@@ -157,7 +162,7 @@ fn own_seed(facts: &Facts<'_>) -> Option<Finding> {
     let address = facts.own_address;
     Some(
         Finding::warning(
-            Code::Alone,
+            Kind::SeedIsSelf,
             "no other member was found: [peer] seeds lists only this node",
         )
         .cause("[peer] advertise is the address of the node to join, or [peer] seeds that of this node")
@@ -179,7 +184,7 @@ fn silent_seeds(facts: &Facts<'_>) -> Option<Finding> {
     }
     Some(
         Finding::warning(
-            Code::SeedSilent,
+            Kind::SeedSilent,
             format!("no agent has responded at {}, listed in [peer] seeds", silent.join(", ")),
         )
         .cause("no agent runs there, or the address is wrong")
@@ -195,7 +200,7 @@ fn unresolved_seeds(facts: &Facts<'_>) -> Option<Finding> {
         return None;
     }
     Some(
-        Finding::warning(Code::SeedSilent, "the name of a seed does not resolve")
+        Finding::warning(Kind::SeedUnresolved, "the name of a seed does not resolve")
             .cause("the name is wrong, or the name server does not respond")
             .evidence(unresolved.join("; "))
             .next("correct [peer] seeds, or the name server; `getent hosts NAME` resolves names as the agent does"),
@@ -216,17 +221,21 @@ fn broken(facts: &Facts<'_>, link: &LinkStatus) -> Option<Finding> {
     let error = link.last_error.as_ref().filter(|_| !link.up)?;
     // A node that has just died still counts as alive for a moment.
     let lasts = facts.now.duration_since(link.since).unwrap_or_default();
-    let next = match link.incompatibility() {
-        Some(_) => {
+    let (kind, next) = match link.incompatibility() {
+        Some(_) => (
+            Kind::VersionsIncompatible,
             "run the same or consecutive releases on both nodes, or stop one of them; \
-             until then a node that starts does not become ready"
-        }
+             until then a node that starts does not become ready",
+        ),
         None if lasts < LINK_DOWN_MIN => return None,
-        None => "if the cause is the network, allow TCP on the peer port as well as UDP",
+        None => (
+            Kind::ReplicationBroken,
+            "if the cause is the network, allow TCP on the peer port as well as UDP",
+        ),
     };
     Some(
         Finding::error(
-            Code::ReplicationBroken,
+            kind,
             format!("cannot replicate to {id} although it is alive"),
         )
         .about(&member.id)
@@ -276,7 +285,7 @@ mod tests {
             first: now() - Duration::from_secs(600),
             last: now() - Duration::from_secs(1),
         }];
-        let found = fixture.only(Code::StrangeAgent);
+        let found = fixture.only(Kind::StrangeAgent);
         assert!(
             found.is_error() && found.fact.contains("10.0.0.9:9400"),
             "{found:?}"
@@ -303,11 +312,11 @@ mod tests {
         };
         let taken = refused(RejectReason::AddressTaken, Some("10.0.0.2:9400"));
         fixture.gossip.rejections = vec![taken];
-        let found = fixture.only(Code::StrangeAgent);
+        let found = fixture.only(Kind::AddressTaken);
         assert!(found.fact.contains("10.0.0.2:9400"), "{found:?}");
         assert!(found.next.contains("within 10 s"), "{found:?}");
         fixture.gossip.rejections = vec![refused(RejectReason::FormerLife, None)];
-        let found = fixture.only(Code::StrangeAgent);
+        let found = fixture.only(Kind::OldIncarnation);
         assert!(found.fact.contains("n9"), "{found:?}");
         assert!(found.next.contains("clock"), "{found:?}");
     }
@@ -317,7 +326,7 @@ mod tests {
         for silence in [None, Some(Duration::from_secs(6))] {
             let mut fixture = Fixture::healthy();
             fixture.gossip.last_inbound = silence;
-            let found = fixture.only(Code::NotReached);
+            let found = fixture.only(Kind::NotReached);
             assert!(found.fact.contains("10.0.0.1:9400"), "{found:?}");
             assert!(found.evidence.starts_with("2 other members"), "{found:?}");
             fixture.uptime = Duration::from_secs(3);
@@ -342,7 +351,7 @@ mod tests {
             "without seeds it is meant to be alone"
         );
         seeds(&mut fixture, "127.0.0.1:9410,peer.example.org:9400");
-        let found = fixture.only(Code::Alone);
+        let found = fixture.only(Kind::Alone);
         assert!(
             found.is_error() && found.evidence.contains("127.0.0.1:9410"),
             "{found:?}"
@@ -350,7 +359,7 @@ mod tests {
         let name = "peer.example.org:9400".to_owned();
         let unresolved = &mut fixture.gossip.unresolved_seeds;
         unresolved.insert(name, "no such host".to_owned());
-        let found = fixture.only(Code::Alone);
+        let found = fixture.only(Kind::Alone);
         assert!(
             found.cause.contains("does not resolve: no such host"),
             "{found:?}"
@@ -367,7 +376,7 @@ mod tests {
         fixture.members.truncate(1);
         fixture.endpoints.truncate(1);
         fixture.uptime = Duration::ZERO;
-        let found = fixture.only(Code::Alone);
+        let found = fixture.only(Kind::SeedIsSelf);
         assert!(found.evidence.contains("10.0.0.1:9400"), "{found:?}");
     }
 
@@ -378,7 +387,7 @@ mod tests {
         fixture.gossip.silent_seeds = vec![own];
         assert_eq!(fixture.findings(), [], "its own address");
         fixture.gossip.silent_seeds = vec![own, "10.0.0.7:9400".parse().unwrap()];
-        let silent = fixture.only(Code::SeedSilent);
+        let silent = fixture.only(Kind::SeedSilent);
         assert!(
             !silent.is_error() && silent.fact.contains("10.0.0.7:9400"),
             "{silent:?}"
@@ -389,7 +398,7 @@ mod tests {
             .gossip
             .unresolved_seeds
             .insert(name, "no such host".to_owned());
-        let unresolved = fixture.only(Code::SeedSilent);
+        let unresolved = fixture.only(Kind::SeedUnresolved);
         assert!(
             unresolved.evidence.contains("peer.example.org"),
             "{unresolved:?}"
@@ -410,7 +419,7 @@ mod tests {
             frames_lost: 0,
             queued: Default::default(),
         }];
-        let found = fixture.only(Code::ReplicationBroken);
+        let found = fixture.only(Kind::ReplicationBroken);
         assert_eq!(found.cause, "no answer");
         fixture.links[0].since = now();
         assert_eq!(fixture.findings(), [], "it may have died");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use basic_membership::AnnouncedState;
 use basic_sync::net::LinkStatus;
 
-use super::{Code, Facts, Finding, START_MAX};
+use super::{Facts, Finding, Kind, START_MAX};
 use crate::events::HookStatus;
 use basic_agent_control::os::resources::OpenFiles;
 
@@ -47,7 +47,7 @@ fn stalled(facts: &Facts<'_>) -> Option<Finding> {
     };
     Some(
         Finding::warning(
-            Code::Stalled,
+            Kind::Stalled,
             format!("this agent does not get enough CPU time{verdicts}"),
         )
         .cause("the machine is overloaded, or the process was stopped for a while")
@@ -68,14 +68,14 @@ fn files(facts: &Facts<'_>) -> Option<Finding> {
         .map_or_else(|| "an unknown number".to_owned(), |open| open.to_string());
     let (finding, cause) = if exhausted {
         let fact = "this agent is about to run out of file descriptors";
-        let finding = Finding::error(Code::FileLimit, fact);
+        let finding = Finding::error(Kind::FileLimit, fact);
         (
             finding,
             "the limit is too low for the number of connections",
         )
     } else {
         let fact = "this agent has a low open file limit";
-        let finding = Finding::warning(Code::FileLimit, fact);
+        let finding = Finding::warning(Kind::FileLimitLow, fact);
         (
             finding,
             "the limit suits an interactive shell, not a server",
@@ -116,7 +116,7 @@ fn slow_start(facts: &Facts<'_>) -> Option<Finding> {
     };
     Some(
         Finding::warning(
-            Code::CatchingUp,
+            Kind::CatchingUp,
             "this node is still catching up and receives no traffic",
         )
         .cause(cause)
@@ -129,7 +129,7 @@ fn roster(facts: &Facts<'_>) -> Option<Finding> {
     let problem = facts.gossip.roster_problem.clone()?;
     Some(
         Finding::warning(
-            Code::RosterLost,
+            Kind::RosterLost,
             "the member list is not persisted across restarts",
         )
         .cause(problem)
@@ -143,7 +143,7 @@ fn journal(facts: &Facts<'_>) -> Option<Finding> {
     let unwritten = facts.journal.unwritten;
     Some(
         Finding::warning(
-            Code::JournalLost,
+            Kind::JournalLost,
             "events are kept in memory only and will be lost when this agent stops",
         )
         .cause(failure)
@@ -161,17 +161,18 @@ fn hook(facts: &Facts<'_>, status: &HookStatus) -> Option<Finding> {
     let drops = status
         .last_dropped
         .filter(|dropped| age(*dropped) < DROPPED_RECENTLY);
-    let (fact, cause, since) = if fails {
+    let (finding, since) = if fails {
         let error = status.last_error.clone().unwrap_or_default();
         let fact = format!("the last event could not be delivered to the {hook} {target}");
-        (fact, error, status.last_failed)
+        let finding = Finding::warning(Kind::HookFails, fact).cause(error);
+        (finding, status.last_failed)
     } else {
         let cause = "events arrive faster than it accepts them, or it was down for a long time";
         let fact = format!("the {hook} {target} is missing events");
-        (fact, cause.to_owned(), Some(drops?))
+        let finding = Finding::warning(Kind::HookOverloaded, fact).cause(cause);
+        (finding, Some(drops?))
     };
-    let finding = Finding::warning(Code::HookFails, fact)
-        .cause(cause)
+    let finding = finding
         .evidence(format!(
             "{} delivered, {} failed, {} dropped, {} waiting since this agent started",
             status.delivered, status.failed, status.dropped, status.waiting
@@ -196,11 +197,11 @@ mod tests {
         fixture.gossip.tick_delay = Duration::from_millis(499);
         assert_eq!(fixture.findings(), []);
         fixture.gossip.tick_delay = Duration::from_millis(1300);
-        assert!(fixture.only(Code::Stalled).evidence.contains("1.3s"));
+        assert!(fixture.only(Kind::Stalled).evidence.contains("1.3s"));
         fixture.gossip.tick_delay = Duration::ZERO;
         fixture.gossip.tick_delay_max = Duration::from_secs(10);
         fixture.gossip.removals_held = true;
-        let held = fixture.only(Code::Stalled);
+        let held = fixture.only(Kind::Stalled);
         assert!(
             held.fact.contains("failure detection is suspended"),
             "{held:?}"
@@ -212,10 +213,10 @@ mod tests {
     fn exhausted_file_descriptors_are_an_error() {
         let mut fixture = Fixture::healthy();
         fixture.files.open = Some(60_000);
-        assert!(fixture.only(Code::FileLimit).is_error());
+        assert!(fixture.only(Kind::FileLimit).is_error());
         fixture.files.open = Some(10);
         fixture.files.soft = Some(256);
-        let low = fixture.only(Code::FileLimit);
+        let low = fixture.only(Kind::FileLimitLow);
         assert!(
             !low.is_error() && low.evidence == "10 of 256 are in use",
             "{low:?}"
@@ -226,7 +227,7 @@ mod tests {
     fn a_slow_start_reports_what_it_waits_for() {
         let mut fixture = Fixture::healthy();
         fixture.announced = AnnouncedState::CatchingUp;
-        let found = fixture.only(Code::CatchingUp);
+        let found = fixture.only(Kind::CatchingUp);
         assert!(found.evidence.contains("no peer has reported"), "{found:?}");
         fixture.uptime = Duration::from_secs(2);
         assert_eq!(fixture.findings(), []);
@@ -260,7 +261,7 @@ mod tests {
         }];
         assert_eq!(fixture.findings(), []);
         fixture.hooks[0].last_failed = Some(now());
-        let found = fixture.only(Code::HookFails);
+        let found = fixture.only(Kind::HookFails);
         assert_eq!(found.cause, "connection refused");
         assert!(found.evidence.contains("1 failed"), "{found:?}");
     }
@@ -273,7 +274,7 @@ mod tests {
             last_dropped: Some(now() - Duration::from_secs(1)),
             ..hook()
         }];
-        let found = fixture.only(Code::HookFails);
+        let found = fixture.only(Kind::HookOverloaded);
         assert!(found.fact.contains("is missing events"), "{found:?}");
         fixture.hooks[0].last_dropped = Some(now() - DROPPED_RECENTLY);
         assert_eq!(fixture.findings(), []);
@@ -283,13 +284,13 @@ mod tests {
     fn an_event_journal_that_cannot_be_saved_is_reported() {
         let mut fixture = Fixture::healthy();
         fixture.journal.failure = Some("disk full".to_owned());
-        assert_eq!(fixture.only(Code::JournalLost).cause, "disk full");
+        assert_eq!(fixture.only(Kind::JournalLost).cause, "disk full");
     }
 
     #[test]
     fn a_roster_that_cannot_be_saved_is_reported() {
         let mut fixture = Fixture::healthy();
         fixture.gossip.roster_problem = Some("disk full".to_owned());
-        assert_eq!(fixture.only(Code::RosterLost).cause, "disk full");
+        assert_eq!(fixture.only(Kind::RosterLost).cause, "disk full");
     }
 }

@@ -7,7 +7,7 @@ use basic_membership::{MemberState, NodeId};
 use basic_sync::codec::{VECTORS_BYTES_MAX, vector_bytes};
 use basic_sync::protocol::{PeerStatus, ROSTER_MAX, Trust};
 
-use super::{Code, Facts, Finding};
+use super::{Facts, Finding, Kind};
 use basic_agent_control::os::resources::bytes;
 use basic_agent_control::scrub::Scrubbed;
 
@@ -36,7 +36,7 @@ fn differing(facts: &Facts<'_>) -> Option<Finding> {
     let Scrubbed { at, differing } = facts.scrubbed.filter(|found| found.differing > 0)?;
     let fact = format!("{differing} documents differ between nodes");
     Some(
-        Finding::error(Code::DataDiffers, fact)
+        Finding::error(Kind::DataDiffers, fact)
             .since(*at)
             .cause("a disk fault or another process changed a node's files")
             .evidence("all nodes were compared after they had caught up with each other")
@@ -51,7 +51,7 @@ fn of_peer(facts: &Facts<'_>, peer: &PeerStatus) -> Option<Finding> {
         Trust::Unknown | Trust::Full => return None,
         Trust::Fenced => {
             let fact = format!("not replicating from {id}: its replica is incomplete");
-            Finding::warning(Code::ReplicaFenced, fact)
+            Finding::warning(Kind::ReplicaIncomplete, fact)
                 .cause(
                     "it was offline for too long, or is installing a snapshot for another reason",
                 )
@@ -61,7 +61,7 @@ fn of_peer(facts: &Facts<'_>, peer: &PeerStatus) -> Option<Finding> {
             let fact = format!(
                 "not replicating from {id}: it missed deletions whose tombstones were garbage-collected"
             );
-            Finding::warning(Code::ReplicaStale, fact)
+            Finding::warning(Kind::ReplicaStale, fact)
                 .cause("its disk, or this node's, was probably restored from an old copy")
                 .next(
                     "wait a minute: the stale node installs a snapshot automatically. If this persists, each lacks data from the other: choose the replica to keep, stop the other agent, move its data directory away (and keep it), and restart it",
@@ -71,13 +71,13 @@ fn of_peer(facts: &Facts<'_>, peer: &PeerStatus) -> Option<Finding> {
             let fact = format!(
                 "not replicating from {id}: its replica is unknown, and the replica limit is reached"
             );
-            Finding::error(Code::ReplicaForeign, fact)
+            Finding::error(Kind::ReplicaNotAdmitted, fact)
                 .cause("every replica that ever existed counts towards the limit, including fenced ones")
                 .next("see the finding about the number of replicas")
         }
         Trust::Foreign => {
             let fact = format!("not replicating with {id}: its data belongs to another cluster");
-            Finding::error(Code::ReplicaForeign, fact)
+            Finding::error(Kind::ReplicaForeign, fact)
                 .cause("both sides were in use before they connected, and each has already garbage-collected tombstones")
                 .next(
                     "choose the side to keep; on each node of the other: `basic-agent backup`, stop the agent, move its data directory away, start it again, and `basic-agent restore --as-new` what is missing",
@@ -131,7 +131,7 @@ fn away_too_long(facts: &Facts<'_>, id: &NodeId) -> Finding {
     let absent = lines.map(|line| line.absent_ms).max().unwrap_or(0);
     let limit = humantime::format_duration(facts.config.replication.absent_max);
     let fact = format!("{id} is offline and fenced: tombstones are no longer retained for it");
-    Finding::warning(Code::ReplicaFenced, fact)
+    Finding::warning(Kind::ReplicaFenced, fact)
         .about(id)
         .cause("it was offline for too long, or an operator had removed it")
         .evidence(format!(
@@ -181,7 +181,7 @@ fn held_back(facts: &Facts<'_>) -> Option<Finding> {
     let removals = named.iter().map(|id| format!("`basic-agent remove {id}`"));
     let removals: Vec<String> = removals.collect();
     Some(
-        Finding::warning(Code::DeletionsKept, fact)
+        Finding::warning(Kind::DeletionsKept, fact)
             .cause("at least half of the nodes are offline or have left; they may still be running elsewhere, so only an operator can fence them")
             .evidence(format!(
                 "{} of {} replicas have been offline for more than {}; deleted and expired documents use disk space meanwhile",
@@ -202,7 +202,7 @@ fn filling(facts: &Facts<'_>) -> Option<Finding> {
             .peers
             .iter()
             .filter(|peer| peer.linked && peer.trust == Trust::Full);
-        Finding::warning(Code::Filling, "this node is installing a snapshot")
+        Finding::warning(Kind::Filling, "this node is installing a snapshot")
             .cause("it is new, was offline for too long, or its disk was restored from an old copy")
             .evidence(format!(
                 "{} connected peers can provide one",
@@ -216,7 +216,7 @@ fn exported(facts: &Facts<'_>) -> Option<Finding> {
     let count = Some(facts.exported).filter(|count| *count > 0)?;
     let fact = format!("{count} writes are quarantined and need a decision");
     Some(
-        Finding::warning(Code::WritesExported, fact)
+        Finding::warning(Kind::WritesExported, fact)
             .cause("only this node had them when it was fenced after a long absence; their documents may have been deleted since")
             .evidence("they are stored durably, on this node only")
             .next("`basic-agent sync exported` lists them; --write reapplies them, --drop discards them"),
@@ -237,10 +237,10 @@ fn starts(facts: &Facts<'_>) -> Option<Finding> {
         let fact = format!(
             "the nodes have restarted so often that the version vector uses {share} % of its size limit"
         );
-        Finding::warning(Code::StartsTooMany, fact)
+        Finding::warning(Kind::StartsTooMany, fact)
     } else {
         let fact = "the nodes have restarted so often that the version vector exceeds its size limit: a node that starts now receives no data";
-        Finding::error(Code::StartsTooMany, fact)
+        Finding::error(Kind::StartsTooMany, fact)
     };
     Some(
         finding
@@ -267,12 +267,12 @@ fn copies(facts: &Facts<'_>) -> Option<Finding> {
     let finding = if count < ROSTER_MAX {
         let fact =
             format!("{count} replicas are registered; beyond {ROSTER_MAX} no new node can join");
-        Finding::warning(Code::CopiesTooMany, fact)
+        Finding::warning(Kind::CopiesTooMany, fact)
     } else {
         let fact = format!(
             "no new node can join, nor one with an empty data directory: {count} replicas are registered"
         );
-        Finding::error(Code::CopiesTooMany, fact)
+        Finding::error(Kind::CopiesTooMany, fact)
     };
     let mut by_node: BTreeMap<&str, usize> = BTreeMap::new();
     for line in facts.roster {
@@ -328,14 +328,14 @@ mod tests {
 
     #[test]
     fn a_fenced_stale_or_foreign_peer_is_reported_with_advice() {
-        for (trust, code, word) in [
-            (Trust::Fenced, Code::ReplicaFenced, "automatically"),
-            (Trust::Stale, Code::ReplicaStale, "the replica to keep"),
-            (Trust::Foreign, Code::ReplicaForeign, "the side to keep"),
+        for (trust, kind, word) in [
+            (Trust::Fenced, Kind::ReplicaIncomplete, "automatically"),
+            (Trust::Stale, Kind::ReplicaStale, "the replica to keep"),
+            (Trust::Foreign, Kind::ReplicaForeign, "the side to keep"),
         ] {
             let mut fixture = Fixture::healthy();
             fixture.peers = vec![peer(trust)];
-            let found = fixture.only(code);
+            let found = fixture.only(kind);
             assert!(found.next.contains(word), "{found:?}");
             assert_eq!(found.node.as_deref(), Some("n2"));
             assert_eq!(found.is_error(), trust == Trust::Foreign);
@@ -349,7 +349,7 @@ mod tests {
     fn a_fenced_member_is_reported_until_it_returns_or_is_removed() {
         let mut fixture = Fixture::healthy();
         fixture.roster = vec![line(1, "n1", false), line(2, "n2", true)];
-        let found = fixture.only(Code::ReplicaFenced);
+        let found = fixture.only(Kind::ReplicaFenced);
         assert!(found.evidence.contains("8.0s"), "{found:?}");
         // The node returns as a new replica.
         fixture.roster.push(line(3, "n2", false));
@@ -360,7 +360,7 @@ mod tests {
         fixture
             .endpoints
             .retain(|known| known.endpoint.id.as_str() != "n2");
-        fixture.only(Code::ReplicaFenced);
+        fixture.only(Kind::ReplicaFenced);
         fixture
             .orders
             .insert("n2/removed".to_owned(), Order::default());
@@ -388,7 +388,7 @@ mod tests {
         fixture.known = vec![left("n4", 3), left("n5", 2), left("n6", 1)];
         assert_eq!(fixture.findings(), [], "the third may be back soon");
         fixture.known[2] = left("n6", 2);
-        let found = fixture.only(Code::DeletionsKept);
+        let found = fixture.only(Kind::DeletionsKept);
         assert!(
             found.fact.contains("until n4, n5, n6 are back"),
             "{found:?}"
@@ -402,7 +402,7 @@ mod tests {
         fixture.uptime = day;
         assert_eq!(fixture.findings(), []);
         fixture.uptime = 2 * day;
-        fixture.only(Code::DeletionsKept);
+        fixture.only(Kind::DeletionsKept);
         // A majority of the unfenced replicas is now present, and fences the others automatically.
         fixture.roster[3].fenced = true;
         fixture
@@ -415,12 +415,12 @@ mod tests {
     fn a_snapshot_and_quarantined_writes_are_reported() {
         let mut fixture = Fixture::healthy();
         fixture.filling = true;
-        assert!(!fixture.only(Code::Filling).is_error());
+        assert!(!fixture.only(Kind::Filling).is_error());
         fixture.filling = false;
         fixture.exported = 7;
         assert!(
             fixture
-                .only(Code::WritesExported)
+                .only(Kind::WritesExported)
                 .fact
                 .starts_with("7 writes")
         );
@@ -434,7 +434,7 @@ mod tests {
             differing,
         };
         fixture.scrubbed = Some(scrubbed(2));
-        let found = fixture.only(Code::DataDiffers);
+        let found = fixture.only(Kind::DataDiffers);
         assert!(found.is_error() && found.next.contains("sync repair"));
         fixture.scrubbed = Some(scrubbed(0));
         assert_eq!(fixture.findings(), []);
@@ -460,13 +460,13 @@ mod tests {
         start_until(&mut fixture, 40);
         assert_eq!(fixture.findings(), []);
         start_until(&mut fixture, 50);
-        let many = fixture.only(Code::StartsTooMany);
+        let many = fixture.only(Kind::StartsTooMany);
         assert!(
             !many.is_error() && many.next.contains("--as-new"),
             "{many:?}"
         );
         start_until(&mut fixture, 100);
-        assert!(fixture.only(Code::StartsTooMany).is_error());
+        assert!(fixture.only(Kind::StartsTooMany).is_error());
     }
 
     #[test]
@@ -480,17 +480,19 @@ mod tests {
         fixture.roster = copies(ROSTER_MAX / 2 - 1);
         assert_eq!(fixture.findings(), []);
         fixture.roster = copies(ROSTER_MAX / 2);
-        let many = fixture.only(Code::CopiesTooMany);
+        let many = fixture.only(Kind::CopiesTooMany);
         assert!(
             !many.is_error() && many.evidence.ends_with("to n2"),
             "{many:?}"
         );
         fixture.roster = copies(ROSTER_MAX);
-        assert!(fixture.only(Code::CopiesTooMany).is_error());
+        assert!(fixture.only(Kind::CopiesTooMany).is_error());
         // A peer that connects now is most likely new, rather than from another cluster.
         fixture.peers = vec![peer(Trust::Foreign)];
         let all = fixture.findings();
-        let foreign = all.iter().find(|found| found.code == Code::ReplicaForeign);
+        let foreign = all
+            .iter()
+            .find(|found| found.kind == "replica-not-admitted");
         assert!(
             foreign.is_some_and(|found| found.fact.contains("replica limit is reached")),
             "{all:?}"

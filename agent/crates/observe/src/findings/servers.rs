@@ -3,7 +3,7 @@
 use basic_membership::MemberState;
 
 use super::members::order;
-use super::{Code, Facts, Finding, START_MAX};
+use super::{Facts, Finding, Kind, START_MAX};
 use basic_agent_control::servers::Server;
 
 /// At most one finding per registered server.
@@ -13,13 +13,19 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
             MemberState::Failed if server.directive.failed => Some(decided(
                 facts,
                 server,
+                Kind::MemberMarkedFailed,
                 "marked it as failed",
                 "fail",
                 "revive",
             )),
-            MemberState::Draining | MemberState::Maintenance => {
-                Some(decided(facts, server, "drained it", "drain", "undrain"))
-            }
+            MemberState::Draining | MemberState::Maintenance => Some(decided(
+                facts,
+                server,
+                Kind::MemberDrained,
+                "drained it",
+                "drain",
+                "undrain",
+            )),
             MemberState::Failed => unhealthy(server),
             MemberState::Joining => without_verdict(facts, server),
             MemberState::Active => without_endpoint(facts, server),
@@ -34,6 +40,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 fn decided(
     facts: &Facts<'_>,
     server: &Server,
+    kind: Kind,
     done: &str,
     decision: &str,
     undo_command: &str,
@@ -47,7 +54,7 @@ fn decided(
         None => "no agent has probed it yet".to_owned(),
     };
     Finding::warning(
-        Code::OperatorDecision,
+        kind,
         format!("the server {id} receives no new requests: an operator {done}"),
     )
     .cause(order(facts, id, decision))
@@ -63,7 +70,7 @@ fn unhealthy(server: &Server) -> Option<Finding> {
     let (id, address) = (&server.id, &server.registration.address);
     let reason = verdict.reason.clone();
     let finding = Finding::warning(
-        Code::AppUnhealthy,
+        Kind::ServerUnhealthy,
         format!("the server {id} is not healthy; it receives no requests"),
     )
     .cause(reason.unwrap_or_else(|| "it does not respond".into()))
@@ -84,7 +91,7 @@ fn without_verdict(facts: &Facts<'_>, server: &Server) -> Option<Finding> {
         return None;
     }
     let finding = Finding::warning(
-        Code::AppUnhealthy,
+        Kind::ServerUnprobed,
         format!(
             "the health of the server {} is not known yet; it receives no requests",
             server.id
@@ -103,7 +110,7 @@ fn without_endpoint(facts: &Facts<'_>, server: &Server) -> Option<Finding> {
     }
     let (id, address) = (&server.id, &server.registration.address);
     let finding = Finding::error(
-        Code::NoEndpoint,
+        Kind::ServerUnresolved,
         format!("the server {id} gets no requests from here although it is healthy"),
     )
     .cause("its address does not resolve on this agent or is not allowed for a server, or a node has the same id")
@@ -136,7 +143,7 @@ mod tests {
     #[test]
     fn an_unhealthy_server_is_reported_with_its_prober() {
         let fixture = fixture(Some(false), Duration::ZERO);
-        let finding = serde_json::to_value(fixture.only(Code::AppUnhealthy)).unwrap();
+        let finding = serde_json::to_value(fixture.only(Kind::ServerUnhealthy)).unwrap();
         assert_eq!(finding["node"], "s1");
         assert_eq!(
             finding["evidence"],
@@ -148,27 +155,27 @@ mod tests {
     fn an_operator_decision_names_how_to_undo_it_and_is_no_server_fault() {
         let mut fixture = fixture(Some(false), Duration::ZERO);
         fixture.servers[0].directive.failed = true;
-        let found = fixture.only(Code::OperatorDecision);
+        let found = fixture.only(Kind::MemberMarkedFailed);
         assert!(!found.is_error(), "{found:?}");
         assert!(found.next.ends_with("basic-agent revive s1"), "{found:?}");
         fixture.servers[0].directive = Directive {
             drain: true,
             ..Directive::default()
         };
-        let found = fixture.only(Code::OperatorDecision);
+        let found = fixture.only(Kind::MemberDrained);
         assert!(found.next.ends_with("basic-agent undrain s1"), "{found:?}");
     }
 
     #[test]
     fn a_new_server_has_a_grace_period_for_its_first_probe() {
         assert_eq!(fixture(None, Duration::from_secs(1)).findings(), []);
-        fixture(None, START_MAX).only(Code::AppUnhealthy);
+        fixture(None, START_MAX).only(Kind::ServerUnprobed);
     }
 
     #[test]
     fn a_healthy_server_without_an_endpoint_is_an_error() {
         let mut fixture = fixture(Some(true), Duration::ZERO);
-        assert!(fixture.only(Code::NoEndpoint).is_error());
+        assert!(fixture.only(Kind::ServerUnresolved).is_error());
         let mut endpoint = fixture.endpoint("n2").clone();
         endpoint.endpoint.id = "s1".into();
         fixture.endpoints.push(endpoint);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 use std::{io, mem, thread};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{LogStoreConfig, Printable};
 use basic_os::lines::LINE_BYTES_MAX;
 use regex::Regex;
@@ -134,7 +134,7 @@ impl Writer {
             .as_ref()
             .or(self.app.error.as_ref())
             .map(|error| {
-                Finding::warning(Code::LogsLost, "log lines cannot be stored")
+                Finding::warning(Kind::LogsLost, "log lines cannot be stored")
                     .cause(error.to_string())
                     .evidence(format!(
                         "the last write to {} failed",
@@ -143,10 +143,13 @@ impl Writer {
                     .next("basic-agent doctor")
             });
         let unread = tail.errors.first().map(|(path, error)| {
-            Finding::warning(Code::LogsLost, format!("{} cannot be read", path.display()))
-                .cause(error.to_string())
-                .evidence(format!("unreadable log files: {}", tail.errors.len()))
-                .next("correct [log] files, or give the agent's user read access")
+            Finding::warning(
+                Kind::LogFileUnreadable,
+                format!("{} cannot be read", path.display()),
+            )
+            .cause(error.to_string())
+            .evidence(format!("unreadable log files: {}", tail.errors.len()))
+            .next("correct [log] files, or give the agent's user read access")
         });
         *shared.findings.lock() = unwritten.into_iter().chain(unread).collect();
     }

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
 use basic_agent_api_types::database::DatabaseStatus;
+use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
 use basic_agent_api_types::{duration_ms, rfc3339};
 use basic_agent_control::operations::decision::Order;
@@ -64,6 +65,16 @@ impl Monitor {
 
     /// The full status. Reads the disk.
     pub fn status(&self) -> Status {
+        let (status, findings) = self.exact_status();
+        Status {
+            findings: Finding::strip(findings),
+            ..status
+        }
+    }
+
+    /// The status without its findings, and those with their kinds.
+    #[doc(hidden)]
+    pub fn exact_status(&self) -> (Status, Vec<Finding>) {
         let sources = self.sources();
         let members: Vec<Member> = sources.cluster.members().iter().cloned().collect();
         let known = sources.cluster.roster();
@@ -123,7 +134,7 @@ impl Monitor {
             now: SystemTime::now(),
         });
         findings.extend(sqlite_access::finding(&config));
-        findings.extend(self.features().flat_map(|feature| feature.findings()));
+        findings.extend(self.features().flat_map(|feature| feature.exact_findings()));
         findings.sort_by_key(|finding| (finding.severity, finding.code));
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
             // In a cluster too large for a full mesh, most peers have no direct link and are
@@ -152,7 +163,7 @@ impl Monitor {
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         };
         let is_witness = config.node.is_witness();
-        Status {
+        let status = Status {
             cluster: sources.config.node.cluster.to_string(),
             own_id: sources.cluster.identity().id.to_string(),
             state: announced.as_str().into(),
@@ -193,8 +204,9 @@ impl Monitor {
             }),
             writes_refused: sources.replica.writes_refused().map(|why| why.to_string()),
             identity_conflict: conflict.map(vitals::conflict),
-            findings,
-        }
+            findings: Vec::new(),
+        };
+        (status, findings)
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Config;
 
 /// Reads the disk.
@@ -24,7 +24,7 @@ pub(super) fn finding(config: &Config) -> Option<Finding> {
         file.gid(),
         file.mode() & 0o777
     );
-    let finding = Finding::error(Code::Database, format!("user {owner} cannot write to its database {path}"))
+    let finding = Finding::error(Kind::SqliteUnwritable, format!("user {owner} cannot write to its database {path}"))
         .cause("another user opened the database first, and SQLite created its log for that user")
         .evidence(evidence)
         .next("run the agent as the app's user, or give the database a group that both are in; then stop both, and start them again");
