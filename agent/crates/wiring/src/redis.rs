@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::Severity;
 use basic_agent_config::{ApplicationConfig, Config, RedisConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -159,7 +160,7 @@ impl RedisNode {
 }
 
 impl Monitored for RedisNode {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for report in self.status().into_iter().flat_map(|it| it.report.nodes) {
             for problem in report.problems {
@@ -171,7 +172,7 @@ impl Monitored for RedisNode {
                     "Redis on {} needs attention ({})",
                     report.node, problem.code
                 );
-                let finding = Finding::new(severity, Code::Database, fact)
+                let finding = Finding::new(severity, Kind::of_redis(problem.code), fact)
                     .about(&report.node)
                     .subject("redis")
                     .evidence("`redis` in GET /v1/safety has every node's state");

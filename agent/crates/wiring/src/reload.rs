@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::settings::SettingsStatus;
 use basic_agent_config::{Config, ConfigErrors, LiveConfig, Loaded};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -200,12 +200,12 @@ impl Reloader {
 }
 
 impl Monitored for Reloader {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let status = self.status();
         let node = &self.parts.cluster.identity().id;
         let finding = if let Some(error) = status.error {
             Finding::warning(
-                Code::SettingsNotApplied,
+                Kind::SettingsInvalid,
                 format!("{node} rejected new settings and keeps the previous ones"),
             )
             .cause("the new settings are invalid or unreadable")
@@ -215,7 +215,7 @@ impl Monitored for Reloader {
             return Vec::new();
         } else {
             Finding::warning(
-                Code::SettingsNotApplied,
+                Kind::RestartRequired,
                 format!("{node} has changed settings that need a restart"),
             )
             .cause("these settings are read only at startup")

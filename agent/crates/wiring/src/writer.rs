@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::Severity;
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
@@ -118,7 +119,7 @@ impl Writer {
 
 /// A database reports its own problems.
 impl Monitored for Writer {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let nodes = self.bare.iter().flat_map(|bare| bare.report().nodes);
         let problems = nodes.flat_map(|report| {
             report
@@ -132,9 +133,14 @@ impl Monitored for Writer {
             } else {
                 Severity::Error
             };
+            let kind = match problem.code {
+                basic_sql::Code::NoWriter => Kind::WriterMissing,
+                basic_sql::Code::Redundancy => Kind::WriterRedundancy,
+                _ => Kind::WriterIneligible,
+            };
             Finding::new(
                 severity,
-                Code::Database,
+                kind,
                 format!(
                     "{node} needs attention as a writer or standby ({})",
                     problem.code
@@ -145,7 +151,10 @@ impl Monitored for Writer {
             .evidence("`basic-agent database writer --json` has the writer record")
             .next(problem.next)
         };
-        problems.map(finding).chain(self.redis.findings()).collect()
+        problems
+            .map(finding)
+            .chain(self.redis.exact_findings())
+            .collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

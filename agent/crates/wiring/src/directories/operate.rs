@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -158,7 +158,7 @@ fn is_equal(nodes: &[NodeReport]) -> bool {
 }
 
 impl Monitored for Operator {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let node = &self.cluster.identity().id;
         let mut findings = Vec::new();
         for directory in self.status() {
@@ -169,15 +169,18 @@ impl Monitored for Operator {
             for problem in &directory.problems {
                 let fact = format!("in {path} on {node}, {}", problem.kind.summary());
                 let finding = match problem.kind {
-                    ProblemKind::Special
-                    | ProblemKind::Database
-                    | ProblemKind::Emptied
-                    | ProblemKind::Refilled => Finding::warning(Code::DataDiffers, fact),
-                    ProblemKind::Unwatched | ProblemKind::Peer => {
-                        Finding::warning(Code::ReplicationBroken, fact)
-                    }
-                    ProblemKind::Full => Finding::error(Code::DiskFull, fact),
-                    _ => Finding::error(Code::ReplicationBroken, fact),
+                    ProblemKind::Special => Finding::warning(Kind::DirectorySpecial, fact),
+                    ProblemKind::Database => Finding::warning(Kind::DirectoryDatabase, fact),
+                    ProblemKind::Emptied => Finding::warning(Kind::DirectoryEmptied, fact),
+                    ProblemKind::Refilled => Finding::warning(Kind::DirectoryRefilled, fact),
+                    ProblemKind::Unwatched => Finding::warning(Kind::DirectoryUnwatched, fact),
+                    ProblemKind::Peer => Finding::warning(Kind::DirectoryPeer, fact),
+                    ProblemKind::Full => Finding::error(Kind::DirectoryFull, fact),
+                    ProblemKind::Index => Finding::error(Kind::DirectoryIndex, fact),
+                    ProblemKind::Unwritable => Finding::error(Kind::DirectoryUnwritable, fact),
+                    ProblemKind::Unreadable => Finding::error(Kind::DirectoryUnreadable, fact),
+                    ProblemKind::Incomplete => Finding::error(Kind::DirectoryIncomplete, fact),
+                    _ => Finding::error(Kind::DirectoryUnavailable, fact),
                 };
                 let finding = finding
                     .cause(problem.examples.first().cloned().unwrap_or_default())
@@ -190,14 +193,14 @@ impl Monitored for Operator {
             }
             if directory.state == "refilling" {
                 let fact = format!("{path} on {node} is being refilled from the other nodes");
-                let finding = Finding::warning(Code::CatchingUp, fact)
+                let finding = Finding::warning(Kind::DirectoryRefilling, fact)
                     .cause("it was missing, unmounted, replaced, emptied or rolled back")
                     .next("check that the right file system is mounted there");
                 add(finding, "refill");
             }
             if directory.recent_conflicts > 0 {
                 let fact = format!("files in {path} were changed on several nodes at once");
-                let finding = Finding::warning(Code::DataDiffers, fact)
+                let finding = Finding::warning(Kind::DirectoryConflicts, fact)
                     .cause("the last version of each is now on every node")
                     .evidence(format!(
                         "{node} has kept {} other versions in the last day",
