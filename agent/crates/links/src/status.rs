@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::links::{LinkList, LinkRole, LinkState, LinkStatus};
 use basic_agent_api_types::rfc3339_of_ms;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -14,6 +14,7 @@ use super::{Links, Result, now};
 /// A session whose state has not been stored for this long counts as ended.
 const SESSION_EXPIRY_MS: u64 = 15_000;
 const LAG_REPORTED_MS: u64 = 60_000;
+const PAUSED_BY_OPERATOR: &str = "an operator paused it";
 /// A link may take this long to move to another node before it is reported as down.
 const OUTAGE_REPORTED_MS: u64 = 5000;
 
@@ -91,7 +92,7 @@ impl Links {
             _ if !link.established && now() > link.expires => (LinkState::Expired, None),
             _ if !link.established => (LinkState::Invited, failure),
             (None, _) => (LinkState::Disconnected, failure),
-            _ if control.paused.1 => (LinkState::Paused, Some("an operator paused it".to_owned())),
+            _ if control.paused.1 => (LinkState::Paused, Some(PAUSED_BY_OPERATOR.to_owned())),
             (_, Some(problem)) => (LinkState::Paused, Some(problem)),
             _ if synced.is_none() => (LinkState::Copying, None),
             _ => (LinkState::Connected, None),
@@ -129,19 +130,25 @@ impl Links {
 }
 
 impl Monitored for Links {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let recent = rfc3339_of_ms(now().saturating_sub(OUTAGE_REPORTED_MS));
         let finding = |link: LinkStatus| {
             let (name, cluster) = (&link.name, link.cluster?);
             let finding = match link.state {
                 LinkState::Disconnected if link.connected_at.as_ref() < Some(&recent) => {
-                    Finding::error(Code::LinkDown, format!("the link {name} to {cluster} is down"))
+                    Finding::error(Kind::LinkDown, format!("the link {name} to {cluster} is down"))
                         .next("restore the connection; deletions are retained until then. If the other cluster is lost, run `basic-agent link promote --force` or `link remove`")
                 }
-                LinkState::Paused => Finding::warning(Code::LinkPaused, format!("the link {name} to {cluster} is paused"))
-                    .next(format!("remove the cause, or run `basic-agent link resume {name}` where it was paused")),
+                LinkState::Paused => {
+                    let kind = match link.cause.as_deref() {
+                        Some(PAUSED_BY_OPERATOR) => Kind::LinkPaused,
+                        _ => Kind::LinkBlocked,
+                    };
+                    Finding::warning(kind, format!("the link {name} to {cluster} is paused"))
+                        .next(format!("remove the cause, or run `basic-agent link resume {name}` where it was paused"))
+                }
                 LinkState::Connected if link.lag_ms > Some(LAG_REPORTED_MS) => {
-                    Finding::warning(Code::LinkLagging, format!("the link {name} to {cluster} is more than a minute behind"))
+                    Finding::warning(Kind::LinkLagging, format!("the link {name} to {cluster} is more than a minute behind"))
                         .next("check the bandwidth, and `basic-agent database status` in both clusters")
                 }
                 _ => return None,

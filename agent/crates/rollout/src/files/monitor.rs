@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::files::ListenerState;
-use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::rfc3339;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 
@@ -22,7 +22,7 @@ pub(super) struct Counters {
 }
 
 impl Monitored for Files {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for topic in &self.0.topics {
             let id = topic.key();
@@ -30,7 +30,7 @@ impl Monitored for Files {
                 .listeners(self.node())
                 .find_map(|each| Some((each.name, each.error?)))
             {
-                findings.push(Finding::error(Code::ConfigNotApplied, format!("the released version of {id} is not applied"))
+                findings.push(Finding::error(Kind::ConfigNotApplied, format!("the released version of {id} is not applied"))
                     .about(self.node()).cause(error).evidence(format!("reported by the listener {name}"))
                     .next(format!("fix the cause or publish a new version; see `basic-agent config listeners {id}`")));
             }
@@ -39,7 +39,7 @@ impl Monitored for Files {
         for file in &self.0.notable {
             let (id, history) = file.pair();
             if history.has_conflict() {
-                findings.push(Finding::warning(Code::ConfigConflict, format!("{id} has conflicting edits"))
+                findings.push(Finding::warning(Kind::ConfigConflict, format!("{id} has conflicting edits"))
                     .cause("it was edited on nodes that had not seen each other's change")
                     .evidence(format!("versions {}", history.tips().join(", ")))
                     .next(format!("compare them with `basic-agent config diff {id} --from A --to B`, then publish the merged file")));
@@ -49,7 +49,7 @@ impl Monitored for Files {
             {
                 findings.push(
                     Finding::warning(
-                        Code::ConfigAborted,
+                        Kind::ConfigAborted,
                         format!("the last release of {id} was aborted"),
                     )
                     .cause(reason)

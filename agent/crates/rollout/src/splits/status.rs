@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::migration::{
     Migration, MigrationGroup, MigrationState, MigrationStatus,
 };
@@ -109,7 +109,7 @@ impl Splits {
 }
 
 impl Monitored for Splits {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let Some(Applied { current, split, .. }) = self.applied() else {
             return Vec::new();
         };
@@ -118,17 +118,21 @@ impl Monitored for Splits {
             "{to} has had {}% of the traffic since {}",
             split.percent, current.since
         );
-        let warning = |subject: &str, fact: String| {
-            Finding::warning(Code::Migration, fact)
+        let warning = |kind, subject: &str, fact: String| {
+            Finding::warning(kind, fact)
                 .subject(subject)
                 .evidence(&share)
         };
         let mut findings = Vec::new();
         if let Some(mark) = current.aborted.as_ref().filter(|mark| mark.automatic) {
             findings.push(
-                warning("rollback", format!("the migration to {to} was rolled back"))
-                    .cause(&mark.reason)
-                    .next("fix the group, or remove it and run `basic-agent migrate clear`"),
+                warning(
+                    Kind::MigrationRolledBack,
+                    "rollback",
+                    format!("the migration to {to} was rolled back"),
+                )
+                .cause(&mark.reason)
+                .next("fix the group, or remove it and run `basic-agent migrate clear`"),
             );
         }
         let age = humantime::parse_rfc3339(&current.since)
@@ -142,14 +146,19 @@ impl Monitored for Splits {
                     .map(|criteria| criteria.duration + OVERDUE_MAX)
         {
             findings.push(
-                warning("waiting", format!("the migration to {to} is waiting"))
-                    .cause("there have been too few requests to judge this step")
-                    .next("see `basic-agent migrate status`, then wait, promote or abort"),
+                warning(
+                    Kind::MigrationWaiting,
+                    "waiting",
+                    format!("the migration to {to} is waiting"),
+                )
+                .cause("there have been too few requests to judge this step")
+                .next("see `basic-agent migrate status`, then wait, promote or abort"),
             );
         }
         if let Some(group) = self.unhealthy_group(&current) {
             findings.push(
                 warning(
+                    Kind::SplitGroupUnhealthy,
                     "group",
                     format!("requests for the group {group} go to other servers"),
                 )
@@ -165,6 +174,7 @@ impl Monitored for Splits {
         if let Some(writer) = writer.filter(|writer| !split.has_share(&writer.as_str().into())) {
             findings.push(
                 warning(
+                    Kind::SplitExcludesWriter,
                     "writer",
                     format!("{writer} has no share of the traffic but still receives writes"),
                 )
