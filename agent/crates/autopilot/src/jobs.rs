@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::jobs::{Job, JobOutcome, JobRun};
 use basic_agent_config::JobSettings;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -382,7 +382,7 @@ impl Jobs {
 }
 
 impl Monitored for Jobs {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let finding = |(name, run): (&String, JobRun)| {
             let (fact, cause) = match (run.outcome, run.exit_code) {
                 (JobOutcome::TimedOut, _) => (
@@ -398,7 +398,11 @@ impl Monitored for Jobs {
                     "its last run outlasted the interval of its schedule".to_owned(),
                 ),
             };
-            Finding::warning(Code::AppNotRunning, format!("the job {name} {fact}"))
+            let kind = match run.outcome {
+                JobOutcome::TimedOut | JobOutcome::Failed => Kind::JobFailed,
+                _ => Kind::JobMissed,
+            };
+            Finding::warning(kind, format!("the job {name} {fact}"))
                 .subject(format!("job {name}"))
                 .cause(cause)
                 .evidence(format!("it started on {} at {}", run.node, run.started))

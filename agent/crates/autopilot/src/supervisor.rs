@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{AppUrl, ApplicationConfig, Config, LaunchConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
@@ -395,7 +395,7 @@ impl Supervisor {
 }
 
 impl Monitored for Supervisor {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let AppProcess {
             node,
             state,
@@ -406,13 +406,11 @@ impl Monitored for Supervisor {
         else {
             return Vec::new();
         };
-        let not_running = Finding::warning(
-            Code::AppNotRunning,
-            format!("the app on {node} is not running"),
-        );
+        let not_running =
+            |kind| Finding::warning(kind, format!("the app on {node} is not running"));
         let finding = match state {
             ProcessState::CrashLoop => Finding::error(
-                Code::AppCrashLoop,
+                Kind::AppCrashLoop,
                 format!("the app on {node} is in a crash loop and is no longer restarted"),
             )
             .next(format!(
@@ -420,15 +418,15 @@ impl Monitored for Supervisor {
             )),
             ProcessState::Stopped => {
                 let fact = format!("the app runs on {node}, although only the writer may run it");
-                let finding = Finding::warning(Code::AppMistaken, fact)
+                let finding = Finding::warning(Kind::AppOnStandby, fact)
                     .about(node)
                     .cause(cause);
                 return vec![finding.next("stop it, and whatever starts it")];
             }
-            ProcessState::Waiting => {
-                not_running.next("store the file with `basic-agent config set`")
-            }
-            _ => not_running.next("it restarts automatically; `basic-agent logs` shows its output"),
+            ProcessState::Waiting => not_running(Kind::AppAwaitsFile)
+                .next("store the file with `basic-agent config set`"),
+            _ => not_running(Kind::AppNotRunning)
+                .next("it restarts automatically; `basic-agent logs` shows its output"),
         };
         let evidence = format!("its last lines: {last_lines:?}");
         vec![finding.about(node).cause(cause).evidence(evidence)]

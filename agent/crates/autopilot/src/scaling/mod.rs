@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_api_types::autopilot::ScalingAdvice;
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{self, Finding};
 use basic_agent_config::ScalingConfig;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::owner;
@@ -78,17 +78,20 @@ impl Advisor {
 }
 
 impl Monitored for Advisor {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let ScalingAdvice {
             nodes,
             recommended,
             reasons,
         } = self.advice();
         let short = recommended.filter(|count| *count > nodes).map(|count| {
-            Finding::warning(Code::TooFewNodes, format!("{count} nodes are recommended"))
-                .cause(reasons.join("; "))
-                .evidence(format!("the cluster has {nodes}"))
-                .next("add nodes, or adjust [scaling]")
+            Finding::warning(
+                exact::Kind::TooFewNodes,
+                format!("{count} nodes are recommended"),
+            )
+            .cause(reasons.join("; "))
+            .evidence(format!("the cluster has {nodes}"))
+            .next("add nodes, or adjust [scaling]")
         });
         short.into_iter().collect()
     }
