@@ -139,6 +139,32 @@ def test_thresholds_durations_silences_and_reload(agents, receiver):
         first.cli(command.removeprefix("basic-agent"), "--help")
 
 
+def test_a_silence_and_a_rule_of_one_kind_spare_the_others_of_its_code(agents, receiver):
+    def sent():
+        alerts = received(receiver, "/")
+        decisions = [each for each in alerts if each["name"] == "operator-decision"]
+        return [(each["kind"], each["severity"]) for each in decisions]
+
+    first, second, _ = agents
+    agents.configure("alert_receivers.hook", url=receiver.url)
+    agents.configure("alert_rules.member-weight-zero", severity="error")
+    agents.start()
+    refusal = first.cli("alerts silence member-draned", code=None)
+    assert 'did you mean "member-drained"?' in refusal
+    silence = json.loads(first.cli("alerts silence member-drained --json"))
+    first.cli("drain n2")
+    wait(lambda: "silenced: member-drained on n2" in second.cli("alerts"))
+    first.cli("weight n3 0")
+    wait(lambda: sent() == [("member-weight-zero", "error")])
+    assert "kind      member-drained" in first.cli("status", code=None)
+    first.cli("alerts unsilence", silence["id"])
+    wait(lambda: sent() == [("member-weight-zero", "error"), ("member-drained", "warning")])
+
+    schemas = first.get("/openapi.json").json()["components"]["schemas"]
+    for name in ("Finding", "Alert"):
+        assert {"kind", "severity"} <= schemas[name]["properties"].keys()
+
+
 def test_robots_signing_limits_and_errors_inside_a_200(agents, receiver, directory):
     node, secret = agents[0], directory / "robot.secret"
     secret.write_text("SECret\r\n")
@@ -185,4 +211,5 @@ def test_incomplete_settings_are_refused(agents):
     agents.configure("alert_receivers.chat", format="wecom")
     agents[0].write_config()
     output = agents[0].cli("config check", code=2)
+    assert 'did you mean "member-failed"?' in output
     assert all(f"needs {what}" in output for what in ("metric", "above or below", "url")), output

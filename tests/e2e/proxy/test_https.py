@@ -125,6 +125,7 @@ def test_an_own_certificate_is_watched_and_serves_until_the_first_order(agents, 
     own = ssl.PEM_cert_to_DER_cert(cert.read_text())
     assert presented(node.proxy, WWW) == own
     assert finding(node, "token-expiring", subject)["severity"] == "warning"
+    assert finding(node, "token-expiring", subject)["kind"] == "certificate-expiring"
     assert check(node, "client certificate")["verdict"] == "warning"
     assert round((expiry_metric(node, "[proxy] tls_cert") - time.time()) / 86400) == 5
 
@@ -139,6 +140,7 @@ def test_an_own_certificate_is_watched_and_serves_until_the_first_order(agents, 
     node.cli("certificates --renew", WWW)
     assert served(authority, [node], WWW) != own
     wait(lambda: finding(node, "token-expiring", subject)["severity"] == "error")
+    assert finding(node, "token-expiring", subject)["kind"] == "certificate-expired"
     assert presented(node.proxy, SHOP) == ssl.PEM_cert_to_DER_cert(cert.read_text())
 
 
@@ -177,7 +179,7 @@ def test_browsers_get_a_page_and_maintenance_closes_every_proxy(agents, director
     assert "<h1>" in run(
         "curl", "-s", "--noproxy", "*", "--http2-prior-knowledge", "-H", accept, url
     )
-    finding(second, "operator-decision", "maintenance")
+    assert finding(second, "operator-decision", "maintenance")["kind"] == "maintenance-mode"
     assert "upgrade" in first.cli("audit")
 
     own = directory / "error.html"

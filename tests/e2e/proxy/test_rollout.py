@@ -111,6 +111,7 @@ def test_reload_changes_open_connections_without_dropping_them(agents, apps):
         wait(lambda: "/up" in app.paths)
         assert "latency" in node.cli("proxy")
         assert "[proxy] workers" in findings(node, "settings-not-applied")
+        assert "restart-required" in findings(node, "settings-not-applied")
         assert 'route="/held"' in node.get("/metrics").text
 
         del node.settings['routes."/held"']
