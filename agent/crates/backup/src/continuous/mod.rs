@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{Config, OffsiteConfig};
 use basic_agent_control::records::{Records, Table};
 use basic_directories::Directories;
@@ -115,15 +115,15 @@ impl Continuous {
         let finding = match (failure, self.maintenance_failure.borrow().clone()) {
             (Some((error, _)), _) => {
                 let fact = format!("the continuous backup to {} failed", self.location);
-                (Finding::error(Code::BackupFailed, fact).cause(error))
+                (Finding::error(Kind::ContinuousBackupFailed, fact).cause(error))
                     .next("remove the cause; the agent retries automatically")
             }
-            _ if is_late => Finding::warning(Code::BackupFailed, "the continuous backup is behind")
+            _ if is_late => Finding::warning(Kind::ContinuousBackupBehind, "the continuous backup is behind")
                 .cause("the writer is taking a base copy, has slow or failing storage, or lacks [backup] continuous")
                 .next("see `basic-agent status` on the writer"),
             (None, Some(error)) => {
                 let fact = "the continuous backup cannot check, replace or delete its base copies";
-                (Finding::warning(Code::BackupFailed, fact).cause(error))
+                (Finding::warning(Kind::BaseCopyFailed, fact).cause(error))
                     .next("remove the cause; until then the stored log grows")
             }
             (None, None) => return Vec::new(),

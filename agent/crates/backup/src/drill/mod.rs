@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::safety::Drill;
 use basic_agent_config::{Config, OffsiteConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -261,16 +261,16 @@ impl Drills {
 }
 
 impl Monitored for Drills {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let (last, is_overdue) = self.report();
         let failed = last.as_ref().and_then(|it| it.error.as_ref().zip(Some(it)));
         let finding = if let Some((error, drill)) = failed {
-            Finding::error(Code::BackupFailed, "the last backup drill failed")
+            Finding::error(Kind::DrillFailed, "the last backup drill failed")
                 .cause(error)
                 .evidence(format!("it ran on {}", drill.node))
                 .next("remove the cause, and run `basic-agent backup drill`")
         } else if is_overdue {
-            Finding::warning(Code::BackupFailed, "the backup drill is overdue")
+            Finding::warning(Kind::DrillOverdue, "the backup drill is overdue")
                 .cause("none has finished for two intervals")
                 .next("run `basic-agent backup drill`")
         } else {

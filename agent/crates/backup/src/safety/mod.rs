@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::safety::{BackupState, Safety};
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -231,7 +231,7 @@ impl SafetyMonitor {
 }
 
 impl Monitored for SafetyMonitor {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         self.judge().1.into_iter().collect()
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::safety::BackupState;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -58,14 +58,14 @@ pub(super) fn judge(
     let finding = if current.is_empty() && gone.is_empty() {
         return (BackupState::None, None);
     } else if current.is_empty() {
-        Finding::warning(Code::BackupFailed, "scheduled backups have stopped")
+        Finding::warning(Kind::BackupsUnscheduled, "scheduled backups have stopped")
             .cause(format!(
                 "they were taken by {}, and no remaining node has a schedule",
                 names(&gone)
             ))
             .next("set [backup] on another node, and restart its agent")
     } else if current.iter().all(|(_, schedule)| schedule.is_late(now)) {
-        Finding::error(Code::BackupFailed, "scheduled backups have stopped")
+        Finding::error(Kind::BackupsLate, "scheduled backups have stopped")
             .cause(format!(
                 "none has been completed for two intervals by {}",
                 names(&current)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -303,11 +303,11 @@ impl fmt::Display for Destination {
 }
 
 impl Monitored for Backups {
-    fn findings(&self) -> Vec<Finding> {
+    fn exact_findings(&self) -> Vec<Finding> {
         let history = self.history.borrow();
         let failed = history.error.iter().map(|error| {
             Finding::error(
-                Code::BackupFailed,
+                Kind::BackupFailed,
                 format!("the scheduled backup to {} failed", self.destination),
             )
             .about(&self.about.node)
@@ -324,7 +324,7 @@ impl Monitored for Backups {
             .filter(|newest| omissions.any(|older| older.len() < newest.len()));
         let incomplete = newest.map(|omitted| {
             Finding::warning(
-                Code::BackupFailed,
+                Kind::BackupIncomplete,
                 "the newest backup omits more than an earlier one",
             )
             .about(&self.about.node)
@@ -332,7 +332,7 @@ impl Monitored for Backups {
             .next("remove the cause; until then the agent keeps the earlier backup")
         });
         let unpruned = history.unpruned.iter().map(|(_, error)| {
-            Finding::warning(Code::BackupFailed, "expired backups are not deleted")
+            Finding::warning(Kind::BackupsNotPruned, "expired backups are not deleted")
                 .about(&self.about.node)
                 .subject("retention")
                 .cause(error)
