@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_api_types::exact::{self, Kind};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
 
@@ -18,6 +19,9 @@ use basic_agent_config::Installation;
 const FINDINGS_MAX: usize = 5;
 /// The open files that are remembered from earlier inspections.
 const REMEMBERED_MAX: usize = 1000;
+/// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
+const CONFLICTS: &str = "conflicts";
+const LOCKS: &str = "locks";
 
 /// Inspects one node's app, again and again.
 ///
@@ -193,12 +197,24 @@ pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
     dismissed.iter().any(|entry| subject.starts_with(entry))
 }
 
+/// Adds the kinds to an inspection's findings, which have the released type.
+pub(super) fn with_kinds(findings: Vec<Finding>) -> Vec<exact::Finding> {
+    let with_kind = |finding: Finding| {
+        let kind = match finding.subject.as_deref() {
+            Some(CONFLICTS | LOCKS) => Kind::AppExpectsOneCopy,
+            _ => Kind::StateNotReplicated,
+        };
+        exact::Finding::named(kind, finding)
+    };
+    findings.into_iter().map(with_kind).collect()
+}
+
 /// A sign that an app which runs on all nodes expects to be alone.
 pub fn recurring_conflicts(directory: &str, count: u64) -> Finding {
     let evidence = format!(
         "{count} files in {directory} were changed on several nodes at once in the last day"
     );
-    with_dismissal(alone().subject("conflicts").evidence(evidence))
+    with_dismissal(alone().subject(CONFLICTS).evidence(evidence))
 }
 
 fn expects_to_be_alone(lock: &Path) -> Finding {
@@ -206,7 +222,7 @@ fn expects_to_be_alone(lock: &Path) -> Finding {
         "it uses {} as a lock, which other nodes do not see",
         lock.display()
     );
-    alone().subject("locks").evidence(evidence)
+    alone().subject(LOCKS).evidence(evidence)
 }
 
 fn alone() -> Finding {

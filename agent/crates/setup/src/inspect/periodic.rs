@@ -6,12 +6,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::app::Hidden;
 use super::coverage::{self, Inspector};
-use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{Loaded, RunOn};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_directories::Directories;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -81,6 +82,16 @@ impl Inspections {
         }
     }
 
+    /// The last result as JSON, with the kinds of its findings.
+    #[doc(hidden)]
+    pub fn exact_report(&self) -> Value {
+        let report = self.report();
+        let mut body = json!(report);
+        body["findings"] = json!(coverage::with_kinds(report.findings));
+        body["dismissed"] = json!(coverage::with_kinds(report.dismissed));
+        body
+    }
+
     /// The last result.
     pub fn report(&self) -> Inspection {
         let mut inspection = self.last.borrow().clone();
@@ -102,8 +113,8 @@ impl Inspections {
 }
 
 impl Monitored for Inspections {
-    fn findings(&self) -> Vec<Finding> {
-        self.report().findings
+    fn exact_findings(&self) -> Vec<Finding> {
+        coverage::with_kinds(self.report().findings)
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
