@@ -1,6 +1,7 @@
 //! `alerts` and `status --coverage`.
 
-use basic_agent_api_types::alerts::{AlertList, AlertRules, AlertState, NewSilence, Silence};
+use basic_agent_api_types::alerts::{AlertRules, AlertState, NewSilence, Silence};
+use basic_agent_api_types::exact::AlertList;
 use basic_agent_api_types::finding::Severity;
 use basic_agent_config::Printable;
 use clap::{Args, Subcommand};
@@ -32,7 +33,7 @@ enum Action {
     List,
     /// Suppress the notifications of matching alerts for a while.
     Silence {
-        /// Only alerts of this name, such as member-failed.
+        /// Only alerts of this kind, code or rule, such as member-failed.
         #[arg(required_unless_present_any = ["node", "all"])]
         name: Option<String>,
         /// Only alerts about this node.
@@ -156,7 +157,7 @@ fn describe(list: &AlertList, output: &mut Output) -> String {
         };
         let node = alert.node.as_deref().unwrap_or("the cluster");
         text += &output.paint(Some(colour), state);
-        text += &line(&format!(": {} on {node} since {}", alert.name, alert.since));
+        text += &line(&format!(": {} on {node} since {}", alert.kind, alert.since));
         text += &line(&format!("  {}", alert.summary));
         text += &line(&format!("  next: {}", alert.next));
     }

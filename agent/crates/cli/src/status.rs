@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::safety::Safety;
@@ -63,26 +63,41 @@ impl Status {
                     output,
                 ))?;
             }
+            let Findings { findings } = response.json()?;
             output.text(&describe(
                 &status,
+                &findings,
                 &inspection.unwrap_or_default(),
                 SystemTime::now(),
                 output,
             ))?;
         }
 
-        if status.findings.iter().any(Finding::is_error) {
+        if status.findings.iter().any(|finding| finding.is_error()) {
             return Err(CliError::Attention);
         }
         Ok(())
     }
 }
 
+/// The findings of a status, with the kinds that [`Report`] lacks.
+#[derive(serde::Deserialize)]
+struct Findings {
+    #[serde(default)]
+    findings: Vec<Finding>,
+}
+
 /// The full report. Text from the agent is sanitized for the terminal. Writing to a string cannot
 /// fail.
-fn describe(status: &Report, inspection: &Inspection, now: SystemTime, output: &Output) -> String {
+fn describe(
+    status: &Report,
+    findings: &[Finding],
+    inspection: &Inspection,
+    now: SystemTime,
+    output: &Output,
+) -> String {
     let mut text = verdict(status, output);
-    for finding in &status.findings {
+    for finding in findings {
         let _ = write!(text, "\n{}", describe_finding(finding, now, output));
     }
     text.push('\n');
@@ -152,6 +167,9 @@ fn describe_finding(finding: &Finding, now: SystemTime, output: &Output) -> Stri
     let since = since.map(|age| format!(" (for {age})"));
     let severity = output.paint(Some(colour), severity);
     let mut text = format!("{severity}: {fact}{}\n", since.unwrap_or_default());
+    if !finding.is_fallback {
+        let _ = writeln!(text, "  {:<10}{}", "kind", shown(&finding.kind));
+    }
     for (name, line) in [
         ("cause", &finding.cause),
         ("evidence", &finding.evidence),

@@ -233,6 +233,19 @@ fn status_reports_each_finding_with_cause_evidence_and_next_command() {
 }
 
 #[test]
+fn status_shows_a_kind_that_only_a_newer_agent_knows() {
+    let server = Server::answering(json(
+        "200 OK",
+        r#"{"findings":[{"code":"database","kind":"newer","fact":"it is slow"}]}"#,
+    ));
+    let shown = run(&["status", "--api", &server.url()]).stdout;
+    assert!(
+        shown.contains("warning: it is slow\n  kind      newer\n"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn status_reports_an_agent_that_is_not_ready() {
     let server = Server::answering(json(
         "200 OK",

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::{env, fs};
 
+use basic_agent_api_types::exact::Kind;
 use basic_agent_config::KEYS;
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command, CommandFactory as _, Parser as _};
 
 use crate::Cli;
 
@@ -34,6 +35,21 @@ fn the_command_reference_is_current() {
         text += &section(command, "##", &mut described);
     }
     check("commands.md", &text);
+}
+
+#[test]
+fn every_command_in_the_runbook_parses() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbook.md");
+    let runbook = fs::read_to_string(path).unwrap();
+    let cells = runbook.split('|').map(|cell| cell.trim_matches([' ', '`']));
+    let commands = Vec::from_iter(cells.filter(|cell| cell.starts_with("basic-agent ")));
+    assert_eq!(commands.len(), Kind::ALL.len());
+    for command in commands {
+        let example = command.replace("FILE", "app/file").to_lowercase();
+        if let Err(error) = Cli::try_parse_from(example.split(' ')) {
+            panic!("{command}: {error}");
+        }
+    }
 }
 
 #[test]
