@@ -14,11 +14,12 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::data::history::Log;
 use crate::engine::{self, Contents};
-use crate::history::Log;
-use crate::peers::Purpose;
-use crate::status::Role;
-use crate::view::{Adoption, Goal, Route, Shutdown, Startup, View};
+use crate::relay::peers::Purpose;
+use crate::state::report::empty_plan;
+use crate::state::status::Role;
+use crate::state::view::{Adoption, Goal, Route, Shutdown, Startup, View};
 use crate::{Config, Primary, Result, TICK, pages};
 
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -93,21 +94,6 @@ pub async fn shell(config: Config) -> Result<std::process::Command> {
         .await?
         .shell()?
         .into_command())
-}
-
-pub(crate) fn empty_plan(config: &Config, version: &str) -> Plan {
-    Plan {
-        database: format!(
-            "{} ({version} in {})",
-            config.url,
-            config.data_dir.display()
-        ),
-        installed: false,
-        tables: Vec::new(),
-        grants: Vec::new(),
-        statements: Vec::new(),
-        problems: Vec::new(),
-    }
 }
 
 #[async_trait]

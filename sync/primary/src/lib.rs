@@ -4,52 +4,35 @@
 //! Clients and standbys reach a server only through the agents. A relayed connection belongs to one
 //! term of the writer record, so a node is fenced once it has closed those of the last term.
 //!
-//! From the inside out:
-//! - `history`: positions in the engine's log, and whose log continues whose. No IO.
-//! - `directory`, `saved`, `tool`, `engine`: the data directory, its saved copies, and all that differs between the engines.
-//! - `status`, `view`, `founding`, `report`: what this node knows about all nodes, and what follows from it. No IO.
-//! - `control_loop`: the loop that follows the view's goal.
-//! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
-//! - `pages`: the same for SQLite, which has no server.
-//! - `peers`, `relay`, `replication`, `cancellation`, `socket_login`: the connections to other agents, and those of clients.
-//! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
-//! - `admin`, `dump`: operators' commands.
-//! - `continuous`: the base copies and the log of a continuous backup.
-//! - `drill`: the trial restore of a backup.
-//! - `rebuild`: a lost server's directory from that backup.
-//! - [`redis`]: Redis and Valkey, beside any topology.
+//! From the inside out. Each module imports only those above it, and the handle and settings in this file.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `data` | Positions in the log, the data directory, and its saved copies |
+//! | `process` | Runs servers and their tools |
+//! | `engine` | All that differs between PostgreSQL, MySQL and MariaDB, and the formats of their backups |
+//! | `state` | What this node knows about all nodes, and every decision that follows from it. No IO |
+//! | `relay` | The connections of clients and standbys |
+//! | `reconciler` | Observes the server, and brings it to the goal that `state` sets |
+//! | `pages` | The same for SQLite, which has no server |
+//! | `backup` | Dumps, continuous backups, and trial restores |
+//! | `admin` | Operators' commands |
+//! | `serve` | Responds to other agents |
+//! | [`redis`] | Redis and Valkey, beside any topology |
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
-mod accounts;
 mod admin;
-mod cancellation;
-mod confirmed_log;
-mod continuous;
-mod control_loop;
-mod directory;
-mod drill;
-mod dump;
+mod backup;
+mod data;
 mod engine;
-mod file_events;
-mod founding;
-mod guard;
-mod history;
 mod pages;
-mod peers;
-mod probe;
-mod rebuild;
+mod process;
 mod reconciler;
 pub mod redis;
 mod relay;
-mod replication;
-mod report;
-mod saved;
-mod server;
-mod socket_login;
-mod status;
-mod tool;
-mod view;
+mod serve;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -65,13 +48,15 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
 
 pub use admin::{examine, shell, uninstall};
-pub use continuous::{LogCursor, Replayed, replay};
-pub use drill::{Checked, check_dump, check_sqlite};
+pub use backup::continuous::{Replayed, replay};
+pub use backup::drill::{Checked, check_dump, check_sqlite};
+pub use backup::rebuild::Rebuild;
+pub use engine::log_stream::LogCursor;
 pub use pages::Permit;
-pub use rebuild::Rebuild;
-pub use server::{Launch, Launcher};
+pub use process::server::{Launch, Launcher};
 
-use self::view::{Access, View};
+use self::relay::{cancellation, transport};
+use self::state::view::{Access, View};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -188,10 +173,10 @@ impl Primary {
             access,
             serving,
             traffic: AtomicU64::new(0),
-            threads: Threads::new("database-relay", relay::thread_count()),
+            threads: Threads::new("database-relay", transport::thread_count()),
             confirmations: cancellation::Confirmations::default(),
-            remote_clients: Semaphore::new(relay::REMOTE_CLIENTS_MAX),
-            queued_writes: Semaphore::new(relay::CLIENTS_MAX),
+            remote_clients: Semaphore::new(transport::REMOTE_CLIENTS_MAX),
+            queued_writes: Semaphore::new(transport::CLIENTS_MAX),
         }))
     }
 

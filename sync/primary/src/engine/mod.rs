@@ -1,7 +1,19 @@
 //! The seam between the agent and the engines' own replication.
+//!
+//! - `postgres`, `mysql`, `settings`: the implementations of [`Engine`] and [`Session`].
+//! - `connection`: the agent's own session.
+//! - `script`, `log_stream`, `accounts`: the formats in which an engine writes and reads backups.
+//! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
 
+pub(crate) mod accounts;
+pub(crate) mod confirmed_log;
+pub(crate) mod connection;
+mod file_events;
+pub(crate) mod guard;
+pub(crate) mod log_stream;
 mod mysql;
 mod postgres;
+pub(crate) mod script;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,13 +26,13 @@ use basic_sql::{Code, Error, Stream};
 use basic_writer::{Confirmation, Node};
 use serde::{Deserialize, Serialize};
 
-use crate::confirmed_log::FilePosition;
-use crate::continuous::{Files, LogCursor, Sink};
-use crate::directory::Directory;
-use crate::dump::{Definitions, Replacement};
-use crate::history::{Lineage, Log};
-use crate::server::{Launch, Launcher};
-use crate::tool::{self, Tool};
+use crate::data::directory::Directory;
+use crate::data::history::{Lineage, Log};
+use crate::engine::confirmed_log::FilePosition;
+use crate::engine::log_stream::{Files, LogCursor, Sink};
+use crate::engine::script::{Definitions, Replacement};
+use crate::process::server::{Launch, Launcher};
+use crate::process::tool::{self, Tool};
 use crate::{Config, Result};
 
 pub(crate) const LOOPBACK: &str = "127.0.0.1";

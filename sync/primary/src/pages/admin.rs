@@ -18,7 +18,7 @@ use crate::{Config, Primary, Result};
 /// Checks the URL's file, while the agent is stopped.
 pub(crate) async fn examine(config: &Config) -> Result<Plan> {
     let (mut plan, path) = (
-        crate::admin::empty_plan(config, "SQLite"),
+        crate::state::report::empty_plan(config, "SQLite"),
         config.sqlite_file().unwrap_or_default(),
     );
     plan.tables = blocking(move || match reconciler::contents(&path)? {
@@ -131,12 +131,12 @@ impl Primary {
                 .await?
                 .is_empty();
         if has_tables && !delete_newer {
-            return Err(crate::dump::has_tables());
+            return Err(crate::engine::script::has_tables());
         }
         let saved = has_tables.then(|| {
             directory.join(format!(
                 "before-restore-{}.sqlite",
-                crate::directory::timestamp()
+                crate::data::saved::timestamp()
             ))
         });
         let before = saved.clone();

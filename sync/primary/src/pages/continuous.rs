@@ -3,8 +3,8 @@
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 
 use super::store::{MAIN, Store};
-use crate::continuous::{Change, LogCursor, Sink, write_bytes};
-use crate::history::Log;
+use crate::data::history::Log;
+use crate::engine::log_stream::{Change, LogCursor, Sink, write_bytes};
 
 pub(crate) fn write_log(
     store: &Store,

@@ -15,7 +15,7 @@ use super::digest::Digest;
 use super::sibling;
 use super::source::{connect, value};
 use super::wal::Appender;
-use crate::saved;
+use crate::data::saved;
 
 /// The log is checkpointed at this length, as SQLite's own default does.
 const FRAMES_MAX: u32 = 1000;
@@ -365,7 +365,7 @@ pub(super) fn save_in_trash(path: &Path, name: &str, trash: &Path) -> io::Result
     }
     let mut name = format!(
         "{}-{}",
-        crate::directory::timestamp(),
+        crate::data::saved::timestamp(),
         name.replace('/', "_")
     );
     while name.len() > TRASH_NAME_MAX {

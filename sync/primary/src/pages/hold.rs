@@ -6,43 +6,19 @@
 //! Another node's proxy usually learns that from the writer together with the response. Failing that, it raises a
 //! ticket in its status, which the writer returns in its own status once a later capture is durable.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::history::Position;
-use crate::status::Status;
-use crate::view::{Route, View};
+use crate::state::requests::Tickets;
+use crate::state::status::Status;
+use crate::state::view::{Route, View};
 use crate::{Primary, Result};
 
 /// How long a response waits for a standby, or for the vote that drops it.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Further captures that wait for a standby are merged into the last.
-const CAPTURES_MAX: usize = 64;
-
-/// The last ticket of each node.
-pub(crate) type Tickets = BTreeMap<String, u64>;
-
-pub(crate) struct Requests {
-    /// This proxy's requests at the writer.
-    pub(crate) in_flight: usize,
-    pub(crate) ticket: u64,
-    /// On the writer, the captures that wait for a standby, ...
-    captures: VecDeque<Capture>,
-    /// ... and the tickets and the pass of the last that a standby has.
-    pub(crate) acknowledged: Tickets,
-    durable_pass: Option<u64>,
-}
-
-/// The responses to release once a position is durable.
-pub(super) struct Capture {
-    pub(super) position: Position,
-    pub(super) tickets: Tickets,
-    pub(super) pass: u64,
-}
 
 /// Counts one request as in flight until it is dropped.
 #[derive(Debug)]
@@ -50,40 +26,6 @@ pub struct Permit {
     primary: Primary,
     writer: String,
     admitted: Instant,
-}
-
-impl Default for Requests {
-    fn default() -> Self {
-        // A restarted proxy must not find its tickets acknowledged already.
-        let micros = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .as_micros();
-        Self {
-            in_flight: 0,
-            ticket: micros.try_into().unwrap_or(0),
-            captures: VecDeque::new(),
-            acknowledged: Tickets::new(),
-            durable_pass: None,
-        }
-    }
-}
-
-impl Requests {
-    pub(super) fn captured(&mut self, capture: Capture) {
-        self.captures.truncate(CAPTURES_MAX - 1);
-        self.captures.push_back(capture);
-    }
-
-    pub(crate) fn acknowledge(&mut self, is_durable: impl Fn(&Position) -> bool) {
-        while let Some(capture) = self.captures.pop_front_if(|it| is_durable(&it.position)) {
-            (self.acknowledged, self.durable_pass) = (capture.tickets, Some(capture.pass));
-        }
-    }
-
-    pub(crate) fn end_term(&mut self) {
-        (self.captures, self.acknowledged, self.durable_pass) = Default::default();
-    }
 }
 
 impl View {

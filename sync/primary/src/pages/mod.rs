@@ -39,11 +39,12 @@ use basic_sql::{Code, Error, Stream};
 pub(crate) use admin::examine;
 pub(crate) use continuous::write_log;
 pub use hold::Permit;
-pub(crate) use hold::Requests;
 pub(crate) use reconciler::{Reconciler, forget};
 pub(crate) use store::Store;
 
-use crate::{Result, relay, saved};
+use crate::Result;
+use crate::data::saved;
+use crate::relay::transport;
 
 /// The start of the name of a file that is being received. The replicated directories ignore it.
 const INCOMING: &str = ".basic-agent-incoming-pages-";
@@ -67,7 +68,7 @@ async fn bridged(
     near.set_nonblocking(true)?;
     let near = tokio::net::UnixStream::from_std(near)?;
     let working = tokio::task::spawn_blocking(move || work(&far));
-    let relayed = relay::join(stream, Box::new(near)).await;
+    let relayed = transport::join(stream, Box::new(near)).await;
     working.await?.and(relayed)
 }
 

@@ -13,15 +13,15 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::copy::{self, Fingerprint};
-use super::hold::{Capture, Tickets};
 use super::store::{Captured, MAIN, Remembered, Store};
 use super::{blocking, bridged, failure, receipt, source, transfer};
-use crate::control_loop::{self, different_data, random};
-use crate::directory::{Directory, Member};
+use crate::data::directory::{Directory, Member};
+use crate::data::history::{Lineage, Log};
 use crate::engine::{Contents, Observation};
-use crate::history::{Lineage, Log};
-use crate::peers::Purpose;
-use crate::view::{Goal, Sample, Service, View};
+use crate::reconciler::control_loop::{self, different_data, random};
+use crate::relay::peers::Purpose;
+use crate::state::requests::{Capture, Tickets};
+use crate::state::view::{Goal, Sample, Service, View};
 use crate::{Config, Primary, Result, TICK};
 
 const STATE_FILE: &str = "pages.json";

@@ -335,7 +335,7 @@ impl Source {
         let log = sibling(&self.path, "-wal");
         match self.tail.backfill()?.is_complete() {
             true => std::fs::remove_file(&log)?,
-            false => std::fs::rename(&log, crate::saved::path(&log))?,
+            false => std::fs::rename(&log, crate::data::saved::path(&log))?,
         }
         std::fs::remove_file(sibling(&self.path, "-shm"))
     }

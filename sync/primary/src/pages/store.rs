@@ -15,7 +15,7 @@ use super::activity::Activity;
 use super::copy::{self, Fingerprint};
 use super::digest::{self, Digest};
 use super::source::{self, Snapshot, Source};
-use crate::directory::Member;
+use crate::data::directory::Member;
 use crate::{Config, TICK};
 
 /// The name of the URL's file. The others are a directory's name and a path in it.

@@ -10,14 +10,14 @@ use tracing::{info, warn};
 
 use super::{MAINTENANCE_INTERVAL, Reconciler, Server, delete, listen, stage};
 use crate::Result;
-use crate::control_loop::{Reconcile as _, different_data};
-use crate::directory::{Directory, Member, Previous};
+use crate::data::directory::{Directory, Member, Previous};
+use crate::data::history::{Lineage, Log};
+use crate::engine::connection::ReconnectingSession;
 use crate::engine::{Contents, Engine, Observation, Source};
-use crate::history::{Lineage, Log};
-use crate::peers::Purpose;
-use crate::server::ReconnectingSession;
-use crate::status::Status;
-use crate::view::View;
+use crate::reconciler::control_loop::{Reconcile as _, different_data};
+use crate::relay::peers::Purpose;
+use crate::state::status::Status;
+use crate::state::view::View;
 
 /// A standby that receives nothing for this long is reported.
 const INTERRUPTION_NOTICE: Duration = Duration::from_secs(5);

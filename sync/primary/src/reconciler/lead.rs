@@ -11,14 +11,14 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::{Reconciler, Server, delete, process, stage};
-use crate::control_loop::random;
-use crate::directory::{Member, Previous};
+use crate::data::directory::{Member, Previous};
+use crate::data::history::{Lineage, Log};
+use crate::engine::connection::ReconnectingSession;
+use crate::engine::guard::Guard;
 use crate::engine::{Contents, Engine};
-use crate::guard::Guard;
-use crate::history::{Lineage, Log};
-use crate::server::ReconnectingSession;
-use crate::status::Role;
-use crate::view::{Service, View};
+use crate::reconciler::control_loop::random;
+use crate::state::status::Role;
+use crate::state::view::{Service, View};
 use crate::{Result, TICK};
 
 /// Clients that have been silent for this long are between requests. A handover waits for that, ...

@@ -1,7 +1,13 @@
 //! Brings the database server to the view's goal.
+//!
+//! - `control_loop`: pursues the goal, also for SQLite.
+//! - `lead`, `follow`: the goals of a writer and of a standby.
+//! - `probe`, `process`: observe the server.
 
+pub(crate) mod control_loop;
 mod follow;
 mod lead;
+mod probe;
 mod process;
 
 use std::future::pending;
@@ -15,12 +21,13 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use crate::control_loop::Reconcile;
-use crate::directory::{Directory, Member};
+use crate::data::directory::{Directory, Member};
+use crate::engine::connection::ReconnectingSession;
 use crate::engine::{self, Engine, Session, Start};
-use crate::probe::Backlog;
-use crate::server::{Process, ReconnectingSession};
-use crate::view::{Goal, Local, Service, View};
+use crate::process::server::Process;
+use crate::reconciler::control_loop::Reconcile;
+use crate::state::backlog::Backlog;
+use crate::state::view::{Goal, Local, Service, View};
 use crate::{Primary, Result};
 
 /// A server that does not respond for this long is restarted.

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use crate::TICK;
-use crate::directory::Directory;
+use crate::data::directory::Directory;
 use crate::engine::{Engine, PID_FILE};
 
 /// It was told to stop when its agent ended, and a clean stop saves a recovery.

@@ -10,8 +10,8 @@ use rustix::fs::{Access, access};
 use super::client::Client;
 use super::{Config, server};
 use crate::Result;
-use crate::directory::Directory;
-use crate::tool::{self, Tool};
+use crate::data::directory::Directory;
+use crate::process::tool::{self, Tool};
 
 /// A snapshot names its server within this many bytes.
 const HEAD_BYTES: u64 = 64;

@@ -43,8 +43,8 @@ use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
 use self::view::{Access, Goal, Observation, View};
-use crate::relay::REMOTE_CLIENTS_MAX;
-use crate::view::Shutdown;
+use crate::relay::transport::REMOTE_CLIENTS_MAX;
+use crate::state::view::Shutdown;
 use crate::{Launcher, TICK, has_left};
 
 /// The settings of one node.

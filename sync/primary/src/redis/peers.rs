@@ -18,8 +18,8 @@ use super::status::Status;
 use super::view::{View, is_same_term};
 use super::{Redis, server};
 use crate::TICK;
-use crate::peers::{HEARTBEAT_INTERVAL, SILENCE_MAX};
-use crate::relay::{BUFFER_BYTES, forward, join};
+use crate::relay::transport::{BUFFER_BYTES, forward, join};
+use crate::state::status::{HEARTBEAT_INTERVAL, SILENCE_MAX};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Between the writer's statuses. Standbys notice its writes sooner, in the replication stream.

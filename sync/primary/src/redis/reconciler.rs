@@ -17,10 +17,10 @@ use super::position::{Mark, Position, Stored};
 use super::server::{self, Plan};
 use super::session::{Info, Session};
 use super::view::{Goal, Local, Observation, is_same_term};
-use crate::control_loop::{BACKOFF_MAX, BACKOFF_MIN, STABLE_AFTER};
-use crate::directory::Directory;
-use crate::server::Process;
-use crate::view::Shutdown;
+use crate::data::directory::Directory;
+use crate::process::server::Process;
+use crate::reconciler::control_loop::{BACKOFF_MAX, BACKOFF_MIN, STABLE_AFTER};
+use crate::state::view::Shutdown;
 use crate::{Result, TICK};
 
 /// How often memory, disk, settings and users are checked.

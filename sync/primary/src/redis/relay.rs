@@ -19,7 +19,9 @@ use super::peers::Request;
 use super::view::Access;
 use super::{Redis, server};
 use crate::TICK;
-use crate::relay::{BIND_INTERVAL, BUFFER_BYTES, CLIENTS_MAX, ROUTE_TIMEOUT, join, listen};
+use crate::relay::transport::{
+    BIND_INTERVAL, BUFFER_BYTES, CLIENTS_MAX, ROUTE_TIMEOUT, join, listen,
+};
 
 enum Server {
     Local(UnixStream),

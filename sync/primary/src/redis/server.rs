@@ -14,9 +14,10 @@ use super::Config;
 use super::position::Stored;
 use super::session::{Info, Session};
 use crate::Result;
-use crate::directory::{Directory, timestamp};
-use crate::server::Launch;
-use crate::tool::{self, Tool};
+use crate::data::directory::Directory;
+use crate::data::saved::timestamp;
+use crate::process::server::Launch;
+use crate::process::tool::{self, Tool};
 
 const STORED_FILE: &str = "basic-agent.json";
 const SOCKET_FILE: &str = "basic-agent.sock";

@@ -20,10 +20,11 @@ use tokio::time::sleep;
 
 use super::client::Client;
 use super::{Redis, server};
-use crate::directory::{Directory, timestamp};
-use crate::relay::BUFFER_BYTES;
-use crate::server::{Launch, Process};
-use crate::tool::Tool;
+use crate::data::directory::Directory;
+use crate::data::saved::timestamp;
+use crate::process::server::{Launch, Process};
+use crate::process::tool::Tool;
+use crate::relay::transport::BUFFER_BYTES;
 use crate::{Result, TICK};
 
 const SCRATCH_FILE: &str = "basic-agent-restore.rdb";

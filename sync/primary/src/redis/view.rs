@@ -8,7 +8,7 @@ use basic_writer::{Election, Phase, Quorum, Record, Reports, Store, Version};
 
 use super::position::{Extent, Mark, Position};
 use super::status::Status;
-use crate::view::Shutdown;
+use crate::state::view::Shutdown;
 
 /// An older observation supports no claim.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
@@ -108,7 +108,7 @@ pub(super) struct View {
 impl Store for View {
     type Position = Position;
     type Status = Status;
-    const SILENCE_MAX: Duration = crate::peers::SILENCE_MAX;
+    const SILENCE_MAX: Duration = crate::state::status::SILENCE_MAX;
 
     fn own_status(&self) -> &Status {
         &self.own

@@ -4,7 +4,7 @@ use super::session::Connection;
 use super::standby::ACCOUNT;
 use super::{identifier, literal};
 use crate::Result;
-use crate::accounts::Account;
+use crate::engine::accounts::Account;
 
 /// Every server has its own.
 const BUILT_IN: [&str; 5] = [

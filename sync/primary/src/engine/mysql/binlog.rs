@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::history::Log;
+use crate::data::history::Log;
 
 const MAGIC_BYTES: usize = 4;
 /// The time (4 bytes), the type (1), the server's id (4), the length (4), the next offset (4) and flags (2).

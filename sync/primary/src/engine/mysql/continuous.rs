@@ -16,11 +16,11 @@ use tokio::time::sleep;
 use super::session::Connection;
 use super::{LOCATIONS, Mysql, SCRATCH_OPTIONS, binlog, gtid, literal};
 use crate::Result;
-use crate::continuous::{self, BASE, Files, LogCursor, Sink, tar, write_base, write_range};
-use crate::directory::Directory;
-use crate::dump::Definitions;
+use crate::data::directory::Directory;
+use crate::data::history::Log;
+use crate::engine::log_stream::{self, BASE, Files, LogCursor, Sink, tar, write_base, write_range};
+use crate::engine::script::Definitions;
 use crate::engine::{Engine as _, LOOPBACK, Session as _};
-use crate::history::Log;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOGIN_FILE: &str = "basic-agent-login.sql";
@@ -137,7 +137,7 @@ impl Mysql {
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)> {
         self.refuse_outside_files()?;
-        let (base, mut logs) = (continuous::base(files)?, Vec::new());
+        let (base, mut logs) = (log_stream::base(files)?, Vec::new());
         for (label, path) in files.iter().filter(|(label, _)| *label != BASE) {
             let (writer, name) = label.split_once('/').unwrap_or(("", label));
             logs.push((writer.parse().unwrap_or(0_u32), name, path.as_path()));
@@ -163,7 +163,7 @@ impl Mysql {
             }
         } else {
             // MySQL skips the transactions that the copy has, by their GTIDs.
-            continuous::untar(base, data).await?;
+            log_stream::untar(base, data).await?;
         }
         let reader = reader.args(logs.iter().map(|(.., path)| path.display().to_string()));
         let port = std::net::TcpListener::bind((LOOPBACK, 0))?

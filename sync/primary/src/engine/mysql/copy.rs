@@ -14,10 +14,10 @@ use tokio::time::sleep;
 use super::session::{Connection, UNLOGGED_SESSIONS};
 use super::{Mysql, SOCKET, identifier, literal};
 use crate::Result;
-use crate::directory::Directory;
+use crate::data::directory::Directory;
 use crate::engine::{LOOPBACK, Source};
-use crate::server::{Launch, Launcher, Process};
-use crate::tool::{self, Tool};
+use crate::process::server::{Launch, Launcher, Process};
+use crate::process::tool::{self, Tool};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const USER_TABLES: &str =

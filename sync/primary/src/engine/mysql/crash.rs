@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use rustix::fs::{Mode, OFlags};
 
 use crate::Result;
-use crate::directory::Directory;
+use crate::data::directory::Directory;
 
 const INDEX: &str = "basic-agent-log.index";
 const MAGIC: &[u8] = b"\xfebin";

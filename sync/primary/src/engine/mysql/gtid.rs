@@ -1,7 +1,7 @@
 //! Reads sets of global transaction ids. Standbys commit in the writer's order, so only the last id
 //! of each source matters.
 
-use crate::history::Log;
+use crate::data::history::Log;
 
 /// Adds MariaDB's `domain-server-number`, or MySQL's `uuid:1-5:7` and `uuid:tag:3#thread`.
 pub(super) fn add(log: &mut Log, list: &str) {

@@ -28,11 +28,11 @@ use super::settings::{self, Product};
 use super::{
     Cancellation, Contents, Engine, PID_FILE, Session, Source, Start, not_a_data_directory,
 };
-use crate::continuous::{Files, LogCursor, Sink};
-use crate::directory::Directory;
-use crate::dump::{Definitions, Replacement};
-use crate::server::{Launch, Launcher};
-use crate::tool::{self, Tool};
+use crate::data::directory::Directory;
+use crate::engine::log_stream::{Files, LogCursor, Sink};
+use crate::engine::script::{Definitions, Replacement};
+use crate::process::server::{Launch, Launcher};
+use crate::process::tool::{self, Tool};
 use crate::{Config, Result};
 
 const SYSTEM_DATABASES: [&str; 4] = ["mysql", "information_schema", "performance_schema", "sys"];

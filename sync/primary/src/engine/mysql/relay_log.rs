@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use super::gtid;
-use crate::history::Log;
+use crate::data::history::Log;
 
 pub(super) const INDEX: &str = "basic-agent-relay.index";
 pub(super) const INFO: &str = "relay-log.info";

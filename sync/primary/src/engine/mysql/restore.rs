@@ -12,9 +12,9 @@ use basic_sql::{Code, Error};
 use super::session::Connection;
 use super::{Mysql, identifier, literal};
 use crate::Result;
-use crate::dump::Replacement;
 use crate::engine::Session as _;
-use crate::tool::Tool;
+use crate::engine::script::Replacement;
+use crate::process::tool::Tool;
 
 /// Leaves room for the suffix of a foreign key's generated name, within 64 characters.
 const NAME_CHARS_MAX: usize = 50;

@@ -13,10 +13,10 @@ use tokio::sync::Mutex;
 use super::standby::ACCOUNT;
 use super::{Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
 use crate::Result;
-use crate::confirmed_log::FilePosition;
+use crate::data::history::{Lineage, Log};
+use crate::engine::confirmed_log::FilePosition;
 use crate::engine::settings::{self, Rule};
 use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
-use crate::history::{Lineage, Log};
 
 /// A file with the GTIDs of a new copy, until the server has been told.
 pub(super) const COPY_POSITION: &str = "basic-agent-position";

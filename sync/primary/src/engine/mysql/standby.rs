@@ -11,8 +11,8 @@ use super::relay_log::{self, Unapplied};
 use super::session::{Connection, POLL_INTERVAL, text};
 use super::{gtid, literal};
 use crate::Result;
+use crate::data::history::{Lineage, Log};
 use crate::engine::{Observation, Session as _, settings};
-use crate::history::{Lineage, Log};
 
 /// Each server has its own copy, which is not in the log.
 pub(super) const ACCOUNT: &str = crate::engine::STANDBY_ACCOUNT;

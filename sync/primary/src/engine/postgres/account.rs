@@ -14,7 +14,7 @@ use super::session::{column, connect};
 use super::{Postgres, identifier};
 use crate::Result;
 use crate::engine::STANDBY_ACCOUNT;
-use crate::tool::{self, Tool};
+use crate::process::tool::{self, Tool};
 
 pub(super) const RULES_FILE: &str = "basic-agent-hba.conf";
 /// The first version in which that file can include another.

@@ -15,12 +15,12 @@ use tokio_postgres::Client;
 use super::session::{column, connect};
 use super::{Postgres, parse_lsn};
 use crate::Result;
-use crate::continuous::{self, Change, Files, LogCursor, Sink, write_base, write_range};
-use crate::directory::Directory;
-use crate::dump::Definitions;
+use crate::data::directory::Directory;
+use crate::data::history::Log;
 use crate::engine::LOOPBACK;
-use crate::history::Log;
-use crate::tool::Tool;
+use crate::engine::log_stream::{self, Change, Files, LogCursor, Sink, write_base, write_range};
+use crate::engine::script::Definitions;
+use crate::process::tool::Tool;
 
 const POSITION: &str = "SELECT concat_ws(' ', pg_current_wal_flush_lsn(), left(pg_walfile_name(pg_current_wal_lsn()), 8), \
     pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size'))";
@@ -139,7 +139,7 @@ impl Postgres {
         data: &Directory,
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)> {
-        continuous::untar(continuous::base(files)?, data).await?;
+        log_stream::untar(log_stream::base(files)?, data).await?;
         let (scratch, server) = self.prepare_replay(files, end, data).await?;
         server.serve(scratch.dump_recovered(end, dump)).await
     }

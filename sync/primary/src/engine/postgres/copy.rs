@@ -4,9 +4,10 @@ use basic_sql::{Code, Error};
 
 use super::{OWN_SETTINGS, Postgres, SETTINGS_FILE, STANDBY_SIGNAL};
 use crate::Result;
-use crate::directory::{Directory, OWN_LOG, timestamp};
+use crate::data::directory::{Directory, OWN_LOG};
+use crate::data::saved::timestamp;
 use crate::engine::LOOPBACK;
-use crate::tool::{self, Tool};
+use crate::process::tool::{self, Tool};
 
 impl Postgres {
     pub(super) async fn base_backup(&self, port: u16, target: &Directory) -> Result<()> {

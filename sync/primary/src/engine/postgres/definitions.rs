@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{Postgres, identifier};
 use crate::Result;
-use crate::accounts::Account;
-use crate::dump::Definitions;
 use crate::engine::STANDBY_ACCOUNT;
+use crate::engine::accounts::Account;
+use crate::engine::script::Definitions;
 
 impl Postgres {
     async fn print(&self, program: &str, options: &[&str]) -> Result<String> {

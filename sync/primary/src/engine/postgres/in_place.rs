@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Postgres;
 use crate::Result;
-use crate::dump::Replacement;
+use crate::engine::script::Replacement;
 
 /// Prints `t` or `f`, for whether there are tables. Without a COMMIT, the end of the input undoes everything.
 const LOCK: &str = r"BEGIN; SET synchronous_commit = on; SET client_min_messages = error; SET standard_conforming_strings = on;

@@ -30,12 +30,12 @@ use super::{
     Cancellation, Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start,
     not_a_data_directory,
 };
-use crate::continuous::{Files, LogCursor, Sink};
-use crate::directory::Directory;
-use crate::dump::{Definitions, Replacement};
-use crate::history::Log;
-use crate::server::{Launch, Launcher};
-use crate::tool::{self, Tool};
+use crate::data::directory::Directory;
+use crate::data::history::Log;
+use crate::engine::log_stream::{Files, LogCursor, Sink};
+use crate::engine::script::{Definitions, Replacement};
+use crate::process::server::{Launch, Launcher};
+use crate::process::tool::{self, Tool};
 use crate::{Config, Result};
 
 const SETTINGS_FILE: &str = "basic-agent.conf";

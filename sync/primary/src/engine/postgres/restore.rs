@@ -13,8 +13,8 @@ use tokio_postgres::Client;
 use super::session::{OPTIONS, TABLES, column, connect};
 use super::{Postgres, identifier};
 use crate::Result;
-use crate::dump::Replacement;
-use crate::tool::Tool;
+use crate::engine::script::Replacement;
+use crate::process::tool::Tool;
 
 /// The database that is being loaded.
 const STAGING: &str = "basic_agent_restore";

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
 use super::{Postgres, identifier, standby_name, write_standbys};
+use crate::data::history::{Lineage, Log};
 use crate::engine::settings::{self, Rule};
 use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
-use crate::history::{Lineage, Log};
 use crate::{Config, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

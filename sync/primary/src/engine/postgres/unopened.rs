@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use super::session::Connection;
 use super::{LOCK_FILE, Postgres, STANDBY_SIGNAL, parse_lsn};
 use crate::Result;
+use crate::data::history::{Lineage, Log};
 use crate::engine::{LOOPBACK, Maintenance, Observation, Session};
-use crate::history::{Lineage, Log};
 
 /// An ordinary start takes less, and a standby that receives a log changes its files sooner.
 const QUIET_MIN: Duration = Duration::from_secs(3);

@@ -7,8 +7,8 @@ use basic_sql::{Code, Error};
 use basic_writer::{Phase, Reports};
 
 use crate::engine::Contents;
-use crate::status::Status;
-use crate::view::{Goal, View};
+use crate::state::status::Status;
+use crate::state::view::{Goal, View};
 
 impl View {
     /// Starts a new record with this node as the only holder of the data.
@@ -106,8 +106,8 @@ mod tests {
 
     use super::*;
     use crate::Config;
-    use crate::directory::Member;
-    use crate::history::{Lineage, Log};
+    use crate::data::directory::Member;
+    use crate::data::history::{Lineage, Log};
 
     /// The term of a node's data and whether it was the writer's, if it was a cluster's.
     type Data = Option<(u64, bool)>;

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basic_sql::{Code, Error, Failover, NodeReport, Report, State, Topology};
+use basic_sql::{Code, Error, Failover, NodeReport, Plan, Report, State, Topology};
 
-use crate::view::{Route, View};
+use crate::Config;
+use crate::state::view::{Route, View};
 
 const BACKLOG_NOTICE: Duration = Duration::from_secs(5);
 
@@ -142,5 +143,20 @@ impl View {
             report.problems.extend(warnings.into_iter().flatten());
         }
         report
+    }
+}
+
+pub(crate) fn empty_plan(config: &Config, version: &str) -> Plan {
+    Plan {
+        database: format!(
+            "{} ({version} in {})",
+            config.url,
+            config.data_dir.display()
+        ),
+        installed: false,
+        tables: Vec::new(),
+        grants: Vec::new(),
+        statements: Vec::new(),
+        problems: Vec::new(),
     }
 }

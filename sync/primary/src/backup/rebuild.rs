@@ -7,10 +7,11 @@ use std::thread::JoinHandle;
 
 use basic_sql::{Code, Error};
 
-use crate::continuous::{self, Files, LogCursor};
-use crate::directory::{Directory, Previous};
+use crate::backup::continuous;
+use crate::data::directory::{Directory, Previous};
+use crate::engine::log_stream::{self, Files, LogCursor};
 use crate::engine::{self, Contents, Engine};
-use crate::tool::Running;
+use crate::process::tool::Running;
 use crate::{Config, Result};
 
 /// Receives a stream of [`crate::Primary::write_log`], and unpacks its base copy meanwhile. A write blocks.
@@ -41,9 +42,9 @@ impl Rebuild {
         let data = staging.child("data");
         data.create()?;
         let ((archive, mut base), (received, stream)) = (io::pipe()?, io::pipe()?);
-        let tar = (continuous::tar(&data)?.args(["-xf", "-"])).spawn(archive, Stdio::null())?;
+        let tar = (log_stream::tar(&data)?.args(["-xf", "-"])).spawn(archive, Stdio::null())?;
         let logs = staging.clone();
-        let unpack = move || continuous::unpack(received, &logs, Some(&mut base));
+        let unpack = move || log_stream::unpack(received, &logs, Some(&mut base));
         Ok(Some(Self {
             engine,
             staging,

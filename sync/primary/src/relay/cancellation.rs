@@ -16,9 +16,9 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
 
-use crate::confirmed_log::{ConfirmedLog, FilePosition};
 use crate::engine::Session;
-use crate::guard::{Evidence, Guard};
+use crate::engine::confirmed_log::{ConfirmedLog, FilePosition};
+use crate::engine::guard::{Evidence, Guard};
 use crate::{Primary, Result};
 
 /// Waiting for every confirmation would make all queries as slow as commits.

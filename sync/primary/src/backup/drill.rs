@@ -10,9 +10,9 @@ use basic_writer::Node;
 use rusqlite::{Connection, ErrorCode};
 use tokio::time::sleep;
 
-use crate::accounts::Restoration;
-use crate::directory::Directory;
-use crate::dump::{self, Replacement, SavedCopy};
+use crate::data::directory::Directory;
+use crate::engine::accounts::Restoration;
+use crate::engine::script::{self, Replacement, SavedCopy};
 use crate::engine::{self, Engine, LOOPBACK, PID_FILE};
 use crate::{Config, Launcher, Result};
 
@@ -99,7 +99,10 @@ pub fn check_sqlite(path: &Path) -> Result<Checked> {
 }
 
 async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Result<Checked> {
-    let (wanted, url) = (dump::read_preamble(config, &mut script)?, config.endpoint());
+    let (wanted, url) = (
+        script::read_preamble(config, &mut script)?,
+        config.endpoint(),
+    );
     // The server writes that file once it has the port. Until then, another could respond there.
     while !engine.directory().join(PID_FILE).exists() {
         sleep(POLL_INTERVAL).await;

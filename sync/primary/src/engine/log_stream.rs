@@ -6,38 +6,34 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use basic_sql::{Code, Error};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
-use tokio::time::timeout;
 
-use crate::directory::Directory;
-use crate::history::Log;
-use crate::status::Role;
-use crate::tool::{self, Tool};
-use crate::view::View;
-use crate::{Config, Primary, Result, dump, engine, pages};
+use crate::Result;
+use crate::data::directory::Directory;
+use crate::data::history::Log;
+use crate::process::tool::{self, Tool};
 
 /// The file of a server's base copy.
 pub(crate) const BASE: &str = "base";
 const CHUNK_BYTES: usize = 1 << 20;
 const LINE_BYTES_MAX: u64 = 16 << 20;
-const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) type Sink<'a> = &'a mut (dyn Write + Send);
 
-/// Where a stream of [`Primary::write_log`] ends.
+/// Where a stream of [`crate::Primary::write_log`] ends.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LogCursor {
     /// The server's product and version. Empty for SQLite.
-    engine: String,
+    pub(crate) engine: String,
     /// The id of the writer's epoch.
-    epoch: u64,
+    pub(crate) epoch: u64,
     pub(crate) log: Log,
     /// PostgreSQL's timeline, or the name of MySQL's log file.
     pub(crate) file: String,
@@ -58,19 +54,7 @@ pub struct LogCursor {
     pub(crate) client: Option<Arc<tokio_postgres::Client>>,
     /// It was not stored. SQLite's sequence numbers can repeat after a crash.
     #[serde(skip)]
-    is_live: bool,
-}
-
-/// The database as it was at the end of a stream.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Replayed {
-    /// What a restore of the database takes: an SQL script, or SQLite's file.
-    pub database: Option<PathBuf>,
-    /// Copies of the SQLite files in the app's directories, by a directory's name, a slash and a path.
-    pub sqlite_files: BTreeMap<String, PathBuf>,
-    /// What it lacks, in words.
-    pub omitted: Vec<String>,
+    pub(crate) is_live: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -92,116 +76,6 @@ pub(crate) enum Change {
 
 /// The files that a stream has produced, by their names in it.
 pub(crate) type Files = BTreeMap<String, PathBuf>;
-
-impl Primary {
-    /// Whether this node is the writer, and accepts clients.
-    pub fn is_open_writer(&self) -> bool {
-        self.view().own.role == Role::Open
-    }
-
-    /// Writes what was committed after `since`, or a base copy, and returns once all of that is acknowledged. `None`
-    /// means that this writer's log does not continue `since`. Then, and after an error, the output must be discarded.
-    ///
-    /// It does blocking IO, so it needs a thread of its own.
-    ///
-    /// # Errors
-    /// If this node is not the writer throughout, or the server or `to` fails.
-    pub async fn write_log(
-        &self,
-        since: Option<&LogCursor>,
-        to: &mut (dyn Write + Send),
-    ) -> Result<Option<LogCursor>> {
-        let deposed = || Error::new(Code::NoWriter, "this node is no longer the writer");
-        let current = |view: &View| {
-            let member = view.member().filter(|_| view.own.is_leading())?;
-            Some((view.term?, member.lineage.last_epoch()?))
-        };
-        let (began, lineage, server) = {
-            let view = self.view();
-            let lineage = view.member().map(|member| member.lineage.clone());
-            let server = view.local.engine.clone().zip(view.local.port);
-            (current(&view), lineage, server)
-        };
-        let ((_, epoch), lineage) = began.zip(lineage).ok_or_else(deposed)?;
-        let version = server.as_ref().map_or("", |(engine, _)| engine.version());
-        let is_same_writer = since.is_none_or(|since| since.epoch == epoch);
-        if since.is_some_and(|it| it.engine != version || !lineage.includes(it.epoch, &it.log)) {
-            return Ok(None);
-        }
-        let cursor = match &server {
-            Some((engine, port)) => engine.write_log(*port, since, is_same_writer, to).await?,
-            None if self.0.config.has_server() => return Err(deposed()),
-            None if since.is_some_and(|since| !since.is_live || !is_same_writer) => None,
-            None => Some(pages::write_log(&self.0.store, since, to)?),
-        };
-        let Some(cursor) = cursor else {
-            return Ok(None);
-        };
-        let settled = self.until(|view| current(view) != began || view.is_durable(&cursor.log));
-        timeout(ACKNOWLEDGEMENT_TIMEOUT, settled)
-            .await
-            .map_err(|_| Error::new(Code::Busy, "no standby confirms the writer's log"))?;
-        if current(&self.view()) != began {
-            return Err(deposed());
-        }
-        Ok(Some(LogCursor {
-            engine: version.to_owned(),
-            epoch,
-            is_live: true,
-            ..cursor
-        }))
-    }
-}
-
-/// Replays a stream of [`Primary::write_log`] that ends at `end`, in the empty directory `scratch`. A server's log is
-/// replayed by a second server there, whose user must be able to reach that directory. It does blocking IO.
-///
-/// # Errors
-/// If the stream is corrupt or of another engine than `config`, or the replay fails.
-pub async fn replay(
-    config: Option<Config>,
-    stream: impl Read,
-    end: &LogCursor,
-    scratch: &Path,
-) -> Result<Replayed> {
-    let mut replayed = Replayed::default();
-    let mut directory = Directory::open(scratch)?.child("database");
-    if end.engine.is_empty() {
-        directory.create()?;
-        replayed.sqlite_files = unpack(stream, &directory, None)?;
-        replayed.database = replayed.sqlite_files.remove("");
-        return Ok(replayed);
-    }
-    let config = config.filter(Config::has_server);
-    let config = Arc::new(config.ok_or_else(|| other_version(end))?);
-    let engine = engine::open(&config).await?;
-    require_version(&*engine, end)?;
-    directory.owner = engine.directory().owner;
-    directory.create()?;
-    let files = unpack(stream, &directory, None)?;
-    let dumped = tempfile::tempfile_in(scratch)?;
-    let data = directory.child("data");
-    let (definitions, mut others) = engine.replay(&files, end, &data, &dumped).await?;
-    others.remove(config.endpoint().name);
-    replayed.omitted = others.iter().map(dump::other_database).collect();
-    directory.delete()?;
-    let path = scratch.join("database.sql");
-    dump::write_script(&config, &definitions, dumped, &path)?;
-    replayed.database = Some(path);
-    Ok(replayed)
-}
-
-pub(crate) fn require_version(engine: &dyn engine::Engine, end: &LogCursor) -> Result<()> {
-    match engine.version() == end.engine {
-        true => Ok(()),
-        false => Err(other_version(end)),
-    }
-}
-
-fn other_version(end: &LogCursor) -> Error {
-    let message = format!("the backup needs the [database] settings of {}", end.engine);
-    Error::new(Code::Invalid, message).next("install that version, and pass its --config")
-}
 
 impl Change {
     pub(crate) fn write(&self, to: &mut (impl Write + ?Sized)) -> io::Result<()> {

@@ -1,13 +1,19 @@
 //! What a node streams to its peers, as JSON, and what the state machine learns from it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use basic_sql::{Error, State};
 use basic_writer::{Health, Record, Report, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::data::directory::Former;
+use crate::data::history::{Lineage, Log, Position};
 use crate::engine::Contents;
-use crate::history::{Lineage, Log, Position};
+
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
+/// A peer that is silent for this long counts as disconnected.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -52,13 +58,6 @@ pub(crate) struct Status {
     pub(crate) ticket: u64,
     pub(crate) acknowledged: BTreeMap<String, u64>,
     pub(crate) problems: Vec<Error>,
-}
-
-/// The last role of some data. Of all nodes' data, the greatest has every acknowledged write if it was the writer's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Former {
-    pub(crate) term: u64,
-    pub(crate) was_writer: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

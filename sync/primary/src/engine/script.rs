@@ -9,22 +9,19 @@
 //!
 //! Version 1 has no definitions. Its script for PostgreSQL creates the roles itself.
 
-use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use basic_sql::{Code, Error, Restored};
+use basic_sql::{Code, Error};
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::{Account, Restoration};
-use crate::engine::{Engine, Session};
-use crate::{Config, Primary, Result};
+use crate::engine::accounts::Account;
+use crate::{Config, Result};
 
 const VERSION: u32 = 2;
-const TRAILER: &str = "\n-- End of the Basic Agent dump\n";
+pub(crate) const TRAILER: &str = "\n-- End of the Basic Agent dump\n";
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// What the engine's dump of one database lacks.
@@ -50,74 +47,6 @@ pub(crate) struct Replacement<'a> {
 pub(crate) struct SavedCopy {
     pub(crate) path: PathBuf,
     pub(crate) preamble: String,
-}
-
-impl Primary {
-    /// Returns what the dump lacks.
-    pub(crate) async fn dump(&self, mut file: &File) -> Result<Vec<String>> {
-        let (engine, session) = self.writer_session().await?;
-        let mut others = session.databases().await?;
-        others.remove(self.0.config.endpoint().name);
-        file.write_all(preamble(&self.0.config, &engine.definitions().await?)?.as_bytes())?;
-        engine.dump(file).await?;
-        file.write_all(TRAILER.as_bytes())?;
-        Ok(others.iter().map(other_database).collect())
-    }
-
-    pub(crate) async fn load(&self, script: File, delete_newer: bool) -> Result<Restored> {
-        let this = self.clone();
-        // A client that disconnects must not end it halfway.
-        let loading = tokio::spawn(async move { this.replace_with(script, delete_newer).await });
-        (loading.await).map_err(|error| Error::new(Code::Other, error.to_string()))?
-    }
-
-    async fn replace_with(&self, mut script: File, delete_newer: bool) -> Result<Restored> {
-        let wanted = read_preamble(&self.0.config, &mut script)?;
-        let (engine, session) = self.writer_session().await?;
-        if !delete_newer && !session.tables().await?.is_empty() {
-            return Err(has_tables());
-        }
-        session.create_database().await?;
-        let current = engine.definitions().await?;
-        let name = format!("before-restore-{}.sql", crate::directory::timestamp());
-        let saved = SavedCopy {
-            path: self.0.config.directory.join(name),
-            preamble: preamble(&self.0.config, &current)?,
-        };
-        let (own, accounts) = (self.0.config.endpoint().user, wanted.as_ref());
-        let accounts = accounts.map_or(&[][..], |it| &it.accounts);
-        let mut accounts = Restoration::begin(&*session, accounts, &current.accounts, own).await;
-        let replacement = Replacement {
-            script,
-            wanted: wanted.as_ref(),
-            current: &current,
-            saved: &saved,
-        };
-        let mut restored = Restored::default();
-        restored.omitted = engine.replace(replacement).await?;
-        restored.saved = Some(saved.path).filter(|path| path.exists());
-        // The replacement may have closed the first one.
-        let (_, session) = self.writer_session().await?;
-        restored.accounts = std::mem::take(&mut accounts.created);
-        restored.omitted.extend(accounts.finish(&*session).await);
-        restored.tables = BTreeSet::from_iter(session.tables().await?);
-        Ok(restored)
-    }
-
-    /// A session through this node's relay.
-    pub(crate) async fn writer_session(&self) -> Result<(Arc<dyn Engine>, Arc<dyn Session>)> {
-        self.admit().await?;
-        let engine = {
-            let view = self.view();
-            view.listening.clone().transpose()?;
-            let starting = || Error::new(Code::Busy, "this node's database is starting");
-            (view.local.engine.clone())
-                .ok_or_else(|| view.local.failure.clone().unwrap_or_else(starting))?
-        };
-        let url = self.0.config.endpoint();
-        let session = engine.connect_to(url.host, url.port).await?;
-        Ok((engine, session))
-    }
 }
 
 /// Checks both ends of the script, and moves to the engine's dump.
@@ -217,7 +146,7 @@ fn header(config: &Config, version: u32) -> String {
     }
 }
 
-fn preamble(config: &Config, definitions: &Definitions) -> Result<String> {
+pub(crate) fn preamble(config: &Config, definitions: &Definitions) -> Result<String> {
     let json = serde_json::to_string(definitions)?;
     Ok(format!("{}-- {json}\n", header(config, VERSION)))
 }

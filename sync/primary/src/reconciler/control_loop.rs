@@ -10,9 +10,9 @@ use basic_sql::{Code, Error};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use crate::directory::Member;
-use crate::history::Lineage;
-use crate::view::{Adoption, Goal, Shutdown, View};
+use crate::data::directory::Member;
+use crate::data::history::Lineage;
+use crate::state::view::{Adoption, Goal, Shutdown, View};
 use crate::{Primary, Result};
 
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(250);

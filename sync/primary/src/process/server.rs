@@ -1,15 +1,14 @@
-//! A server's process, and the agent's connection to it.
+//! A server's process.
 
 use std::sync::Arc;
 
 use basic_sql::{Code, Error};
 use futures_util::future::BoxFuture;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Result;
-use crate::engine::{Engine, Session};
-use crate::tool::Tool;
+use crate::process::tool::Tool;
 
 /// A database server to run.
 #[derive(Debug)]
@@ -34,13 +33,6 @@ pub type Launcher = Arc<dyn Fn(Launch) -> BoxFuture<'static, (i32, String)> + Se
 pub(crate) struct Process {
     stop: Arc<DropGuard>,
     exit: watch::Receiver<Option<(i32, String)>>,
-}
-
-/// A session that is opened again once if it was lost.
-pub(crate) struct ReconnectingSession {
-    engine: Arc<dyn Engine>,
-    port: u16,
-    session: Mutex<Option<Arc<dyn Session>>>,
 }
 
 impl Launch {
@@ -101,31 +93,4 @@ fn failure((code, output): &(i32, String)) -> Error {
         kind,
         format!("the database server exited with code {code}: {output}"),
     )
-}
-
-impl ReconnectingSession {
-    pub(crate) fn new(engine: Arc<dyn Engine>, port: u16) -> Self {
-        let session = Mutex::default();
-        Self {
-            engine,
-            port,
-            session,
-        }
-    }
-
-    pub(crate) async fn with<T, F>(&self, work: impl Fn(Arc<dyn Session>) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T>>,
-    {
-        let known = self.session.lock().await.clone();
-        if let Some(session) = known {
-            match work(session).await {
-                Err(error) if error.code == Code::Connection => {}
-                outcome => return outcome,
-            }
-        }
-        let session = self.engine.connect(self.port).await?;
-        *self.session.lock().await = Some(session.clone());
-        work(session).await
-    }
 }

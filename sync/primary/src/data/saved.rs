@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::directory::timestamp;
-
 const INFIX: &str = ".saved-";
 
 /// The path for a new saved copy of `original`.
@@ -41,4 +39,11 @@ pub(crate) fn copies(originals: impl IntoIterator<Item = PathBuf>) -> Vec<String
     }
     saved.sort();
     saved
+}
+
+/// The time, for the name of a file.
+pub(crate) fn timestamp() -> String {
+    jiff::Timestamp::now()
+        .strftime("%Y%m%dT%H%M%S%.3fZ")
+        .to_string()
 }

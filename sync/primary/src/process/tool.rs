@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use crate::Result;
-use crate::directory::Owner;
+use crate::data::directory::Owner;
 
 /// How much of a failed program's output is reported.
 const LAST_LINES: usize = 4;

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio_util::codec::LengthDelimitedCodec;
 
 use crate::engine::Engine;
-use crate::relay::{BUFFER_BYTES, forward};
-use crate::view::Access;
+use crate::relay::transport::{BUFFER_BYTES, forward};
+use crate::state::view::Access;
 
 /// On a standby's node. Whatever a standby with a relay log sends waits until that is synced.
 pub(crate) async fn join_source(

@@ -12,10 +12,10 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::confirmed_log::{ConfirmedLog, LOG_PREFIX};
+use crate::engine::confirmed_log::{ConfirmedLog, LOG_PREFIX};
+use crate::engine::connection::ReconnectingSession;
+use crate::engine::file_events::{Event, FileEvents};
 use crate::engine::{Cancellation, Engine, Session};
-use crate::file_events::{Event, FileEvents};
-use crate::server::ReconnectingSession;
 
 /// It lives for one term of a writer.
 pub(crate) struct Guard {

@@ -13,8 +13,8 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::history::Lineage;
-use crate::status::Former;
+use crate::data::history::Lineage;
+use crate::data::saved::timestamp;
 
 const MEMBERSHIP_FILE: &str = "basic-agent.json";
 const FORMAT: u32 = 1;
@@ -39,6 +39,13 @@ pub(crate) struct Member {
     /// A crash may have left changes in its tables that are not in its log.
     #[serde(default)]
     pub(crate) has_unlogged_changes: bool,
+}
+
+/// The last role of some data. Of all nodes' data, the greatest has every acknowledged write if it was the writer's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Former {
+    pub(crate) term: u64,
+    pub(crate) was_writer: bool,
 }
 
 /// Whose database it is.
@@ -277,7 +284,7 @@ impl Directory {
         let time = timestamp();
         let moved = match previous {
             Previous::Unique => Self {
-                path: crate::saved::path(&self.path),
+                path: crate::data::saved::path(&self.path),
                 owner: self.owner,
             },
             Previous::Unacknowledged => self.diverged(),
@@ -329,7 +336,7 @@ impl Directory {
 
     /// The directories that copies have replaced, oldest first.
     pub(crate) fn saved(&self) -> Vec<String> {
-        crate::saved::copies([self.path.clone()])
+        crate::data::saved::copies([self.path.clone()])
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -379,13 +386,6 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Error + use<> {
                 .next("check [database] data_dir; the agent must be able to write to it and to its parent"),
         }
     }
-}
-
-/// The time, for the name of a file.
-pub(crate) fn timestamp() -> String {
-    jiff::Timestamp::now()
-        .strftime("%Y%m%dT%H%M%S%.3fZ")
-        .to_string()
 }
 
 fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {

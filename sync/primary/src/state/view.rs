@@ -10,13 +10,13 @@ use basic_writer::{
 };
 
 use crate::Config;
-use crate::directory::Member;
+use crate::data::directory::Member;
+use crate::data::history::{Log, Position};
+use crate::engine::guard::Guard;
 use crate::engine::{Contents, Engine, Observation};
-use crate::guard::Guard;
-use crate::history::{Log, Position};
-use crate::pages::Requests;
-use crate::probe::Backlog;
-use crate::status::{Candidacy, Role, Status};
+use crate::state::backlog::Backlog;
+use crate::state::requests::Requests;
+use crate::state::status::{Candidacy, Role, Status};
 
 /// One observation, with what was in force before it was made.
 #[derive(Clone, Debug)]
@@ -210,7 +210,7 @@ impl Local {
 impl Store for View {
     type Position = Position;
     type Status = Status;
-    const SILENCE_MAX: Duration = crate::peers::SILENCE_MAX;
+    const SILENCE_MAX: Duration = crate::state::status::SILENCE_MAX;
 
     fn own_status(&self) -> &Status {
         &self.own
@@ -379,6 +379,26 @@ impl View {
             confirmers: self.local.confirmers.clone(),
             peers: self.peers.keys().cloned().collect(),
         }
+    }
+
+    pub(crate) fn observed(&mut self, mut sample: Option<Sample>) {
+        let is_standby = self.member().is_some_and(|member| !member.led);
+        let mut seen = sample.as_mut().map(|sample| &mut sample.observation);
+        let previous = self.local.sample.as_ref().map(|sample| &sample.observation);
+        if let Some(seen) = seen.as_mut().filter(|seen| seen.writable && is_standby) {
+            // Its log may be its own, so its position says nothing about the writer's.
+            seen.received = None;
+        }
+        if let Some((seen, previous)) = seen.as_ref().zip(previous) {
+            self.local.has_reset_log |=
+                self.own.is_leading() && !seen.logged.covers(&previous.logged);
+            if seen.waiting.is_some() && seen.waiting == previous.waiting {
+                let log = self.member().zip(seen.received.as_ref());
+                self.held = log.map(|(member, log)| member.lineage.position(log));
+            }
+        }
+        self.local.backlog.observe(seen.as_deref(), Instant::now());
+        self.local.sample = sample;
     }
 
     /// Holds the responses until a standby has all that the server has written.
@@ -575,7 +595,7 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Lineage;
+    use crate::data::history::Lineage;
 
     /// A writer that is promoted, while the record does not say so yet.
     fn promoted_writer(now: Instant) -> View {

@@ -4,10 +4,8 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::Ipv4Addr;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
@@ -21,17 +19,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::debug;
 
-use crate::history::Log;
-use crate::relay::{self, accept_for, forward};
-use crate::{Primary, Result, replication};
+use super::replication;
+use super::transport::{self, accept_for};
+use crate::data::history::Log;
+use crate::state::status::SILENCE_MAX;
+use crate::{Primary, Result};
 
-pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
-/// A peer that is silent for this long counts as disconnected.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
-/// After this much longer, its relayed connections are closed, which releases their locks.
-const ABSENCE_MAX: Duration = Duration::from_secs(3);
 /// Connections that one standby or copy may have to its source.
 const TUNNELS_MAX: usize = 32;
 
@@ -53,48 +48,12 @@ pub(crate) enum Purpose {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Request {
-    term: Option<Version>,
-    purpose: Purpose,
+pub(crate) struct Request {
+    pub(crate) term: Option<Version>,
+    pub(crate) purpose: Purpose,
 }
 
 impl Primary {
-    /// Serves a connection that the named peer has opened.
-    pub async fn serve(self, peer: String, stream: Box<dyn Stream>) {
-        let mut access = self.0.access.subscribe();
-        let absence = async {
-            while timeout(ABSENCE_MAX, async {
-                access
-                    .wait_for(|access| access.peers.contains(&peer))
-                    .await
-                    .is_ok()
-            })
-            .await
-                == Ok(true)
-            {
-                let _ = access
-                    .wait_for(|access| !access.peers.contains(&peer))
-                    .await;
-            }
-        };
-        let mut stream = stream;
-        let serving = async {
-            let request: Request = timeout(SILENCE_MAX, read(&mut stream))
-                .await
-                .map_err(io::Error::from)??;
-            if matches!(request.purpose, Purpose::Watch) {
-                return self.send_statuses(&peer, stream).await;
-            }
-            tokio::select! {
-                outcome = self.respond(&peer, request, stream) => outcome,
-                () = absence => Ok(()),
-            }
-        };
-        if let Err(error) = serving.await {
-            debug!(%error, peer, "a peer's database connection has ended");
-        }
-    }
-
     /// Connects to a peer, which must be in this node's term.
     pub(crate) async fn open(&self, node: &str, purpose: Purpose) -> Result<Box<dyn Stream>> {
         let term = self.view().term;
@@ -153,7 +112,7 @@ impl Primary {
                     .map_err(io::Error::other)?;
                 match engine {
                     Some(engine) => replication::join_source(local, remote, engine).await,
-                    None => relay::join(Box::new(local), remote).await,
+                    None => transport::join(Box::new(local), remote).await,
                 }
             })
         };
@@ -173,86 +132,6 @@ impl Primary {
         let stream = self.open(&peer, Purpose::Watch).await;
         let stream = stream.map_err(io::Error::other)?;
         self.0.mesh.receive_statuses(&peer, stream, |_| {}).await
-    }
-
-    async fn send_statuses(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
-        write(&mut stream, &Ok::<(), Error>(())).await?;
-        let next_is_due = |sent, later| timeout(HEARTBEAT_INTERVAL, self.news(peer, sent, later));
-        self.0.mesh.send_statuses(&mut stream, next_is_due).await
-    }
-
-    async fn respond(
-        &self,
-        peer: &str,
-        Request { term, purpose }: Request,
-        mut stream: Box<dyn Stream>,
-    ) -> io::Result<()> {
-        let current = self.0.access.borrow().term;
-        let (engine, port) = {
-            let view = self.view();
-            (view.local.engine.clone(), view.local.port)
-        };
-        let is_current = term
-            .zip(current)
-            .is_some_and(|(theirs, own)| theirs.same_term(&own));
-        let Some(port) = port.filter(|_| is_current) else {
-            let refusal = Error::new(
-                Code::NoWriter,
-                "that node's server is not running, or the writer has changed",
-            );
-            return write(&mut stream, &Err::<(), _>(refusal)).await;
-        };
-        if matches!(purpose, Purpose::Client) {
-            return self.serve_remote_client(current, stream).await;
-        }
-        write(&mut stream, &Ok::<(), Error>(())).await?;
-        let serving = async {
-            match (purpose, engine) {
-                (Purpose::Checksums(applied), _) => {
-                    write(&mut stream, &self.checksums(&applied).await).await
-                }
-                (_, None) => crate::pages::serve(self.0.store.clone(), stream).await,
-                (Purpose::Snapshot, Some(engine)) => {
-                    let tool = engine.snapshot(port).ok_or(io::ErrorKind::NotFound)?;
-                    let mut running = tool
-                        .spawn(Stdio::null(), Stdio::piped())
-                        .map_err(io::Error::other)?;
-                    let output = running
-                        .child
-                        .stdout
-                        .take()
-                        .ok_or(io::ErrorKind::BrokenPipe)?;
-                    let (sent, finished) =
-                        tokio::join!(forward(output, &mut stream), running.finish());
-                    finished
-                        .inspect_err(|error| warn!(%error, peer, "cannot copy the database"))
-                        .map_err(io::Error::other)?;
-                    sent
-                }
-                (Purpose::Replicate, Some(engine)) => {
-                    let (standby, server) =
-                        self.watch_standby(peer, stream, connect_local(port).await?);
-                    match engine.has_relay_log() {
-                        true => {
-                            replication::join_standby(
-                                standby,
-                                server,
-                                peer,
-                                self.0.access.subscribe(),
-                            )
-                            .await
-                        }
-                        false => relay::join(standby, server).await,
-                    }
-                }
-                _ => relay::join(stream, Box::new(connect_local(port).await?)).await,
-            }
-        };
-        let mut access = self.0.access.subscribe();
-        tokio::select! {
-            outcome = serving => outcome,
-            () = async { drop(access.wait_for(|access| access.term != current).await) } => Ok(()),
-        }
     }
 }
 

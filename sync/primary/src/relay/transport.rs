@@ -1,0 +1,189 @@
+//! The listeners, limits and copy loops of a relay, for the database and for Redis.
+
+use std::fs::{self, Permissions};
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::num::NonZeroUsize;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use basic_sql::{Code, Error, Stream};
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::runtime::Handle;
+
+use crate::Result;
+
+/// Connections to one relay. Further ones wait in the kernel's backlog.
+pub(crate) const CLIENTS_MAX: usize = 4096;
+/// Other nodes' connections to this node's server. They must leave capacity on the peer port.
+pub(crate) const REMOTE_CLIENTS_MAX: usize = 800;
+/// How long a new connection or a write request waits for a writer.
+pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const BIND_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const BUFFER_BYTES: usize = 32 << 10;
+
+pub(crate) type Accepted = BoxStream<'static, io::Result<Client>>;
+
+pub(crate) struct Client {
+    pub(crate) stream: Box<dyn Stream>,
+    pub(crate) is_on_socket: bool,
+}
+
+/// Listens on a loopback address, or on both for a name, and on a Unix socket.
+pub(crate) async fn listen(
+    host: &str,
+    port: u16,
+    socket: Option<&Path>,
+) -> Result<SelectAll<Accepted>> {
+    let mut listeners = SelectAll::new();
+    let failed = |address: String, error: io::Error| {
+        let next = match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                "stop and disable the system's database service; the agent runs the server itself"
+            }
+            _ => "correct [database] url or socket",
+        };
+        Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(next)
+    };
+    let both: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    for address in host.parse().map_or(both.to_vec(), |address| vec![address]) {
+        match TcpListener::bind((address, port)).await {
+            Ok(listener) => listeners.push(accept_tcp(listener)),
+            // The host has no IPv6.
+            Err(error) if !listeners.is_empty() && error.kind() != io::ErrorKind::AddrInUse => {}
+            Err(error) => return Err(failed(format!("{host}:{port}"), error)),
+        }
+    }
+    if let Some(path) = socket {
+        listeners.push(
+            accept_unix(path)
+                .await
+                .map_err(|error| failed(path.display().to_string(), error))?,
+        );
+    }
+    Ok(listeners)
+}
+
+/// Relays until the server has closed its side.
+pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io::Result<()> {
+    let ((requests, to_client), (responses, to_server)) =
+        (tokio::io::split(client), tokio::io::split(server));
+    tokio::select! {
+        outcome = forward(responses, to_client) => outcome,
+        () = forward_requests(requests, to_server) => Ok(()),
+    }
+}
+
+/// One for every two cores, because a query costs the server more than it costs the relay.
+pub(crate) fn thread_count() -> NonZeroUsize {
+    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    NonZeroUsize::new(cores.div_ceil(2)).unwrap_or(NonZeroUsize::MIN)
+}
+
+/// Awaits `accepting`, and registers the socket that it creates with `runtime`.
+pub(crate) async fn accept_for<F: Future>(runtime: &Handle, accepting: F) -> F::Output {
+    let mut accepting = pin!(accepting);
+    poll_fn(|context| {
+        let _entered = runtime.enter();
+        accepting.as_mut().poll(context)
+    })
+    .await
+}
+
+/// Copies until the end, and passes the end on.
+pub(crate) async fn forward(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&buffer[..length]).await?;
+        to.flush().await?;
+    }
+}
+
+/// Never returns: after the client's end, or a failure to send, the server's last words must still arrive.
+async fn forward_requests(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    if forward(from, &mut to).await.is_err() {
+        let _ = to.shutdown().await;
+    }
+    std::future::pending::<()>().await;
+}
+
+fn accept_tcp(listener: TcpListener) -> Accepted {
+    let accept = move |context: &mut std::task::Context<'_>| {
+        listener.poll_accept(context).map(|accepted| {
+            Some(accepted.and_then(|(client, _)| {
+                client.set_nodelay(true).map(|()| Client {
+                    stream: Box::new(client),
+                    is_on_socket: false,
+                })
+            }))
+        })
+    };
+    stream::poll_fn(accept).boxed()
+}
+
+/// Any user may connect, as to the server's own socket. It grants nothing that the TCP port does
+/// not.
+async fn accept_unix(path: &Path) -> io::Result<Accepted> {
+    let is_socket = path
+        .symlink_metadata()
+        .is_ok_and(|metadata| metadata.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).await.is_err() {
+        fs::remove_file(path)?;
+    }
+    if let Some(directory) = path
+        .parent()
+        .filter(|directory| !directory.exists() && *directory != Path::new(""))
+    {
+        fs::create_dir_all(directory)?;
+        fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+    }
+    let listener = UnixListener::bind(path)?;
+    open_to_all(path)?;
+    let accept = move |context: &mut std::task::Context<'_>| {
+        listener.poll_accept(context).map(|accepted| {
+            Some(accepted.map(|(client, _)| Client {
+                stream: Box::new(client),
+                is_on_socket: true,
+            }))
+        })
+    };
+    Ok(stream::poll_fn(accept).boxed())
+}
+
+/// The directory's owner could put a link in the socket's place, so the mode is set through a descriptor.
+#[cfg(target_os = "linux")]
+fn open_to_all(path: &Path) -> io::Result<()> {
+    use std::os::fd::AsRawFd as _;
+
+    use rustix::fs::{Mode, OFlags};
+    let socket = fs::File::from(rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::NOFOLLOW,
+        Mode::empty(),
+    )?);
+    if !socket.metadata()?.file_type().is_socket() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    fs::set_permissions(
+        format!("/proc/self/fd/{}", socket.as_raw_fd()),
+        Permissions::from_mode(0o777),
+    )
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_to_all(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(0o777))
+}

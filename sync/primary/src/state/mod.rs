@@ -1,0 +1,14 @@
+//! What this node knows about all nodes, and what follows from it. No IO.
+//!
+//! - `status`: what the nodes report to each other.
+//! - `backlog`, `requests`: a standby's lag, and the responses that wait for a standby.
+//! - `view`: the state of the election, and the goal and the route that follow from it.
+//! - `founding`: whose data starts a cluster.
+//! - `report`: the view, for operators.
+
+pub(crate) mod backlog;
+mod founding;
+pub(crate) mod report;
+pub(crate) mod requests;
+pub(crate) mod status;
+pub(crate) mod view;
