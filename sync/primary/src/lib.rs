@@ -55,7 +55,7 @@ pub use engine::log_stream::LogCursor;
 pub use pages::Permit;
 pub use process::server::{Launch, Launcher};
 
-use self::relay::{cancellation, transport};
+use self::relay::{cancellation, clients, transport};
 use self::state::view::{Access, View};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
@@ -207,7 +207,7 @@ impl Primary {
             () = self.0.mesh.follow_peers(|peer| self.clone().follow(peer)) => {}
             () = self.pass_deadlines() => {}
             () = self.probe(), if has_server => {}
-            () = self.relay(), if has_server => {}
+            () = clients::run(self), if has_server => {}
         }
     }
 

@@ -43,6 +43,7 @@ use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
 use self::view::{Access, Goal, Observation, View};
+use crate::relay::clients;
 use crate::relay::transport::REMOTE_CLIENTS_MAX;
 use crate::state::view::Shutdown;
 use crate::{Launcher, TICK, has_left};
@@ -131,7 +132,7 @@ impl Redis {
             () = self.0.mesh.follow_voter(&self.0.voter, || {}) => {}
             () = self.0.mesh.follow_peers(|peer| self.clone().follow(peer)) => {}
             () = self.follow_cluster(cluster) => {}
-            () = self.relay() => {}
+            () = clients::run(self) => {}
         }
     }
 

@@ -18,6 +18,7 @@ use super::status::Status;
 use super::view::{View, is_same_term};
 use super::{Redis, server};
 use crate::TICK;
+use crate::relay::clients::Relay as _;
 use crate::relay::transport::{BUFFER_BYTES, forward, join};
 use crate::state::status::{HEARTBEAT_INTERVAL, SILENCE_MAX};
 

@@ -3,10 +3,12 @@
 //! - `transport`: listeners, limits and copy loops.
 //! - `replication`, `peers`: a standby's connection to its source, and connections to other agents.
 //! - `cancellation`: holds a response that may depend on a commit which no standby has.
-//! - `socket_login`, `clients`: a client's connection to the writer's server.
+//! - `clients`: leads a client to the writer's server, for the database and for Redis.
+//! - `socket_login`, `database`: the database's part of that.
 
 pub(crate) mod cancellation;
-mod clients;
+pub(crate) mod clients;
+mod database;
 pub(crate) mod peers;
 pub(crate) mod replication;
 mod socket_login;

@@ -28,7 +28,8 @@ pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const BIND_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 
-pub(crate) type Accepted = BoxStream<'static, io::Result<Client>>;
+pub(crate) type Listeners = SelectAll<Accepted>;
+type Accepted = BoxStream<'static, io::Result<Client>>;
 
 pub(crate) struct Client {
     pub(crate) stream: Box<dyn Stream>,
@@ -36,11 +37,7 @@ pub(crate) struct Client {
 }
 
 /// Listens on a loopback address, or on both for a name, and on a Unix socket.
-pub(crate) async fn listen(
-    host: &str,
-    port: u16,
-    socket: Option<&Path>,
-) -> Result<SelectAll<Accepted>> {
+pub(crate) async fn listen(host: &str, port: u16, socket: Option<&Path>) -> Result<Listeners> {
     let mut listeners = SelectAll::new();
     let failed = |address: String, error: io::Error| {
         let next = match error.kind() {

@@ -1,0 +1,216 @@
+//! The relay at the database's URL.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+
+use basic_sql::{Code, Error, Stream};
+use basic_writer::Version;
+use basic_writer::frame::write;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+use super::clients::{Relay, Server, Upstream};
+use super::socket_login;
+use super::transport::{
+    BIND_INTERVAL, BUFFER_BYTES, Listeners, REMOTE_CLIENTS_MAX, ROUTE_TIMEOUT, listen,
+};
+use crate::engine::guard::Guard;
+use crate::relay::peers::{Purpose, connect_local};
+use crate::state::view::{Access, Route};
+use crate::{Primary, Result};
+
+impl Relay for Primary {
+    const NAME: &'static str = "database";
+    type Local = TcpStream;
+
+    async fn listen(&self) -> Result<Listeners> {
+        let url = self.0.config.endpoint();
+        listen(url.host, url.port, self.0.config.socket.as_deref()).await
+    }
+
+    fn set_listening(&self, outcome: Result<()>) -> Option<Result<()>> {
+        self.update(|view| view.listening.replace(outcome))
+    }
+
+    fn runtime(&self) -> Handle {
+        self.next_runtime()
+    }
+
+    async fn connect(&self) -> Result<Option<Upstream<TcpStream>>> {
+        let (writer, term) = self.route(|access| &access.database_route).await?;
+        let server = if writer == self.0.config.node {
+            self.admit_client(term).await.map(Server::Local)
+        } else {
+            let remote = self.open_in(term, &writer, Purpose::Client).await;
+            remote.map(Server::Remote)
+        };
+        match server {
+            Err(error) if error.code != Code::Busy => Ok(None),
+            server => server.map(|server| Some(Upstream { term, server })),
+        }
+    }
+
+    fn no_writer(&self) -> Error {
+        let unready = || Error::new(Code::NoWriter, "no node's database is ready for writes");
+        self.view().refusal().unwrap_or_else(unready)
+    }
+
+    /// The error takes the place of the server's first packet.
+    async fn refuse(&self, mut client: Box<dyn Stream>, error: Error) -> io::Result<()> {
+        const ENCRYPTION_REQUEST_BYTES: usize = 8;
+        let engine = self.view().local.engine.clone();
+        let packet = engine.map(|engine| engine.refusal(&format!("basic-agent: {error}")));
+        let mut request = [0; 1024];
+        // A PostgreSQL client speaks first, and shows no error in response to a request for encryption.
+        while self.0.config.endpoint().is_postgres
+            && timeout(BIND_INTERVAL, client.read(&mut request)).await?? == ENCRYPTION_REQUEST_BYTES
+        {
+            client.write_all(b"N").await?;
+        }
+        client.write_all(&packet.unwrap_or_default()).await?;
+        client.shutdown().await
+    }
+
+    async fn log_in(
+        &self,
+        mut client: &mut dyn Stream,
+        mut server: &mut dyn Stream,
+    ) -> io::Result<()> {
+        if self.0.config.endpoint().is_postgres {
+            return Ok(());
+        }
+        socket_login::relay(&mut client, &mut server).await
+    }
+
+    async fn join_client(
+        &self,
+        term: Option<Version>,
+        client: Box<dyn Stream>,
+        server: TcpStream,
+    ) -> io::Result<()> {
+        let guard = self.guard().ok_or(io::ErrorKind::NotConnected)?;
+        let serving = term.zip(Some(server.peer_addr()?.port()));
+        let ((requests, mut to_client), (mut responses, to_server)) =
+            (tokio::io::split(client), server.into_split());
+        let (mut gate, mut end) = (self.0.access.subscribe(), self.0.access.subscribe());
+        let requesting = async {
+            // Dropping the sending side passes the end on. The server's last words must still arrive.
+            let _ = Self::pass_requests(&guard, requests, to_server).await;
+            std::future::pending().await
+        };
+        let responding = async {
+            let mut buffer = vec![0; BUFFER_BYTES];
+            loop {
+                let length = responses.read(&mut buffer).await?;
+                self.0.traffic.fetch_add(1, Relaxed);
+                (self.check_response(&guard).await).map_err(io::Error::other)?;
+                let may_respond = gate
+                    .wait_for(|access| !access.holding || access.serving != serving)
+                    .await;
+                if !may_respond.is_ok_and(|access| access.serving == serving) || length == 0 {
+                    return to_client.shutdown().await;
+                }
+                to_client.write_all(&buffer[..length]).await?;
+                to_client.flush().await?;
+            }
+        };
+        tokio::select! {
+            outcome = responding => outcome,
+            never = requesting => never,
+            () = async { drop(end.wait_for(|access| access.serving != serving).await) } => Ok(()),
+        }
+    }
+
+    async fn until_deposed(&self, term: Option<Version>) {
+        let is_over =
+            |access: &Access| access.term != term || matches!(access.route, Route::Refused(_));
+        let _ = self.0.access.subscribe().wait_for(is_over).await;
+    }
+}
+
+impl Primary {
+    /// Waits out a handover or a failover. HTTP writes are held here, so that they do not fail halfway.
+    ///
+    /// # Errors
+    /// If no node accepts writes.
+    pub async fn admit(&self) -> Result<()> {
+        let busy = |_| Error::new(Code::NoWriter, "too many requests are waiting for a writer");
+        let _place = self.0.queued_writes.try_acquire().map_err(busy)?;
+        timeout(ROUTE_TIMEOUT, self.route(|access| &access.route))
+            .await
+            .unwrap_or_else(|_| Err(self.no_writer()))
+            .map(drop)
+    }
+
+    /// The open writer, and its term.
+    async fn route(&self, of: fn(&Access) -> &Route) -> Result<(String, Option<Version>)> {
+        let mut access = self.0.access.subscribe();
+        let decided = access
+            .wait_for(|access| *of(access) != Route::Pending)
+            .await;
+        match decided.map(|access| (of(&access).clone(), access.term)) {
+            Ok((Route::Open(writer), term)) => Ok((writer, term)),
+            Ok((Route::Refused(error), _)) => Err(error),
+            _ => Err(self.no_writer()),
+        }
+    }
+
+    pub(crate) async fn serve_remote_client(
+        &self,
+        term: Option<Version>,
+        mut client: Box<dyn Stream>,
+    ) -> io::Result<()> {
+        let place = self.0.remote_clients.try_acquire();
+        let server = match place {
+            Ok(_) => self.admit_client(term).await,
+            Err(_) => Err(Error::new(
+                Code::Busy,
+                format!("the writer already has {REMOTE_CLIENTS_MAX} connections from other nodes"),
+            )),
+        };
+        write(&mut client, &server.as_ref().map(drop)).await?;
+        self.join_client(term, client, server.map_err(io::Error::other)?)
+            .await
+    }
+
+    /// Connects to this node's server, if it is the open writer in `term`.
+    async fn admit_client(&self, term: Option<Version>) -> Result<TcpStream> {
+        let closed = || Error::new(Code::NoWriter, "this node is not the writer");
+        let mut access = self.0.access.subscribe();
+        tokio::select! {
+            // After a failure, its responses are still checked.
+            _ = self.await_commits_in_flight() => {}
+            () = async { drop(access.wait_for(|access| access.serving.is_none()).await) } => return Err(closed()),
+        }
+        let port = {
+            let access = self.0.access.borrow();
+            let is_open = matches!(access.database_route, Route::Open(_)) && access.term == term;
+            access.serving.filter(|_| is_open).ok_or_else(closed)?.1
+        };
+        connect_local(port).await.map_err(|_| closed())
+    }
+
+    /// Forwards a client's requests to this node's server, until they end.
+    async fn pass_requests(
+        guard: &Guard,
+        mut from: impl AsyncRead + Unpin,
+        mut to: OwnedWriteHalf,
+    ) -> io::Result<()> {
+        let (mut buffer, port) = (vec![0; BUFFER_BYTES], to.local_addr()?.port());
+        loop {
+            let length = from.read(&mut buffer).await?;
+            if length == 0 {
+                return Ok(());
+            } else if guard.is_replica(port).await.map_err(io::Error::other)? {
+                // A replica outside the cluster must confirm nothing, and it sends nothing else any more.
+                return tokio::io::copy(&mut from, &mut tokio::io::sink())
+                    .await
+                    .map(drop);
+            }
+            to.write_all(&buffer[..length]).await?;
+        }
+    }
+}
