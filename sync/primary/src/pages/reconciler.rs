@@ -20,6 +20,7 @@ use crate::data::history::{Lineage, Log};
 use crate::engine::{Contents, Observation};
 use crate::reconciler::control_loop::{self, different_data, random};
 use crate::relay::peers::Purpose;
+use crate::state::replacement::{FilesDecision, FilesFacts};
 use crate::state::requests::{Capture, Tickets};
 use crate::state::view::{Goal, Sample, Service, View};
 use crate::{Config, Primary, Result, TICK};
@@ -432,34 +433,30 @@ impl Reconciler {
         lineage: &Lineage,
         replace: bool,
     ) -> Result<()> {
-        let (state, log) = (
-            self.state.clone().unwrap_or_default(),
-            Log::at(self.store.sequence()),
-        );
-        let is_related = state
-            .member
-            .as_ref()
-            .is_some_and(|member| member.lineage.cluster == lineage.cluster);
+        let log = Log::at(self.store.sequence());
+        let member = self.member();
+        let origin = self.primary.view().origin(lineage);
         let has_tables = self.primary.view().local.contents == Some(Contents::Tables);
         let path = self.primary.0.config.sqlite_file();
-        match self.member() {
-            Some(member)
-                if is_related
-                    && !replace
-                    && member.lineage.can_follow(&log, lineage)
-                    && !self.may_be_ahead(&member, source) =>
-            {
-                return Ok(());
-            }
-            _ if state.is_saved && !replace => return Ok(()),
-            member if !is_related && !replace && has_tables && path.is_some() => {
+        let facts = FilesFacts {
+            origin,
+            replace,
+            can_follow: member.as_ref().is_some_and(|member| {
+                member.lineage.can_follow(&log, lineage) && !self.may_be_ahead(member, source)
+            }),
+            is_saved: self.state.as_ref().is_some_and(|state| state.is_saved),
+            has_tables: has_tables && path.is_some(),
+        };
+        match facts.decide() {
+            FilesDecision::Follow => return Ok(()),
+            FilesDecision::Refuse => {
                 // This node's data must never be elected, because the cluster has other data now.
                 if member.is_some() {
                     self.remember(|state| state.member = None)?;
                 }
                 return Err(different_data(&path.unwrap_or_default(), source));
             }
-            _ => {}
+            FilesDecision::Save => {}
         }
         let mut names = std::collections::BTreeSet::from_iter(self.store.names().to_vec());
         names.extend(path.map(|_| MAIN.to_owned()));

@@ -13,9 +13,10 @@ use crate::Result;
 use crate::data::directory::{Directory, Member, Previous};
 use crate::data::history::{Lineage, Log};
 use crate::engine::connection::ReconnectingSession;
-use crate::engine::{Contents, Engine, Observation, Source};
+use crate::engine::{Engine, Observation, Source};
 use crate::reconciler::control_loop::{Reconcile as _, different_data};
 use crate::relay::peers::Purpose;
+use crate::state::replacement::{Decision, Obstacle, ServerFacts};
 use crate::state::status::Status;
 use crate::state::view::View;
 
@@ -26,14 +27,6 @@ const DIFFERENCE_MIN: Duration = Duration::from_secs(5);
 
 /// A standby that makes changes of its own again within this time is stopped, not copied again.
 const OWN_CHANGES_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-
-/// Why a standby cannot go on following.
-enum Ending {
-    NeedsCopy(Previous),
-    HasOwnChanges,
-    /// The source has created the account for standbys.
-    NewAccount,
-}
 
 impl Reconciler {
     pub(super) async fn follow(
@@ -62,71 +55,79 @@ impl Reconciler {
         if engine.use_standby_account(&lineage.password) {
             self.stop().await;
         }
-        let (stored, is_own, contents) = {
+        let is_rewinding = engine.directory().rewinding().path.exists();
+        let mut facts = {
             let view = self.primary.view();
-            (
-                view.local.member.clone(),
-                view.member().is_some(),
-                view.local.contents,
-            )
+            ServerFacts {
+                origin: view.origin(&lineage),
+                contents: view.local.contents,
+                replace,
+                is_rewinding,
+                obstacle: None,
+            }
         };
-        let is_current = stored
-            .as_ref()
-            .is_some_and(|member| member.lineage.epochs == lineage.epochs);
-        let is_related = stored.is_some_and(|member| member.lineage.cluster == lineage.cluster);
-        let previous = if is_related && is_own && !replace {
-            // PostgreSQL may need more of the log before it accepts connections.
-            let (primary, upstream) = (self.primary.clone(), self.upstream.clone());
-            let server = tokio::select! {
-                biased;
-                server = self.start(engine.clone(), true) => server?,
-                error = primary.tunnel(&upstream, source, Purpose::Replicate), if is_current => return Err(error),
-            };
-            match self.stream(&server, source, &lineage).await? {
-                Ending::NeedsCopy(previous) => previous,
-                Ending::NewAccount => return Ok(()),
-                Ending::HasOwnChanges
-                    if self
-                        .own_changes_replaced
-                        .is_some_and(|at| at.elapsed() < OWN_CHANGES_INTERVAL) =>
-                {
+        let previous = loop {
+            match facts.decide() {
+                Decision::Follow => {
+                    let server = self.start_standby(&engine, source, &lineage).await?;
+                    facts.obstacle = self.stream(&server, source, &lineage).await?;
+                    if facts.obstacle.is_none() {
+                        return Ok(());
+                    }
+                }
+                Decision::Replace(previous) => break previous,
+                Decision::Leave => {
+                    self.stop().await;
+                    return engine.directory().set_member(None);
+                }
+                Decision::Refuse => return Err(different_data(&engine.directory().path, source)),
+                Decision::Halt => {
+                    let message = "this standby keeps making changes that the writer has not";
                     let next = "stop what writes to this node's own server, such as its init_file, and run `basic-agent database adopt`";
-                    return Err(Error::new(
-                        Code::Server,
-                        "this standby keeps making changes that the writer has not",
-                    )
-                    .next(next));
+                    return Err(Error::new(Code::Server, message).next(next));
                 }
-                Ending::HasOwnChanges => {
-                    warn!(
-                        source,
-                        "this standby has changes that the writer has not; saving its data, and making a new copy"
-                    );
-                    self.own_changes_replaced = Some(Instant::now());
-                    Previous::Unique
-                }
-            }
-        } else if is_own && !replace {
-            // Its data must never be elected, because the cluster has other data now.
-            self.stop().await;
-            return engine.directory().set_member(None);
-        } else {
-            match contents {
-                _ if is_own => Previous::Unique,
-                _ if is_related && engine.directory().rewinding().path.exists() => {
-                    Previous::Unacknowledged
-                }
-                Some(Contents::Nothing) => Previous::Redundant,
-                Some(Contents::Empty) => Previous::WithoutTables,
-                _ if replace || is_related => Previous::Unique,
-                _ => return Err(different_data(&engine.directory().path, source)),
             }
         };
+        if let Some(Obstacle::OwnChanges { .. }) = facts.obstacle {
+            warn!(
+                source,
+                "this standby has changes that the writer has not; saving its data, and making a new copy"
+            );
+            self.own_changes_replaced = Some(Instant::now());
+        }
+        self.replace(&*engine, source, &theirs, previous).await
+    }
+
+    async fn start_standby(
+        &mut self,
+        engine: &Arc<dyn Engine>,
+        source: &str,
+        lineage: &Lineage,
+    ) -> Result<Server> {
+        let primary = self.primary.clone();
+        let upstream = self.upstream.clone();
+        let is_current =
+            (primary.view().member()).is_some_and(|own| own.lineage.epochs == lineage.epochs);
+        // PostgreSQL may need more of the log before it accepts connections.
+        tokio::select! {
+            biased;
+            server = self.start(engine.clone(), true) => server,
+            error = primary.tunnel(&upstream, source, Purpose::Replicate), if is_current => Err(error),
+        }
+    }
+
+    /// Rewinds the data directory, or replaces it with a copy. `theirs` is the status on which `previous` was decided.
+    async fn replace(
+        &mut self,
+        engine: &dyn Engine,
+        source: &str,
+        theirs: &Status,
+        previous: Previous,
+    ) -> Result<()> {
         let (end, fork) = {
             let view = self.primary.view();
-            let fork = view
-                .member()
-                .and_then(|member| member.lineage.fork(&lineage));
+            let lineages = view.member().zip(theirs.lineage.as_ref());
+            let fork = lineages.and_then(|(own, source)| own.lineage.fork(source));
             (view.own.log.clone(), fork.cloned())
         };
         self.stop().await;
@@ -141,7 +142,7 @@ impl Reconciler {
                 .zip(end)
                 .filter(|_| theirs.is_leading() && engine.can_rewind())
             {
-                match self.rewind(&*engine, source, &lineage, &fork, &end).await {
+                match self.rewind(engine, source, &lineage, &fork, &end).await {
                     Ok(()) => return Ok(()),
                     Err(error) => warn!(%error, "cannot rewind the database; making a new copy"),
                 }
@@ -149,7 +150,7 @@ impl Reconciler {
         }
         let target = stage(engine.directory()).await?;
         let copied = self
-            .copy(&*engine, source, &theirs, &target)
+            .copy(engine, source, theirs, &target)
             .await
             .and_then(|()| {
                 let member = Member::new(self.primary.view().quorum.node.id, lineage);
@@ -167,8 +168,13 @@ impl Reconciler {
         copied.and(delete(target.parent()).await)
     }
 
-    /// Returns if the server needs a new copy.
-    async fn stream(&self, server: &Server, source: &str, lineage: &Lineage) -> Result<Ending> {
+    /// Returns `None` once the source has created the account for standbys, so that following starts again.
+    async fn stream(
+        &self,
+        server: &Server,
+        source: &str,
+        lineage: &Lineage,
+    ) -> Result<Option<Obstacle>> {
         let (primary, connection) = (&self.primary, server.connection());
         let streaming = async {
             let log = primary
@@ -180,14 +186,9 @@ impl Reconciler {
                 .peers
                 .get(source)
                 .is_some_and(Status::is_leading);
-            if !own.lineage.can_follow(&log, lineage) || own.has_unlogged_changes && is_writer {
+            if let Some(obstacle) = Obstacle::find(&own, &log, lineage, is_writer) {
                 warn!(source, "this node's data does not lead to the writer's");
-                return Ok(Ending::NeedsCopy(
-                    match own.lineage.is_superseded_by(lineage) && is_writer {
-                        true => Previous::Unacknowledged,
-                        false => Previous::Unique,
-                    },
-                ));
+                return Ok(Some(obstacle));
             }
             if server.engine.has_relay_log() {
                 // A source that is a standby would take this position for one that never existed.
@@ -220,17 +221,20 @@ impl Reconciler {
                 error = primary.tunnel(&self.upstream, source, Purpose::Replicate) => Err(error),
                 error = self.catch_up(server, source) => Err(error),
                 error = self.await_account(server, source, lineage) => Err(error),
-                () = primary.until(has_new_account) => Ok(Ending::NewAccount),
+                () = primary.until(has_new_account) => Ok(None),
                 () = self.report_interruptions(source) => pending().await,
                 error = self.keep_receiving(&connection, upstream, lineage) => Err(error),
-                () = self.until_ahead_of(source) => Ok(Ending::HasOwnChanges),
+                () = self.until_ahead_of(source) => {
+                    let is_repeated = self.own_changes_replaced.is_some_and(|at| at.elapsed() < OWN_CHANGES_INTERVAL);
+                    Ok(Some(Obstacle::OwnChanges { is_repeated }))
+                }
                 () = primary.until_lasting(DIFFERENCE_MIN, |view| view.lacks_purged_log(source)) => {
                     warn!(source, "the writer has changes that are not in its log; making a new copy");
-                    Ok(Ending::NeedsCopy(Previous::Redundant))
+                    Ok(Some(Obstacle::Behind))
                 }
                 cause = primary.found(|view| view.needs_copy(source)) => {
                     warn!(source, cause, "the standby cannot catch up; making a new copy");
-                    Ok(Ending::NeedsCopy(Previous::Redundant))
+                    Ok(Some(Obstacle::Behind))
                 }
             }
         };
