@@ -281,6 +281,11 @@ impl Directory {
 
     /// Puts `copy`, which is in the staging directory, in this directory's place.
     pub(crate) fn replace(&self, copy: &Self, previous: Previous) -> Result<()> {
+        debug_assert_eq!(
+            copy.parent().path,
+            self.sibling(".copy").path,
+            "only a staged copy replaces data"
+        );
         let time = timestamp();
         let moved = match previous {
             Previous::Unique => Self {

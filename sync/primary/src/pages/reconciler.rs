@@ -257,6 +257,11 @@ impl Reconciler {
     }
 
     async fn lead(&mut self) -> Result<()> {
+        debug_assert_eq!(
+            self.primary.view().local.promoted,
+            None,
+            "a writer stops before its next term"
+        );
         let (primary, store) = (self.primary.clone(), self.store.clone());
         let version = primary.found(|view| view.election.preparing()).await;
         blocking(move || store.lead()).await?;
@@ -377,6 +382,10 @@ impl Reconciler {
         let lineage = primary
             .found(|view| view.peers.get(source)?.lineage.clone())
             .await;
+        debug_assert!(
+            !primary.view().app_runs,
+            "no app writes to a standby's files"
+        );
         self.close().await?;
         self.make_replaceable(source, &lineage, replace).await?;
         primary.update(|view| view.local.is_copying = view.member().is_none());

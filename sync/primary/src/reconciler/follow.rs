@@ -155,6 +155,10 @@ impl Reconciler {
             .and_then(|()| {
                 let member = Member::new(self.primary.view().quorum.node.id, lineage);
                 target.set_member(Some(&member))?;
+                debug_assert!(
+                    self.server.is_none(),
+                    "only a stopped server's data is replaced"
+                );
                 engine.directory().replace(&target, previous)?;
                 engine.directory().rewinding().delete()?;
                 info!(source, "the database was copied");
@@ -175,6 +179,15 @@ impl Reconciler {
         source: &str,
         lineage: &Lineage,
     ) -> Result<Option<Obstacle>> {
+        debug_assert!(
+            server.as_standby,
+            "a server that may be writable follows no source"
+        );
+        debug_assert_eq!(
+            self.primary.view().local.promoted,
+            None,
+            "a former writer restarts first"
+        );
         let (primary, connection) = (&self.primary, server.connection());
         let streaming = async {
             let log = primary
@@ -270,6 +283,7 @@ impl Reconciler {
         fork: &Log,
         end: &Log,
     ) -> Result<()> {
+        debug_assert!(self.server.is_none(), "only a stopped server is rewound");
         info!(source, "rewinding the database");
         let directory = engine.directory();
         // A directory whose rewind is interrupted is no node's, and gets a new copy.

@@ -97,6 +97,11 @@ impl Reconciler {
     }
 
     async fn promote(&self, server: &Server, connection: &ReconnectingSession) -> Result<()> {
+        debug_assert_eq!(
+            self.primary.view().local.promoted,
+            None,
+            "one run of a server is promoted once"
+        );
         let primary = &self.primary;
         let (version, start) = primary
             .found(|view| {
@@ -315,6 +320,11 @@ impl Reconciler {
                 _ = timeout(TRANSACTIONS_MAX, finishing) => break,
             }
         }
+        debug_assert_eq!(
+            primary.view().local.service,
+            Service::Serving,
+            "a writer closes once"
+        );
         primary.update(|view| view.local.service = Service::Closing);
         let quiescing = async {
             if !connection

@@ -197,6 +197,11 @@ impl Reconciler {
         let server = match &self.server {
             Some(server) => server.clone(),
             None => {
+                debug_assert_eq!(
+                    self.primary.view().local.port,
+                    None,
+                    "no client reaches a stopped server"
+                );
                 let port = listen().await?.1;
                 let node = self.primary.view().quorum.node.clone();
                 let upstream = self.upstream.local_addr()?.port();

@@ -94,6 +94,7 @@ impl Redis {
     }
 
     async fn run_server(&self, process: &mut Option<Process>, port: u16) -> Result<Infallible> {
+        debug_assert!(process.is_none(), "the last server has stopped");
         if server::open(&self.0.config).await.is_ok() {
             let message = format!("another server uses {}", self.0.config.data_dir.display());
             let next = "give each agent its own [redis] data_dir; the server of a crashed agent exits by itself";
