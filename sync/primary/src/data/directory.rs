@@ -322,6 +322,15 @@ impl Directory {
         self.sibling(".rewinding")
     }
 
+    /// Removes the mark of a rewind that a crash has left before the rewind began or after it ended. The mark would
+    /// later make this data count as unacknowledged, whatever it has received since.
+    pub(crate) fn forget_rewind(&self, member: &Member, node: &Node) -> Result<()> {
+        if member.belongs_to(node) {
+            self.rewinding().delete()?;
+        }
+        Ok(())
+    }
+
     /// The saved data that a node which is in sync no longer keeps.
     pub(crate) fn expired(&self) -> Option<Self> {
         let age = |saved: &Self| saved.path.metadata().ok()?.modified().ok()?.elapsed().ok();
@@ -397,5 +406,27 @@ fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mark_of_a_rewind_stays_only_while_the_data_is_not_this_nodes() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = Directory::open(&scratch.path().join("data")).unwrap();
+        let keeps_mark = |voter| {
+            let member = Member::new(voter, Lineage::default());
+            directory
+                .forget_rewind(&member, &Node::new("a", 1))
+                .unwrap();
+            directory.rewinding().path.exists()
+        };
+        directory.rewinding().create().unwrap();
+        assert!(keeps_mark(0), "the rewind has disowned the data");
+        assert!(keeps_mark(2), "pg_rewind has copied the source's file");
+        assert!(!keeps_mark(1));
     }
 }

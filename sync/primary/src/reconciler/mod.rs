@@ -161,6 +161,7 @@ impl Reconciler {
         }
         let mut member = directory.member()?;
         if let Some(member) = &mut member {
+            directory.forget_rewind(member, &node)?;
             let stored = member.clone();
             if !member.led && engine.was_promoted() {
                 warn!("this standby was promoted without the agent, so it needs a new copy");
