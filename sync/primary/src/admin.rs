@@ -67,7 +67,7 @@ pub async fn examine(config: Config) -> Result<Plan> {
 /// Makes the data directory an ordinary server's, while the agent is stopped.
 ///
 /// # Errors
-/// If a server is running on it, or it cannot be changed.
+/// If a server is running on the directory, or the directory cannot be changed.
 pub async fn uninstall(config: Config) -> Result<Outcome> {
     if !config.has_server() {
         return pages::forget(&config).map(|()| Outcome::default());
@@ -145,14 +145,13 @@ impl basic_sql::Primary for Primary {
         }
         let (engine, session) = self.writer_session().await?;
         let mut plan = empty_plan(&self.0.config, engine.version());
-        (plan.installed, plan.tables, plan.problems) =
-            (true, session.tables().await?, session.warnings().await?);
+        plan.installed = true;
+        plan.tables = session.tables().await?;
+        plan.problems = session.warnings().await?;
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
-        let (message, next) = (
-            "these databases are replicated, but backups and `verify` leave them out",
-            "back them up with the engine's dump program",
-        );
+        let message = "these databases are replicated, but backups and `verify` leave them out";
+        let next = "back them up with the engine's dump program";
         plan.problems
             .extend(engine::advice(&Vec::from_iter(others), message, next));
         Ok(plan)
@@ -194,7 +193,7 @@ impl basic_sql::Primary for Primary {
         let Report { writer, nodes, .. } = self.view().report();
         let writer = writer.unwrap_or_else(|| self.0.config.node.clone());
         let before = self.checksums_of(&writer, Log::default()).await;
-        // By then the writer's status includes all that it has just read.
+        // After three ticks, the writer's status includes all that its checksums have read.
         sleep(3 * TICK).await;
         let log = self
             .view()
@@ -212,7 +211,8 @@ impl basic_sql::Primary for Primary {
                 .map(|node| self.checksums_of(node, log.clone())),
         )
         .await;
-        let (before, after) = match (before, self.checksums_of(&writer, Log::default()).await) {
+        let after = self.checksums_of(&writer, Log::default()).await;
+        let (before, after) = match (before, after) {
             (Ok(before), Ok(after)) => (before, after),
             (Err(error), _) | (_, Err(error)) => {
                 result.failed.insert(writer, error.message);
@@ -293,9 +293,10 @@ impl basic_sql::Primary for Primary {
     }
 
     async fn backup(&self, file: &File) -> Result<Vec<String>> {
-        match self.0.config.has_server() {
-            true => self.dump(file).await,
-            false => self.backup_pages(file).await.map(|()| Vec::new()),
+        if self.0.config.has_server() {
+            self.dump(file).await
+        } else {
+            self.backup_pages(file).await.map(|()| Vec::new())
         }
     }
 
@@ -305,12 +306,13 @@ impl basic_sql::Primary for Primary {
     }
 
     async fn restore_and_report(&self, dump: File, delete_newer: bool) -> Result<Restored> {
-        match self.0.config.has_server() {
-            true => self.load(dump, delete_newer).await,
-            false => (self
+        if self.0.config.has_server() {
+            self.load(dump, delete_newer).await
+        } else {
+            (self
                 .restore_pages(self.0.store.clone(), dump, delete_newer)
                 .await)
-                .map(Restored::from),
+                .map(Restored::from)
         }
     }
 }
@@ -340,7 +342,8 @@ impl Primary {
             writer.log.clone().filter(|_| view.config.has_server())
         };
         loop {
-            let (began, Some(target)) = (Instant::now(), written(&self.view())) else {
+            let began = Instant::now();
+            let Some(target) = written(&self.view()) else {
                 return;
             };
             let has_applied = |view: &View| {

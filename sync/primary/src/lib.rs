@@ -123,7 +123,7 @@ impl Config {
     }
 }
 
-/// One node's server and relay. Clones share it.
+/// One node's server and relay. Clones share both.
 #[derive(Clone)]
 pub struct Primary(Arc<Shared>);
 
@@ -155,7 +155,8 @@ impl Primary {
         let access = watch::Sender::default();
         let serving = watch::Sender::new(Some(BTreeSet::new()));
         let on_update = {
-            let (access, serving) = (access.clone(), serving.clone());
+            let access = access.clone();
+            let serving = serving.clone();
             move |view: &View| {
                 publish(&access, &view.access());
                 publish(&serving, &Some(view.serving()));
@@ -180,9 +181,10 @@ impl Primary {
         }))
     }
 
-    /// Runs until it is dropped, which stops the server. Set the membership before polling it.
+    /// Runs the node until the future is dropped, which stops the server. Set the membership first.
     pub async fn run(&self) {
-        let (primary, store) = (self.clone(), self.0.store.clone());
+        let primary = self.clone();
+        let store = self.0.store.clone();
         // The reconciler waits for disks and processes, so it must not share a task with the
         // others.
         let mut reconciler = tokio::task::JoinSet::new();
@@ -213,9 +215,10 @@ impl Primary {
 
     /// The runtime that should own the next connection's socket and run its [`Primary::serve`].
     pub fn next_runtime(&self) -> Handle {
-        match self.0.config.has_server() {
-            true => self.0.threads.next_runtime(),
-            false => Handle::current(),
+        if self.0.config.has_server() {
+            self.0.threads.next_runtime()
+        } else {
+            Handle::current()
         }
     }
 
@@ -224,7 +227,7 @@ impl Primary {
         self.view().was_member
     }
 
-    /// Waits until it differs from `permitted` whether an app that writes the SQLite files may run here.
+    /// Waits until the permission to run an app that writes the SQLite files differs from `permitted`.
     pub async fn app_permission_changes(&self, permitted: bool) {
         let mut access = self.0.access.subscribe();
         let _ = access
@@ -232,7 +235,7 @@ impl Primary {
             .await;
     }
 
-    /// Notes whether such an app runs. Returns false, and notes nothing, if it may not start.
+    /// Notes whether an app that writes the SQLite files runs. Returns false, and notes nothing, if the app may not start.
     pub fn set_app_running(&self, runs: bool) -> bool {
         self.update(|view| {
             view.app_runs = runs && view.access().serving.is_some();

@@ -15,7 +15,7 @@ use crate::relay::replication;
 use crate::relay::transport::{self, forward};
 use crate::state::status::{HEARTBEAT_INTERVAL, SILENCE_MAX};
 
-/// After this much longer, its relayed connections are closed, which releases their locks.
+/// The relayed connections of a peer that is disconnected for this long are closed, which releases their locks.
 const ABSENCE_MAX: Duration = Duration::from_secs(3);
 
 impl Primary {
@@ -112,17 +112,11 @@ impl Primary {
                 (Purpose::Replicate, Some(engine)) => {
                     let (standby, server) =
                         self.watch_standby(peer, stream, connect_local(port).await?);
-                    match engine.has_relay_log() {
-                        true => {
-                            replication::join_standby(
-                                standby,
-                                server,
-                                peer,
-                                self.0.access.subscribe(),
-                            )
+                    if engine.has_relay_log() {
+                        replication::join_standby(standby, server, peer, self.0.access.subscribe())
                             .await
-                        }
-                        false => transport::join(standby, server).await,
+                    } else {
+                        transport::join(standby, server).await
                     }
                 }
                 _ => transport::join(stream, Box::new(connect_local(port).await?)).await,

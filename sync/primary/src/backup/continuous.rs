@@ -26,7 +26,7 @@ pub struct Replayed {
     pub database: Option<PathBuf>,
     /// Copies of the SQLite files in the app's directories, by a directory's name, a slash and a path.
     pub sqlite_files: BTreeMap<String, PathBuf>,
-    /// What it lacks, in words.
+    /// What the replayed database lacks, in words.
     pub omitted: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ impl Primary {
     /// Writes what was committed after `since`, or a base copy, and returns once all of that is acknowledged. `None`
     /// means that this writer's log does not continue `since`. Then, and after an error, the output must be discarded.
     ///
-    /// It does blocking IO, so it needs a thread of its own.
+    /// The call does blocking IO, so it needs a thread of its own.
     ///
     /// # Errors
     /// If this node is not the writer throughout, or the server or `to` fails.
@@ -53,13 +53,17 @@ impl Primary {
             let member = view.member().filter(|_| view.own.is_leading())?;
             Some((view.term?, member.lineage.last_epoch()?))
         };
-        let (began, lineage, server) = {
+        let began;
+        let lineage;
+        let server;
+        {
             let view = self.view();
-            let lineage = view.member().map(|member| member.lineage.clone());
-            let server = view.local.engine.clone().zip(view.local.port);
-            (current(&view), lineage, server)
-        };
-        let ((_, epoch), lineage) = began.zip(lineage).ok_or_else(deposed)?;
+            began = current(&view);
+            lineage = view.member().map(|member| member.lineage.clone());
+            server = view.local.engine.clone().zip(view.local.port);
+        }
+        let (_, epoch) = began.ok_or_else(deposed)?;
+        let lineage = lineage.ok_or_else(deposed)?;
         let version = server.as_ref().map_or("", |(engine, _)| engine.version());
         let is_same_writer = since.is_none_or(|since| since.epoch == epoch);
         if since.is_some_and(|it| it.engine != version || !lineage.includes(it.epoch, &it.log)) {
@@ -91,7 +95,7 @@ impl Primary {
 }
 
 /// Replays a stream of [`Primary::write_log`] that ends at `end`, in the empty directory `scratch`. A server's log is
-/// replayed by a second server there, whose user must be able to reach that directory. It does blocking IO.
+/// replayed by a second server there, whose user must be able to reach that directory. The call does blocking IO.
 ///
 /// # Errors
 /// If the stream is corrupt or of another engine than `config`, or the replay fails.
@@ -129,9 +133,10 @@ pub async fn replay(
 }
 
 pub(crate) fn require_version(engine: &dyn engine::Engine, end: &LogCursor) -> Result<()> {
-    match engine.version() == end.engine {
-        true => Ok(()),
-        false => Err(other_version(end)),
+    if engine.version() == end.engine {
+        Ok(())
+    } else {
+        Err(other_version(end))
     }
 }
 

@@ -50,7 +50,8 @@ pub async fn check_dump(
     let mut directory = Directory::open(scratch)?.child("server");
     directory.owner = installed.directory().owner;
     directory.create()?;
-    let (data, node) = (directory.child("data"), Node::new("scratch", 0));
+    let data = directory.child("data");
+    let node = Node::new("scratch", 0);
     installed.initialize(&data, &node, launcher).await?;
     data.remove(PID_FILE)?;
     let listener = std::net::TcpListener::bind((LOOPBACK, 0))?;
@@ -99,11 +100,9 @@ pub fn check_sqlite(path: &Path) -> Result<Checked> {
 }
 
 async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Result<Checked> {
-    let (wanted, url) = (
-        script::read_preamble(config, &mut script)?,
-        config.endpoint(),
-    );
-    // The server writes that file once it has the port. Until then, another could respond there.
+    let wanted = script::read_preamble(config, &mut script)?;
+    let url = config.endpoint();
+    // The server writes its PID file once it has the port. Until then, another process could respond there.
     while !engine.directory().join(PID_FILE).exists() {
         sleep(POLL_INTERVAL).await;
     }

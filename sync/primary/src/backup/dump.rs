@@ -15,7 +15,7 @@ use crate::engine::{Engine, Session};
 use crate::{Primary, Result};
 
 impl Primary {
-    /// Returns what the dump lacks.
+    /// Writes the script, and returns what it lacks.
     pub(crate) async fn dump(&self, mut file: &File) -> Result<Vec<String>> {
         let (engine, session) = self.writer_session().await?;
         let mut others = session.databases().await?;
@@ -28,7 +28,7 @@ impl Primary {
 
     pub(crate) async fn load(&self, script: File, delete_newer: bool) -> Result<Restored> {
         let this = self.clone();
-        // A client that disconnects must not end it halfway.
+        // A client that disconnects must not end the restore halfway.
         let loading = tokio::spawn(async move { this.replace_with(script, delete_newer).await });
         (loading.await).map_err(|error| Error::new(Code::Other, error.to_string()))?
     }
@@ -46,7 +46,8 @@ impl Primary {
             path: self.0.config.directory.join(name),
             preamble: preamble(&self.0.config, &current)?,
         };
-        let (own, accounts) = (self.0.config.endpoint().user, wanted.as_ref());
+        let own = self.0.config.endpoint().user;
+        let accounts = wanted.as_ref();
         let accounts = accounts.map_or(&[][..], |it| &it.accounts);
         let mut accounts = Restoration::begin(&*session, accounts, &current.accounts, own).await;
         let replacement = Replacement {
@@ -58,7 +59,7 @@ impl Primary {
         let mut restored = Restored::default();
         restored.omitted = engine.replace(replacement).await?;
         restored.saved = Some(saved.path).filter(|path| path.exists());
-        // The replacement may have closed the first one.
+        // The replacement may have closed the first session.
         let (_, session) = self.writer_session().await?;
         restored.accounts = std::mem::take(&mut accounts.created);
         restored.omitted.extend(accounts.finish(&*session).await);

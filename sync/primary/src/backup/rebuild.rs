@@ -24,10 +24,10 @@ pub struct Rebuild {
 }
 
 impl Rebuild {
-    /// `None` for other engines. The server's directory must be empty or missing.
+    /// Returns `None` for other engines than PostgreSQL. The server's directory must be empty or missing.
     ///
     /// # Errors
-    /// If it is not, or the server is not installed.
+    /// If the directory is not empty, or the server is not installed.
     pub async fn begin(config: Config) -> Result<Option<Self>> {
         if !config.has_server() || !config.endpoint().is_postgres {
             return Ok(None);
@@ -41,7 +41,8 @@ impl Rebuild {
         staging.create()?;
         let data = staging.child("data");
         data.create()?;
-        let ((archive, mut base), (received, stream)) = (io::pipe()?, io::pipe()?);
+        let (archive, mut base) = io::pipe()?;
+        let (received, stream) = io::pipe()?;
         let tar = (log_stream::tar(&data)?.args(["-xf", "-"])).spawn(archive, Stdio::null())?;
         let logs = staging.clone();
         let unpack = move || log_stream::unpack(received, &logs, Some(&mut base));
@@ -54,7 +55,7 @@ impl Rebuild {
         }))
     }
 
-    /// Replays the log up to `end`, and puts the result in place. Without `end`, the stream has failed: it then only
+    /// Replays the log up to `end`, and puts the result in place. Without `end`, the stream has failed, and the call only
     /// removes what was unpacked.
     ///
     /// # Errors
@@ -62,7 +63,8 @@ impl Rebuild {
     pub async fn finish(self, end: Option<&LogCursor>) -> Result<()> {
         drop(self.stream);
         let files = (self.log.join()).unwrap_or_else(|_| Err(io::Error::other("it has panicked")));
-        let (unpacked, data) = (self.tar.finish().await, self.staging.child("data"));
+        let unpacked = self.tar.finish().await;
+        let data = self.staging.child("data");
         let replaying = async {
             let Some(end) = end else {
                 // A full disk shows as a broken pipe on the other side.
@@ -74,7 +76,7 @@ impl Rebuild {
             unpacked?;
             continuous::require_version(&*self.engine, end)?;
             self.engine.recover(&files?, end, &data).await?;
-            // It is no member of the new cluster yet.
+            // The restored data is no member of the new cluster yet.
             data.set_member(None)?;
             self.engine.directory().replace(&data, Previous::Redundant)
         };

@@ -25,18 +25,18 @@ const DIVERGED_LOG_AGE: Duration = Duration::from_secs(24 * 3600);
 /// With less free space than this, a node reports a full disk and gives up the writer's role.
 const FREE_MIN: u64 = 64 << 20;
 
-/// The record that makes a data directory part of a cluster. It is stored there, so it stays with
-/// the data.
+/// The record that makes a data directory part of a cluster. The record is stored in that
+/// directory, so it stays with the data.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Member {
     format: u32,
     node: Claim,
     pub(crate) lineage: Lineage,
-    /// It still has all that it has confirmed to a writer.
+    /// The data still has all that its server has confirmed to a writer.
     pub(crate) intact: bool,
-    /// It was the writer's, and has followed no other since.
+    /// The data was the writer's, and has followed no other since.
     pub(crate) led: bool,
-    /// A crash may have left changes in its tables that are not in its log.
+    /// A crash may have left changes in the tables that are not in the log.
     #[serde(default)]
     pub(crate) has_unlogged_changes: bool,
 }
@@ -48,11 +48,11 @@ pub(crate) struct Former {
     pub(crate) was_writer: bool,
 }
 
-/// Whose database it is.
+/// The voter to which a database belongs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "u64", into = "u64")]
 enum Claim {
-    /// It is incomplete, so that only a new copy makes it count again.
+    /// The database is incomplete, so only a new copy makes it count again.
     #[default]
     Nobody,
     Voter(NonZeroU64),
@@ -61,13 +61,13 @@ enum Claim {
 /// The contents of a directory that is replaced, which decide whether it is kept.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Previous {
-    /// Perhaps the only copy of some rows. It is saved and reported.
+    /// The directory may have the only copy of some rows, so it is saved and reported.
     Unique,
-    /// Beyond the copy, only commits that were never acknowledged. It is saved until the node is in sync.
+    /// The copy lacks only commits that were never acknowledged. The directory is saved until the node is in sync.
     Unacknowledged,
-    /// At most accounts and settings. It is saved.
+    /// The directory has at most accounts and settings, and is saved.
     WithoutTables,
-    /// Nothing that the copy lacks. It is deleted with the staging directory.
+    /// The directory has nothing that the copy lacks, and is deleted with the staging directory.
     Redundant,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Owner {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
-    /// Absolute, and without symbolic links.
+    /// The path is absolute, and has no symbolic links.
     pub(crate) path: PathBuf,
     pub(crate) owner: Owner,
 }
@@ -99,12 +99,12 @@ impl Member {
         matches!(self.node, Claim::Voter(id) if id.get() == node.id)
     }
 
-    /// Makes it no node's.
+    /// Makes the data belong to no node.
     pub(crate) fn disown(&mut self) {
         self.node = Claim::Nobody;
     }
 
-    /// Its last role, if that was under another id than that of `node`.
+    /// The data's last role, if that was under another id than that of `node`.
     pub(crate) fn former(&self, node: &Node) -> Option<Former> {
         let is_orphan = self.node != Claim::Nobody && !self.belongs_to(node);
         Some(Former {
@@ -140,7 +140,8 @@ impl Directory {
         let mut path = existing.canonicalize().map_err(failed(existing))?;
         let metadata = path.metadata().map_err(failed(existing))?;
         path.extend(name);
-        let (user, group) = (metadata.uid(), metadata.gid());
+        let user = metadata.uid();
+        let group = metadata.gid();
         let own = rustix::process::geteuid();
         if !own.is_root() && own.as_raw() != user {
             let message = format!(
@@ -154,7 +155,7 @@ impl Directory {
         Ok(Self { path, owner })
     }
 
-    /// Only for looking at it and beside it.
+    /// A directory with an unknown owner, which is only for reading it and its siblings.
     pub(crate) fn unchecked(path: &Path) -> Self {
         let path = std::path::absolute(path).unwrap_or_default();
         Self {
@@ -182,7 +183,7 @@ impl Directory {
         }
     }
 
-    /// The names in it, none if it does not exist.
+    /// The names of the entries. A missing directory has none.
     pub(crate) fn names(&self) -> Result<Vec<String>> {
         let name =
             |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
@@ -200,9 +201,10 @@ impl Directory {
             .map_err(failed(&self.path))
     }
 
-    /// `None` if it does not exist. A link is refused, because the owner could point it at the agent's secrets.
+    /// Returns `None` if the file does not exist. A link is refused, because the owner could point it at the agent's secrets.
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        let (path, mut content) = (self.join(name), Vec::new());
+        let path = self.join(name);
+        let mut content = Vec::new();
         let opened = rustix::fs::open(
             &path,
             OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
@@ -317,7 +319,7 @@ impl Directory {
         self.sibling(".diverged-log")
     }
 
-    /// It exists from the start of a rewind until the data is usable again.
+    /// A mark that exists from the start of a rewind until the data is usable again.
     pub(crate) fn rewinding(&self) -> Self {
         self.sibling(".rewinding")
     }
@@ -338,7 +340,7 @@ impl Directory {
         log.or(Some(self.diverged()).filter(|saved| saved.path.exists()))
     }
 
-    /// Also deletes PostgreSQL's log on another disk, of this directory or of one that is staged in it.
+    /// Deletes the directory, and PostgreSQL's log on another disk if this or a staged directory links to one.
     pub(crate) fn delete(&self) -> Result<()> {
         for link in ["pg_wal", "data/pg_wal", "previous/pg_wal"].map(|name| self.join(name)) {
             if let Some(log) = link.canonicalize().ok().filter(|_| link.is_symlink()) {
@@ -357,7 +359,7 @@ impl Directory {
         !self.has_space(0)
     }
 
-    /// Whether its disk would not be full with this many more bytes.
+    /// Whether the disk can take this many more bytes without being full.
     pub(crate) fn has_space(&self, bytes: u64) -> bool {
         !rustix::fs::statvfs(&self.path).is_ok_and(|disk| {
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -375,7 +377,7 @@ impl Directory {
     }
 }
 
-/// An operator's directory stays, with all that is not a log file.
+/// Deletes PostgreSQL's log. An operator's directory stays, with all that is not a log file.
 fn delete_log(directory: &Path) -> io::Result<()> {
     let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
     if name(directory).starts_with(OWN_LOG) {

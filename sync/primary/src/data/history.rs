@@ -19,15 +19,15 @@ pub(crate) struct Log(BTreeMap<String, u64>);
 /// The time of one writer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Epoch {
-    /// Random, because an operator's override may reuse a term.
+    /// The id is random, because an operator's override may reuse a term.
     id: u64,
     term: u64,
-    /// How much of its predecessors' log it took over.
+    /// How much of its predecessors' log the writer took over.
     start: Log,
     /// How often the writer's log was reset in this term. Each reset begins an epoch.
     #[serde(default)]
     resets: u64,
-    /// The record under which it began, if it is known to have begun with every acknowledged write
+    /// The record under which the writer began, if it is known to have begun with every acknowledged write
     /// of that record's group.
     #[serde(default)]
     elected: Option<Version>,
@@ -36,13 +36,13 @@ pub(crate) struct Epoch {
 /// The history that a database follows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Lineage {
-    /// Random, and chosen by the founder.
+    /// A random id that the founder chooses.
     pub(crate) cluster: u64,
     pub(crate) epochs: Vec<Epoch>,
     /// Whether each scheduled event is enabled, by its quoted name. MySQL does not replicate that.
     #[serde(default)]
     pub(crate) events: BTreeMap<String, bool>,
-    /// That of the account with which standbys log in. Empty under an older agent, and on a
+    /// The password with which standbys log in. It is empty under an older agent, and on a
     /// PostgreSQL server that may not have that account yet.
     #[serde(default)]
     pub(crate) password: String,
@@ -52,7 +52,7 @@ pub(crate) struct Lineage {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Position {
     cluster: u64,
-    /// The term of the last writer whose start it has reached.
+    /// The term of the last writer whose start the database has reached.
     pub(crate) term: u64,
     #[serde(default)]
     resets: u64,
@@ -93,7 +93,7 @@ impl Lineage {
         }
     }
 
-    /// The term of the last writer that it knows.
+    /// The term of the last writer in this history.
     pub(crate) fn last_term(&self) -> Option<u64> {
         Some(self.epochs.last()?.term)
     }
@@ -181,7 +181,8 @@ impl Lineage {
 impl basic_writer::Position for Position {
     /// A writer begins with every write that its predecessors acknowledged.
     fn covers(&self, other: &Self) -> bool {
-        let (own, theirs) = ((self.term, self.resets), (other.term, other.resets));
+        let own = (self.term, self.resets);
+        let theirs = (other.term, other.resets);
         self.cluster == other.cluster
             && (own > theirs || own == theirs && self.log.covers(&other.log))
     }
@@ -203,7 +204,8 @@ mod tests {
 
     #[test]
     fn a_log_that_passed_the_successors_start_cannot_follow() {
-        let (old, new) = (lineage(&[(1, 0)]), lineage(&[(1, 0), (2, 100), (3, 500)]));
+        let old = lineage(&[(1, 0)]);
+        let new = lineage(&[(1, 0), (2, 100), (3, 500)]);
         assert!(old.can_follow(&Log::at(100), &new));
         assert!(!old.can_follow(&Log::at(101), &new));
         assert!(new.can_follow(&Log::at(900), &new));
@@ -211,7 +213,8 @@ mod tests {
 
     #[test]
     fn a_writer_that_the_source_never_knew_cannot_be_continued() {
-        let (own, source) = (lineage(&[(1, 0), (2, 50)]), lineage(&[(1, 0), (3, 100)]));
+        let own = lineage(&[(1, 0), (2, 50)]);
+        let source = lineage(&[(1, 0), (3, 100)]);
         assert!(!own.can_follow(&Log::at(60), &source));
         assert!(!Lineage::default().can_follow(&Log::default(), &source));
     }
@@ -236,10 +239,8 @@ mod tests {
         let standby = lineage(&[(1, 0), (2, 100)]);
         let mut writer = standby.clone();
         writer.reset(77);
-        let (before, after) = (
-            standby.position(&Log::at(500)),
-            writer.position(&Log::at(3)),
-        );
+        let before = standby.position(&Log::at(500));
+        let after = writer.position(&Log::at(3));
         assert!(after.covers(&before) && !before.covers(&after));
         assert!(!standby.can_follow(&Log::at(500), &writer));
     }
@@ -259,7 +260,8 @@ mod tests {
             }
             lineage
         };
-        let (deposed, later) = (elected(&[(1, 0)], None), [(1, 0), (2, 100)]);
+        let deposed = elected(&[(1, 0)], None);
+        let later = [(1, 0), (2, 100)];
         assert!(deposed.is_superseded_by(&elected(&later, Some(0))));
         assert!(!deposed.is_superseded_by(&elected(&later, Some(1))));
         assert!(!deposed.is_superseded_by(&elected(&later, None)));

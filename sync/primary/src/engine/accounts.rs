@@ -1,6 +1,6 @@
 //! The server's accounts in a backup, as the engine's own statements, and their restoration.
 //!
-//! A restore creates the accounts that are missing. One that exists keeps its password and privileges, so that a
+//! A restore creates the accounts that are missing. An existing account keeps its password and privileges, so that a
 //! rollback neither locks the agent out nor revives a password that was changed.
 
 use serde::{Deserialize, Serialize};
@@ -11,14 +11,14 @@ use crate::engine::Session;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Account {
-    /// As SQL writes it.
+    /// The name, as SQL writes it.
     pub(crate) name: String,
-    /// The name with which it logs in, if the engine tells accounts apart by host.
+    /// The name with which the account logs in, if the engine tells accounts apart by host.
     pub(crate) user: Option<String>,
-    /// Creates it, with its password and limits. Empty for one of the engine's own, such as PUBLIC.
+    /// The statement that creates the account, with its password and limits. Empty for a built-in one, such as PUBLIC.
     pub(crate) create: String,
     pub(crate) grants: Vec<String>,
-    /// The defaults of its sessions, which an existing account receives too.
+    /// The defaults of the account's sessions, which an existing account receives too.
     pub(crate) settings: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Account {
 pub(crate) struct Restoration<'a> {
     pub(crate) created: Vec<String>,
     omitted: Vec<String>,
-    /// A grant may need a table of the backup.
+    /// The steps that have failed so far. A grant may need a table of the backup.
     pending: Vec<Step<'a>>,
 }
 
@@ -45,7 +45,9 @@ impl<'a> Restoration<'a> {
         current: &[Account],
         own: &str,
     ) -> Self {
-        let (mut this, mut missing, mut settings) = (Self::default(), Vec::new(), Vec::new());
+        let mut this = Self::default();
+        let mut missing = Vec::new();
+        let mut settings = Vec::new();
         for account in wanted {
             let name = &account.name;
             let is_own = match &account.user {
@@ -116,7 +118,8 @@ impl<'a> Step<'a> {
 /// Returns the steps that fail in any order. An account may name a role that comes after it.
 async fn run<'a>(session: &dyn Session, mut steps: Vec<Step<'a>>) -> Vec<Step<'a>> {
     loop {
-        let (count, mut failed) = (steps.len(), Vec::new());
+        let count = steps.len();
+        let mut failed = Vec::new();
         for step in steps {
             if let Err(error) = session.change(step.sql).await {
                 // A syntax error quotes the statement, which may hold a password's hash.

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 
 use tokio::sync::watch;
 
-/// The files' names are this and a number.
+/// The name of each file of the log is this prefix and a number.
 pub(crate) const LOG_PREFIX: &str = "basic-agent-log.";
-/// A file that MySQL has encrypted begins so, with a header that positions do not count.
+/// The first bytes of a file that MySQL has encrypted. Positions do not count that file's header.
 const ENCRYPTED: &[u8; 4] = b"\xfdbin";
 const ENCRYPTED_HEADER_BYTES: u64 = 512;
 
@@ -39,7 +39,7 @@ impl FilePosition {
         Some(Self { file, offset })
     }
 
-    /// The last confirmation among a standby's packets. One has a marker, an offset and a file's name.
+    /// The last confirmation among a standby's packets. A confirmation has a marker, an offset and a file's name.
     pub(crate) fn last_in(mut packets: &[u8]) -> Option<Self> {
         let mut last = None;
         while let [length, 0, 0, 0, rest @ ..] = packets
@@ -90,7 +90,7 @@ impl ConfirmedLog {
                 target.is_some_and(|target| last.position >= target)
             })
         };
-        // It fails only without a sender.
+        // The wait fails only without a sender, and `self` holds one.
         let _ = self.last.subscribe().wait_for(is_complete).await;
     }
 }
@@ -110,7 +110,7 @@ impl Confirmed {
         }
     }
 
-    /// `None` if the file was deleted. After a reset of the log, positions repeat.
+    /// The end of the file, or `None` if it was deleted. After a reset of the log, positions repeat.
     fn end(&self) -> Option<FilePosition> {
         let metadata = self.file.metadata().ok().filter(|it| it.nlink() > 0)?;
         Some(FilePosition {

@@ -16,13 +16,13 @@ use crate::Result;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
     Write,
-    /// Of a directory's file whose name begins so.
+    /// The opening of a directory's file whose name has this prefix.
     Open(&'static str),
 }
 
 pub(crate) struct FileEvents {
     event: Event,
-    /// Without it, every look counts as an event.
+    /// Without inotify, every look counts as an event.
     inotify: Option<OwnedFd>,
     /// How many looks have found events.
     seen: Mutex<u64>,
@@ -31,7 +31,7 @@ pub(crate) struct FileEvents {
 }
 
 impl FileEvents {
-    /// It begins with one event, for whatever has happened earlier.
+    /// A watch begins with one event, for whatever has happened earlier.
     pub(crate) fn watch(path: &Path, event: Event) -> Self {
         let inotify = try_on_pipe().and_then(|()| open(path, event));
         let inotify = inotify.inspect_err(|error| {
@@ -62,7 +62,7 @@ impl FileEvents {
         Ok(())
     }
 
-    /// Counts as an event.
+    /// Adds an event that the kernel has not reported.
     pub(crate) fn raise(&self) {
         *self.seen.lock() += 1;
     }
@@ -81,11 +81,12 @@ fn try_on_pipe() -> io::Result<()> {
     let path = format!("/proc/self/fd/{}", writer.as_raw_fd());
     let inotify = open(Path::new(&path), Event::Write)?;
     writer.write_all(b"-")?;
-    match drain(&inotify, Event::Write) {
-        true => Ok(()),
-        false => Err(io::Error::other(
+    if drain(&inotify, Event::Write) {
+        Ok(())
+    } else {
+        Err(io::Error::other(
             "inotify does not report a write to a pipe",
-        )),
+        ))
     }
 }
 
@@ -106,7 +107,8 @@ fn open(path: &Path, event: Event) -> io::Result<OwnedFd> {
 fn drain(inotify: &OwnedFd, event: Event) -> bool {
     use rustix::fs::inotify::{ReadFlags, Reader};
     let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
-    let (mut reader, mut has_happened) = (Reader::new(inotify, &mut buffer), false);
+    let mut reader = Reader::new(inotify, &mut buffer);
+    let mut has_happened = false;
     loop {
         has_happened |= match (reader.next(), event) {
             (Err(error), _) => return has_happened || error != rustix::io::Errno::AGAIN,

@@ -17,15 +17,15 @@ use crate::engine::connection::ReconnectingSession;
 use crate::engine::file_events::{Event, FileEvents};
 use crate::engine::{Cancellation, Engine, Session};
 
-/// It lives for one term of a writer.
+/// A guard lives for one term of a writer.
 pub(crate) struct Guard {
     pub(crate) evidence: Evidence,
-    /// MySQL and MariaDB only.
+    /// The confirmed part of the binary log of MySQL or MariaDB.
     pub(crate) log: Option<ConfirmedLog>,
     replicas: Option<Replicas>,
-    /// For statements that can wait behind commits, ...
+    /// The session for statements that can wait behind commits.
     pub(crate) waiting: GuardSession,
-    /// ... and for those that cannot.
+    /// The session for statements that never wait behind commits.
     pub(crate) asking: GuardSession,
 }
 
@@ -33,10 +33,10 @@ pub(crate) struct Guard {
 pub(crate) enum Evidence {
     File {
         events: FileEvents,
-        /// Otherwise every response waits for the standbys.
+        /// While this is false, every response waits for the standbys.
         is_reliable: AtomicBool,
     },
-    /// With the time at which the last completed check began.
+    /// The server is asked for its position. The value is when the last completed check began.
     Position(tokio::sync::Mutex<Option<Instant>>),
 }
 
@@ -50,9 +50,10 @@ pub(crate) struct GuardSession(ReconnectingSession);
 
 impl Guard {
     pub(crate) fn new(engine: &Arc<dyn Engine>, port: u16, pid: Option<i32>) -> Self {
-        let (directory, has_binary_log) = (&engine.directory().path, engine.has_relay_log());
+        let directory = &engine.directory().path;
+        let has_binary_log = engine.has_relay_log();
         let session = || GuardSession(ReconnectingSession::new(engine.clone(), port));
-        // All processes of the server share it, also if it leads to the logging collector.
+        // All processes of the server share its standard error, also if it leads to the logging collector.
         let output = format!("/proc/{}/fd/2", pid.unwrap_or(0));
         let watch = |path: &Path, event| Evidence::File {
             events: FileEvents::watch(path, event),

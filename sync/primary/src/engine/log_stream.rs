@@ -43,7 +43,7 @@ pub struct LogCursor {
     /// How many writers' binary logs precede the current one's in the stream.
     #[serde(default)]
     pub(crate) writer: u32,
-    /// GTIDs that the stream has for certain. It may have later ones too, up to `log`.
+    /// GTIDs that the stream has for certain. The stream may have later ones too, up to `log`.
     #[serde(default)]
     pub(crate) gtids: String,
     /// When PostgreSQL's position was read.
@@ -52,7 +52,7 @@ pub struct LogCursor {
     /// PostgreSQL's connection, because a new one costs far more than reading the position.
     #[serde(skip)]
     pub(crate) client: Option<Arc<tokio_postgres::Client>>,
-    /// It was not stored. SQLite's sequence numbers can repeat after a crash.
+    /// The cursor was not read from storage. SQLite's sequence numbers can repeat after a crash.
     #[serde(skip)]
     pub(crate) is_live: bool,
 }
@@ -70,7 +70,7 @@ pub(crate) enum Change {
         size: u64,
         mode: u32,
     },
-    /// All other files are deleted.
+    /// Keeps the named files, and deletes all others.
     Keep(Vec<String>),
 }
 
@@ -89,7 +89,8 @@ pub(crate) fn write_bytes(
     content: &[u8],
     to: &mut (impl Write + ?Sized),
 ) -> io::Result<()> {
-    let (file, bytes) = (file.to_owned(), content.len() as u64);
+    let file = file.to_owned();
+    let bytes = content.len() as u64;
     Change::Write { file, at, bytes }.write(to)?;
     to.write_all(content)
 }
@@ -99,7 +100,8 @@ pub(crate) fn write_bytes(
 pub(crate) fn write_range(
     directory: &Directory,
     name: &str,
-    (at, end): (u64, Option<u64>),
+    at: u64,
+    end: Option<u64>,
     to: Sink<'_>,
 ) -> io::Result<bool> {
     let path = directory.join(name.rsplit('/').next().unwrap_or(name));
@@ -110,7 +112,8 @@ pub(crate) fn write_range(
         opened => File::from(opened?),
     };
     let end = end.unwrap_or(source.metadata()?.len());
-    let (file, bytes) = (name.to_owned(), end.saturating_sub(at));
+    let file = name.to_owned();
+    let bytes = end.saturating_sub(at);
     source.seek(SeekFrom::Start(at))?;
     Change::Write { file, at, bytes }.write(to)?;
     // PostgreSQL renames a file before it reuses it.
@@ -122,7 +125,8 @@ pub(crate) async fn write_base(program: &Tool, to: Sink<'_>) -> Result<()> {
     let mut running = program.spawn(Stdio::null(), Stdio::piped())?;
     let mut output = running.child.stdout.take().expect("it is piped");
     let copying = async {
-        let (mut at, mut chunk) = (0, vec![0; CHUNK_BYTES]);
+        let mut at = 0;
+        let mut chunk = vec![0; CHUNK_BYTES];
         while let length @ 1.. = output.read(&mut chunk).await? {
             write_bytes(BASE, at, &chunk[..length], to)?;
             at += length as u64;
@@ -148,20 +152,22 @@ pub(crate) fn base(files: &Files) -> Result<File> {
     let missing = || Error::new(Code::Invalid, "the backup has no base copy");
     let path = files.get(BASE).ok_or_else(missing)?;
     let file = File::open(path)?;
-    // Its space is free again once it has been unpacked.
+    // The file's space is free again once the caller has unpacked and closed it.
     std::fs::remove_file(path)?;
     Ok(file)
 }
 
-/// The files get numbers as names, so that no name in the stream leads outside `directory`. With `base`, the base copy goes
-/// there instead.
+/// Unpacks a stream. The files get numbers as names, so that no name in the stream leads outside `directory`.
+/// The base copy goes to `base`, if that is given.
 pub(crate) fn unpack(
     stream: impl Read,
     directory: &Directory,
     mut base: Option<&mut io::PipeWriter>,
 ) -> io::Result<Files> {
     use std::os::unix::fs::{PermissionsExt as _, fchown};
-    let (mut stream, mut files, mut count) = (BufReader::new(stream), Files::new(), 0);
+    let mut stream = BufReader::new(stream);
+    let mut files = Files::new();
+    let mut count = 0;
     let mut open = |files: &mut Files, name: String| {
         let path = files.entry(name).or_insert_with(|| {
             count += 1;

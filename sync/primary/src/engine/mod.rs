@@ -38,16 +38,16 @@ use crate::{Config, Result};
 pub(crate) const LOOPBACK: &str = "127.0.0.1";
 /// The file in the data directory with the id of the server that the agent runs.
 pub(crate) const PID_FILE: &str = "basic-agent.pid";
-/// Standbys log in with it.
+/// The account with which standbys log in.
 const STANDBY_ACCOUNT: &str = "basic_agent_standby";
 
 /// What becomes of a commit whose wait for a standby is cancelled.
 pub(crate) enum Cancellation {
-    /// It succeeds, after the server has written a warning to its standard error.
+    /// The commit succeeds, after the server has written a warning to its standard error.
     Logged,
-    /// It succeeds, and only [`Session::visible_end`] shows that.
+    /// The commit succeeds, and only [`Session::visible_end`] shows that.
     Silent,
-    /// It goes on waiting, unless any replica connects that has it. The server opens the log for that replica first.
+    /// The commit waits until any replica connects that has it. The server opens the log for that replica first.
     ByReplica,
 }
 
@@ -65,19 +65,19 @@ pub(crate) enum Contents {
 /// How to start a server.
 pub(crate) struct Start<'a> {
     pub(crate) node: &'a Node,
-    /// Its private port.
+    /// The server's private port.
     pub(crate) port: u16,
-    /// The local port that leads to the server that it follows.
+    /// The local port that leads to the server's source.
     pub(crate) upstream: u16,
-    /// Otherwise it starts as it was left, which may be writable.
+    /// If false, the server starts as it was left, which may be writable.
     pub(crate) as_standby: bool,
 }
 
 /// The server from which a copy is made.
 pub(crate) struct Source<'a> {
-    /// A local port that leads to it.
+    /// A local port that leads to the source.
     pub(crate) port: u16,
-    /// A connection that delivers the output of its [`Engine::snapshot`], if both sides have one.
+    /// A connection that delivers the output of the source's [`Engine::snapshot`], if both sides have one.
     pub(crate) snapshot: Option<Box<dyn Stream>>,
     pub(crate) node: &'a Node,
     pub(crate) launcher: &'a Launcher,
@@ -86,7 +86,7 @@ pub(crate) struct Source<'a> {
 /// One look at a running server.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Observation {
-    /// All that it has written or confirmed, once that is known.
+    /// All that the server has written or confirmed, once that is known.
     pub(crate) received: Option<Log>,
     pub(crate) applied: Log,
     /// MySQL's own binary log, which an administrator can reset.
@@ -99,24 +99,24 @@ pub(crate) struct Observation {
     pub(crate) waiting: Option<u64>,
     /// How much of a writer's log an in-sync standby has on its disk, if the server knows that.
     pub(crate) confirmed: Option<Log>,
-    /// Why it does not receive the log, if the server reports a reason.
+    /// Why a standby does not receive the log, if it reports a reason.
     pub(crate) interruption: Option<String>,
-    /// Why it cannot continue without a new copy.
+    /// Why a standby cannot continue without a new copy.
     pub(crate) broken: Option<String>,
-    /// It has stopped receiving, until it is configured to follow again.
+    /// The standby has stopped receiving, until it is configured to follow again.
     pub(crate) has_given_up: bool,
-    /// It applies no more of the log, until it is configured to follow again.
+    /// The standby applies no more of the log, until it is configured to follow again.
     pub(crate) has_stopped_applying: bool,
-    /// It applies no more of the log until it is restarted.
+    /// The standby applies no more of the log until it is restarted.
     pub(crate) is_paused: bool,
 }
 
 /// The results of the checks that run about once a second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Maintenance {
-    /// A standby that is behind this cannot catch up.
+    /// The start of the log that is kept. A standby that is behind it cannot catch up.
     pub(crate) oldest: Log,
-    /// It accepts no more connections from apps.
+    /// The server accepts no more connections from apps.
     pub(crate) is_saturated: bool,
     /// A setting may keep PostgreSQL's warnings from its standard error.
     pub(crate) hides_warnings: bool,
@@ -154,7 +154,7 @@ pub(crate) trait Engine: Send + Sync {
     fn use_standby_account(&self, _password: &str) -> bool {
         false
     }
-    /// Makes all that a standby has received durable. It blocks.
+    /// Makes all that a standby has received durable. The call blocks.
     fn sync_relay_log(&self) -> io::Result<()> {
         Ok(())
     }
@@ -172,7 +172,7 @@ pub(crate) trait Engine: Send + Sync {
     }
     /// Creates a server with the account of the URL in `target`, which does not exist.
     async fn initialize(&self, target: &Directory, node: &Node, launcher: &Launcher) -> Result<()>;
-    /// Copies a whole server into `target`, which does not exist. Its parent is for scratch files.
+    /// Copies a whole server into `target`, which does not exist. The parent of `target` is for scratch files.
     async fn copy(&self, source: Source<'_>, target: &Directory) -> Result<()>;
     /// Whether the engine has [`Engine::rewind`].
     fn can_rewind(&self) -> bool {
@@ -187,11 +187,11 @@ pub(crate) trait Engine: Send + Sync {
     fn snapshot(&self, _port: u16) -> Option<Tool> {
         None
     }
-    /// What [`Engine::dump`] lacks. Like the next two methods, it connects to the relay.
+    /// What [`Engine::dump`] lacks. This method and the next two connect to the relay.
     async fn definitions(&self) -> Result<Definitions>;
     /// Appends the engine's dump of the URL's database.
     async fn dump(&self, file: &File) -> Result<()>;
-    /// Replaces that database, and saves it with every commit if it has tables. Returns what it left undone.
+    /// Replaces the URL's database, and saves it with every commit if it has tables. Returns what was left undone.
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>>;
     /// See [`crate::Primary::write_log`]. The log after a base copy may overlap it.
     async fn write_log(
@@ -201,7 +201,7 @@ pub(crate) trait Engine: Send + Sync {
         is_same_writer: bool,
         to: Sink<'_>,
     ) -> Result<Option<LogCursor>>;
-    /// Replays that output in a server on `data`, which does not exist, and appends that server's dump to `dump`. Also
+    /// Replays a stream of [`Engine::write_log`] in a server on `data`, which does not exist, and appends that server's dump to `dump`. Also
     /// returns the names of its databases.
     async fn replay(
         &self,
@@ -210,14 +210,14 @@ pub(crate) trait Engine: Send + Sync {
         data: &Directory,
         dump: &File,
     ) -> Result<(Definitions, BTreeSet<String>)>;
-    /// Replays that log on the unpacked base copy in `data`, and leaves a directory that a server can start from.
+    /// Replays the stream's log on the unpacked base copy in `data`, and leaves a directory that a server can start from.
     async fn recover(&self, _files: &Files, _end: &LogCursor, _data: &Directory) -> Result<()> {
         Err(Error::new(
             Code::Unsupported,
             "this engine is restored from a dump",
         ))
     }
-    /// A server for disposable data on the URL's port, which neither replicates nor archives. It writes [`PID_FILE`].
+    /// A server for disposable data on the URL's port, which writes [`PID_FILE`] and neither replicates nor archives.
     fn scratch_server(&self, node: &Node) -> Tool;
 
     /// A `[database] command` with which no setting and no table leads out of the data directory, if that takes one.
@@ -239,7 +239,7 @@ pub(crate) trait Session: Send + Sync {
     async fn recover(&self) -> Result<bool> {
         Ok(true)
     }
-    /// Prepares it for [`Session::observe`], after [`Session::recover`].
+    /// Prepares the server for [`Session::observe`], after [`Session::recover`].
     async fn resume(&self) -> Result<()> {
         Ok(())
     }
@@ -257,7 +257,7 @@ pub(crate) trait Session: Send + Sync {
     async fn create_standby_role(&self, _password: &str) -> Result<()> {
         Ok(())
     }
-    /// The end of the binary log. It waits for a commit that is being written.
+    /// The end of the binary log. The query waits for a commit that is being written.
     async fn log_end(&self) -> Result<Option<FilePosition>> {
         Ok(None)
     }
@@ -281,7 +281,7 @@ pub(crate) trait Session: Send + Sync {
     async fn transactions(&self) -> Result<BTreeSet<String>>;
     /// Ends all writing. Returns false if only stopping the server does that.
     async fn quiesce(&self) -> Result<bool>;
-    /// Also trims the log, and restores the settings. Fails with [`Code::Invalid`] if it cannot.
+    /// Runs the periodic checks, trims the log, and restores the settings. Fails with [`Code::Invalid`] if they cannot be restored.
     async fn maintenance(&self, lineage: &Lineage) -> Result<Maintenance>;
     /// What a change of writer would lose or break.
     async fn warnings(&self) -> Result<Vec<Error>>;
@@ -293,7 +293,7 @@ pub(crate) trait Session: Send + Sync {
     async fn change(&self, sql: &str) -> Result<()>;
     /// The tables of the URL's database.
     async fn tables(&self) -> Result<Vec<String>>;
-    /// A checksum of the rows of each of them.
+    /// A checksum of the rows of each table of the URL's database.
     async fn checksums(&self) -> Result<BTreeMap<String, String>>;
 }
 
@@ -307,9 +307,10 @@ pub(crate) async fn open(config: &Arc<Config>) -> Result<Arc<dyn Engine>> {
         let usual = tool::account(if is_postgres { "postgres" } else { "mysql" }).await;
         directory.owner = usual.unwrap_or(directory.owner);
     }
-    Ok(match is_postgres {
-        true => Arc::new(postgres::Postgres::open(config.clone(), directory).await?),
-        false => Arc::new(mysql::Mysql::open(config.clone(), directory).await?),
+    Ok(if is_postgres {
+        Arc::new(postgres::Postgres::open(config.clone(), directory).await?)
+    } else {
+        Arc::new(mysql::Mysql::open(config.clone(), directory).await?)
     })
 }
 

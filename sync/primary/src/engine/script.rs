@@ -35,9 +35,9 @@ pub(crate) struct Definitions {
 
 /// What replaces the database.
 pub(crate) struct Replacement<'a> {
-    /// Positioned at the engine's dump.
+    /// The file, positioned at the engine's dump.
     pub(crate) script: File,
-    /// `None` for version 1.
+    /// The script's definitions, which version 1 lacks.
     pub(crate) wanted: Option<&'a Definitions>,
     pub(crate) current: &'a Definitions,
     pub(crate) saved: &'a SavedCopy,
@@ -56,7 +56,8 @@ pub(crate) fn read_preamble(config: &Config, script: &mut File) -> Result<Option
     };
     script.rewind()?;
     let mut lines = BufReader::new((&*script).take(LINE_BYTES_MAX));
-    let (mut first, mut line) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut line = Vec::new();
     lines.read_until(b'\n', &mut first)?;
     let mut definitions = None;
     if first == header(config, VERSION).as_bytes() {
@@ -136,14 +137,12 @@ pub(crate) fn write_script(
 
 fn header(config: &Config, version: u32) -> String {
     let url = config.endpoint();
-    match url.is_postgres {
-        true => format!("-- Basic Agent dump {version} of PostgreSQL\n"),
-        // MySQL's dump names the database.
-        false => format!(
-            "-- Basic Agent dump {version} of the MySQL database {:?}\n",
-            url.name
-        ),
+    if url.is_postgres {
+        return format!("-- Basic Agent dump {version} of PostgreSQL\n");
     }
+    // MySQL's dump names the database.
+    let name = url.name;
+    format!("-- Basic Agent dump {version} of the MySQL database {name:?}\n")
 }
 
 pub(crate) fn preamble(config: &Config, definitions: &Definitions) -> Result<String> {

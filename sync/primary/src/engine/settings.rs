@@ -9,7 +9,7 @@ use self::Rule::{Forced, Refused, Required};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Product {
-    /// With its major version.
+    /// PostgreSQL of this major version.
     Postgres(u32),
     Mariadb,
     Mysql,
@@ -47,7 +47,7 @@ const POSTGRES: Table = &[
     ("recovery_end_command", Forced("")),
     ("primary_slot_name", Forced("")),
     ("wal_retrieve_retry_interval", Forced("100")),
-    // It applies all of it, at once.
+    // A standby applies the whole log, without delay.
     ("recovery_min_apply_delay", Forced("0")),
     ("recovery_target", Forced("")),
     ("recovery_target_lsn", Forced("")),
@@ -55,7 +55,7 @@ const POSTGRES: Table = &[
     ("recovery_target_time", Forced("")),
     ("recovery_target_xid", Forced("")),
     ("recovery_target_timeline", Forced("latest")),
-    // For pg_rewind.
+    // pg_rewind needs the hints.
     ("wal_log_hints", Forced("on")),
 ];
 const POSTGRES_BEFORE_16: Table = &[("promote_trigger_file", Forced(""))];

@@ -107,7 +107,7 @@ impl Activity {
         self.state.lock().checkpointed.insert(name.to_owned());
     }
 
-    /// The first pass that covers every commit so far. It may have ended already.
+    /// The first pass that covers every commit so far. That pass may have ended already.
     pub(super) fn covering_pass(&self) -> u64 {
         let mut state = self.read();
         // A commit may complete after a running pass has looked at its file, and with no further event.

@@ -74,7 +74,7 @@ impl Primary {
         file.rewind().map(|()| file)
     }
 
-    /// Whether this node reads the commits to a SQLite file in the directories. It does not block.
+    /// Whether this node reads the commits to a SQLite file in the directories. The call does not block.
     pub fn replicates_sqlite_file(&self, name: &str) -> bool {
         self.0.store.is_open(name)
     }

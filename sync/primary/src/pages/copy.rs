@@ -44,7 +44,7 @@ pub(super) struct Copy {
     /// drop the locks of this process's connections.
     log: Option<(File, Appender)>,
     is_synced: bool,
-    /// As the agent left it.
+    /// The file's state as the agent left it.
     fingerprint: Fingerprint,
     digest: Digest,
 }
@@ -250,7 +250,7 @@ impl Update<'_> {
         }
     }
 
-    /// The database has `size` pages now. It is durable after [`Copy::sync`].
+    /// The database has `size` pages now. The commit is durable after [`Copy::sync`].
     pub(super) fn commit(mut self, size: u32) -> io::Result<()> {
         let zeros = hash(&vec![0; self.page_size]);
         self.copy.digest.advance(&self.written, size, zeros)?;

@@ -1,7 +1,7 @@
 //! What the agent has left in a standby's file, so that another program's write is noticed and saved.
 //!
 //! A file's times cannot tell, because a program that only reads it may run a checkpoint. So a digest of all pages is
-//! stored before each commit, together with the one before it. That is exact after a crash of the agent. It is not
+//! stored before each commit, together with the one before it. The pair is exact after a crash of the agent. It is not
 //! synced, so a power cut can cause a needless saved copy.
 
 use std::fs::{self, File};
@@ -89,7 +89,7 @@ impl Digest {
     }
 }
 
-/// For a node whose files are the app's now, or have been saved.
+/// Removes the digests, on a node whose files are the app's now or have been saved.
 pub(super) fn forget_all(directory: &Path) -> io::Result<()> {
     match fs::remove_dir_all(directory.join(DIRECTORY)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

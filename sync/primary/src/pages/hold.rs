@@ -20,7 +20,7 @@ use crate::{Primary, Result};
 /// How long a response waits for a standby, or for the vote that drops it.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Counts one request as in flight until it is dropped.
+/// Counts one request as in flight until the permit is dropped.
 #[derive(Debug)]
 pub struct Permit {
     primary: Primary,
@@ -110,12 +110,13 @@ impl Primary {
 
     /// Whether this node has been the writer since `sent`, and all commits so far would survive its loss.
     pub fn is_durable(&self, sent: Instant) -> bool {
-        let (pass, view) = (self.0.store.activity.covering_pass(), self.view());
+        let pass = self.0.store.activity.covering_pass();
+        let view = self.view();
         let is_durable = |_: &Status| view.requests.durable_pass >= Some(pass);
         view.verdict(&view.config.node, sent, is_durable) == Some(Ok(()))
     }
 
-    /// Waits until what the app on `node` has committed so far would survive the loss of that node. It must have been
+    /// Waits until what the app on `node` has committed so far would survive the loss of that node. The node must have been
     /// the writer since `sent`.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The sequence number that a standby has confirmed, so that it can succeed the writer after a restart.
 //!
-//! It is synced after the pages and before the confirmation. It counts only while each database has the same inode,
+//! The receipt is synced after the pages and before the confirmation. It counts only while each database has the same inode,
 //! the same change time, which no program can set, and the same log, which may have grown. The file has the number
 //! and the logs' total length, 8 bytes each and big-endian, and the 16-byte sum of the databases' hashes.
 

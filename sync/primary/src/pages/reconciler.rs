@@ -40,7 +40,7 @@ const REQUESTS_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Reconciler {
     primary: Primary,
     store: Arc<Store>,
-    /// `None` until it has been read.
+    /// `None` until the state file has been read.
     state: Option<Remembered>,
 }
 
@@ -89,8 +89,10 @@ impl control_loop::Reconcile for Reconciler {
     async fn stop(&mut self) {
         self.primary.update(|view| {
             let local = &mut view.local;
-            (local.port, local.sample, local.promoted, local.service) =
-                (None, None, None, Service::Serving);
+            local.port = None;
+            local.sample = None;
+            local.promoted = None;
+            local.service = Service::Serving;
         });
     }
 }
@@ -108,7 +110,7 @@ impl Reconciler {
         self.primary.view().member().cloned()
     }
 
-    /// Reads what is remembered, once. Until the files are a cluster's, it looks at them each time.
+    /// Reads what is remembered, once. Until the files are a cluster's, each call examines them.
     async fn load(&mut self) -> Result<()> {
         let config = self.primary.0.config.clone();
         if self.state.is_none() {
@@ -183,7 +185,8 @@ impl Reconciler {
     /// Stores the state, and only then acts on it.
     fn remember(&mut self, change: impl FnOnce(&mut Remembered)) -> Result<()> {
         let mut state = self.state.clone().unwrap_or_default();
-        (state.sequence, state.files) = (self.store.sequence(), self.store.fingerprints());
+        state.sequence = self.store.sequence();
+        state.files = self.store.fingerprints();
         state.has_url = self.primary.0.config.sqlite_file().is_some();
         change(&mut state);
         directory(&self.primary.0.config)?.write(STATE_FILE, &serde_json::to_vec(&state)?)?;
@@ -211,7 +214,9 @@ impl Reconciler {
         });
         self.primary.update(|view| {
             let local = &mut view.local;
-            (local.saved, local.is_full, local.warnings) = (saved, is_full, warnings.collect());
+            local.saved = saved;
+            local.is_full = is_full;
+            local.warnings = warnings.collect();
         });
     }
 
@@ -224,7 +229,8 @@ impl Reconciler {
 
     /// A node that has lost a file leaves the cluster's data to the standbys, and then copies theirs.
     async fn capture(&mut self) -> Result<Captured> {
-        let (store, found) = (self.store.clone(), self.primary.view().found_files.clone());
+        let store = self.store.clone();
+        let found = self.primary.view().found_files.clone();
         let captured = blocking(move || store.capture(&found)).await;
         if captured.is_err() && self.store.has_lost_file() {
             self.remember(|state| state.member.iter_mut().for_each(Member::disown))?;
@@ -262,19 +268,23 @@ impl Reconciler {
             None,
             "a writer stops before its next term"
         );
-        let (primary, store) = (self.primary.clone(), self.store.clone());
+        let primary = self.primary.clone();
+        let store = self.store.clone();
         let version = primary.found(|view| view.election.preparing()).await;
         blocking(move || store.lead()).await?;
-        let (id, start) = (random()?, Log::at(self.capture().await?.sequence));
+        let id = random()?;
+        let start = Log::at(self.capture().await?.sequence);
         self.remember(|state| {
             let member = state.member.get_or_insert_default();
             member.lineage.begin(id, version.term, start);
-            (member.intact, member.led) = (true, true);
+            member.intact = true;
+            member.led = true;
         })?;
         self.observe(false);
         info!(term = version.term, "this node is the writer");
         primary.update(|view| {
-            (view.local.promoted, view.local.failure) = (view.term, None);
+            view.local.promoted = view.term;
+            view.local.failure = None;
             view.election.prepared(version);
         });
         let observer = Self::new(primary.clone(), self.store.clone());
@@ -311,7 +321,8 @@ impl Reconciler {
     }
 
     async fn keep_capturing(&mut self) -> Error {
-        let (primary, mut last) = (self.primary.clone(), (None, Tickets::new()));
+        let primary = self.primary.clone();
+        let mut last = (None, Tickets::new());
         let mut names = None;
         if !primary.0.config.has_files() {
             return pending().await;
@@ -396,7 +407,8 @@ impl Reconciler {
                 .iter_mut()
                 .for_each(|member| member.led = false);
         })?;
-        let (store, (applied, mut rounds)) = (self.store.clone(), watch::channel(()));
+        let store = self.store.clone();
+        let (applied, mut rounds) = watch::channel(());
         let Ok(stream) = primary.open(source, Purpose::Replicate).await else {
             sleep(TICK).await;
             return Ok(());
@@ -405,9 +417,12 @@ impl Reconciler {
             transfer::receive(&store, generation, socket, || applied.send_replace(()))
         });
         let noting = async {
-            let (mut due, mut observed, mut names) = (None, None, None);
+            let mut due = None;
+            let mut observed = None;
+            let mut names = None;
             while rounds.changed().await.is_ok() {
-                let (sequence, began) = (self.store.sequence(), Instant::now());
+                let sequence = self.store.sequence();
+                let began = Instant::now();
                 let is_stored = (self.state.as_ref()).is_some_and(|it| it.sequence == sequence);
                 // After a restart, the receipt counts only together with the names.
                 let current = self.store.names();
@@ -497,19 +512,20 @@ impl Reconciler {
 
     /// Notes that the files are the source's as of some moment after this node began to follow it.
     fn record_followed(&mut self, source: &str, lineage: &Lineage) -> Result<()> {
-        let (node, is_complete) = {
-            let view = self.primary.view();
-            (view.quorum.node.id, view.has_all_acknowledged(source))
-        };
+        let node = self.primary.view().quorum.node.id;
+        let is_complete = self.primary.view().has_all_acknowledged(source);
         let intact = is_complete || self.member().is_some_and(|member| member.intact);
         self.observe(true);
         self.remember(|state| {
             let member = state.member.insert(Member::new(node, lineage.clone()));
-            (member.intact, state.is_saved) = (intact, false);
+            member.intact = intact;
+            state.is_saved = false;
         })?;
         self.maintenance();
         self.primary.update(|view| {
-            (view.local.failure, view.local.is_copying, view.adoption) = (None, false, None);
+            view.local.failure = None;
+            view.local.is_copying = false;
+            view.adoption = None;
         });
         Ok(())
     }
@@ -525,7 +541,8 @@ impl View {
         };
         self.local.stamp.confirmation = Confirmation::Checked;
         let stamp = self.local.stamp.clone();
-        (self.local.port, self.local.sample) = (Some(0), Some(Sample { stamp, observation }));
+        self.local.port = Some(0);
+        self.local.sample = Some(Sample { stamp, observation });
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) struct Source {
 #[derive(Default)]
 struct Changes {
     cursor: Cursor,
-    /// Pages, with the sequence number at which they changed. It has all from `known_after` on.
+    /// Pages, with the sequence number at which they changed. The queue has all from `known_after` on.
     pages: VecDeque<(u64, u32)>,
     known_after: u64,
 }
@@ -234,7 +234,7 @@ impl Source {
         Ok(true)
     }
 
-    /// With `synchronous = NORMAL`, the app has not synced it. It has no locks, so it may outlive the connections.
+    /// The log, which an app with `synchronous = NORMAL` has not synced. The file has no locks, so it may outlive the connections.
     pub(super) fn log(&self) -> Arc<File> {
         self.tail.log.clone()
     }

@@ -67,7 +67,7 @@ struct State {
     generation: u64,
     /// The cluster's files. Each is `None` while it is closed.
     files: BTreeMap<String, Option<Arc<Source>>>,
-    /// The files that cannot be opened. They stop nothing else.
+    /// The files that cannot be opened. The other files are still replicated.
     rejected: BTreeMap<String, Rejection>,
     /// The closed files in the directories whose content was deleted, replaced or overwritten.
     replaced: BTreeSet<String>,
@@ -212,7 +212,7 @@ impl Store {
         }
     }
 
-    /// For a node that founds a cluster with the files that it has.
+    /// Forgets the missing files, on a node that founds a cluster with the files that it has.
     pub(super) fn forget_missing(&self) {
         let mut state = self.state.lock();
         state.files.retain(|name, _| self.exists(name));
@@ -223,7 +223,7 @@ impl Store {
         (self.path(name)).is_ok_and(|path| path.metadata().is_ok_and(|file| file.len() > 0))
     }
 
-    /// Sets what the files hold. They must be closed.
+    /// Sets what the files hold. The files must be closed.
     pub(super) fn set(&self, sequence: u64, names: impl IntoIterator<Item = String>) {
         let mut state = self.state.lock();
         (state.sequence, state.is_leading) = (sequence, false);

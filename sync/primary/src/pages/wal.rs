@@ -191,7 +191,7 @@ impl Tail {
         read.is_ok() && bytes[8..16] == salt
     }
 
-    /// The pages of the last commits of a log that has restarted since. It is overwritten from its
+    /// The pages of the last commits of a log that has restarted since. A log is overwritten from its
     /// beginning, so they are intact if the first of them still is.
     fn remainder(&self, end: Index, mut commits: u32) -> Option<Vec<u32>> {
         let (mut pages, mut number) = (Vec::new(), end.frames);

@@ -16,11 +16,11 @@ use crate::process::tool::Tool;
 pub struct Launch {
     /// The program and its arguments.
     pub words: Vec<String>,
-    /// Further variables of its environment. They may hold a password.
+    /// Further variables of the server's environment, which may hold a password.
     pub variables: Vec<(String, String)>,
-    /// It is stopped with SIGINT instead of SIGTERM.
+    /// The server is stopped with SIGINT instead of SIGTERM.
     pub interrupt: bool,
-    /// Asks for it to be stopped.
+    /// Cancelling this token stops the server.
     pub stop: CancellationToken,
 }
 
@@ -28,7 +28,7 @@ pub struct Launch {
 /// with its exit code and its last output.
 pub type Launcher = Arc<dyn Fn(Launch) -> BoxFuture<'static, (i32, String)> + Send + Sync>;
 
-/// Clones share it, and dropping the last one stops the server.
+/// A running server. Clones share it, and dropping the last one stops the server.
 #[derive(Clone)]
 pub(crate) struct Process {
     stop: Arc<DropGuard>,
@@ -48,7 +48,8 @@ impl Launch {
 
 impl Process {
     pub(crate) fn start(launcher: &Launcher, launch: Launch) -> Self {
-        let (stop, (exited, exit)) = (launch.stop.clone(), watch::channel(None));
+        let stop = launch.stop.clone();
+        let (exited, exit) = watch::channel(None);
         let running = launcher(launch);
         tokio::spawn(async move { exited.send_replace(Some(running.await)) });
         let stop = Arc::new(stop.drop_guard());
@@ -61,15 +62,16 @@ impl Process {
 
     /// Waits for an unexpected exit.
     pub(crate) async fn exit(&self) -> Error {
-        failure(&self.ended().await)
+        let (code, output) = self.ended().await;
+        failure(code, &output)
     }
 
-    /// Fails unless it shuts down cleanly.
+    /// Stops the server, and fails unless it shuts down cleanly.
     pub(crate) async fn stop(&self) -> Result<()> {
         self.stop.token().cancel();
         match self.ended().await {
             (0, _) => Ok(()),
-            exit => Err(failure(&exit)),
+            (code, output) => Err(failure(code, &output)),
         }
     }
 
@@ -83,7 +85,7 @@ impl Process {
     }
 }
 
-fn failure((code, output): &(i32, String)) -> Error {
+fn failure(code: i32, output: &str) -> Error {
     let kind = if output.contains("No space left") {
         Code::Full
     } else {

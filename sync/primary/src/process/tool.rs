@@ -41,9 +41,12 @@ pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
     let directories = beside.into_iter().chain(env::split_paths(&path));
     let directories = directories.chain(["/usr/bin", "/usr/sbin"].map(PathBuf::from));
     let mut candidates = directories.flat_map(|directory| {
-        names.iter().map(move |name| match name.contains('/') {
-            true => PathBuf::from(name),
-            false => directory.join(name),
+        names.iter().map(move |name| {
+            if name.contains('/') {
+                PathBuf::from(name)
+            } else {
+                directory.join(name)
+            }
         })
     });
     let found = candidates.find(|candidate| candidate.is_file());
@@ -68,7 +71,8 @@ pub(crate) async fn account(name: &str) -> Option<Owner> {
             .ok()?;
         String::from_utf8_lossy(&output.stdout).trim().parse().ok()
     };
-    let (user, group) = (number("-u").await?, number("-g").await?);
+    let user = number("-u").await?;
+    let group = number("-g").await?;
     Some(Owner { user, group })
 }
 
@@ -76,10 +80,8 @@ impl Tool {
     pub(crate) fn new(program: &Path, owner: Owner) -> Self {
         let mut words = Vec::new();
         if owner.user != rustix::process::geteuid().as_raw() {
-            let (user, group) = (
-                format!("--reuid={}", owner.user),
-                format!("--regid={}", owner.group),
-            );
+            let user = format!("--reuid={}", owner.user);
+            let group = format!("--regid={}", owner.group);
             // Debian's PostgreSQL reads its TLS key through a supplementary group.
             words.extend([
                 "setpriv".to_owned(),
@@ -160,12 +162,12 @@ impl Tool {
         Ok(Running { name, child })
     }
 
-    /// Returns its output, which must be small.
+    /// Runs the program and returns its output, which must be small.
     pub(crate) async fn run(&self) -> Result<String> {
         self.feed("").await
     }
 
-    /// Like [`Tool::run`], whatever its exit code.
+    /// Like [`Tool::run`], whatever the exit code.
     pub(crate) async fn output(&self) -> Result<String> {
         let running = self.spawn(Stdio::null(), Stdio::piped())?;
         let output = running.child.wait_with_output().await?;
@@ -182,7 +184,7 @@ impl Tool {
         running.finish().await
     }
 
-    /// Runs it as a server whose data is disposable, until `work` has ended.
+    /// Runs the program as a server whose data is disposable, until `work` has ended.
     pub(crate) async fn serve<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let running = self.spawn(Stdio::null(), Stdio::null())?;
         let pid = (running.child.id()).and_then(|id| Pid::from_raw(id.cast_signed()));
@@ -192,14 +194,14 @@ impl Tool {
             exit = &mut exit => return exit.and(Err(failure(&self.name, "it has stopped"))),
             outcome = work => outcome,
         };
-        // Unlike SIGKILL, this lets PostgreSQL free its shared memory.
+        // Unlike SIGKILL, SIGQUIT lets PostgreSQL free its shared memory.
         if pid.is_some_and(|pid| kill_process(pid, Signal::QUIT).is_ok()) {
             let _ = tokio::time::timeout(STOP_TIMEOUT, exit).await;
         }
         outcome
     }
 
-    /// Runs it with its output as the input of `reader`.
+    /// Runs the program with its output as the input of `reader`.
     pub(crate) async fn pipe(&self, reader: &Self) -> Result<()> {
         let (output, input) = std::io::pipe()?;
         let reading = reader.spawn(output, Stdio::null())?;
@@ -238,9 +240,10 @@ fn last_lines(text: &str) -> String {
 }
 
 fn failure(program: &str, cause: &str) -> Error {
-    let code = match cause.contains("No space left") {
-        true => Code::Full,
-        false => Code::Server,
+    let code = if cause.contains("No space left") {
+        Code::Full
+    } else {
+        Code::Server
     };
     Error::new(code, format!("{program} failed: {cause}"))
 }

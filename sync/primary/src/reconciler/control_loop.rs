@@ -21,10 +21,10 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Brings a server, or a set of SQLite files, to the view's goal. It reports its position and health
+/// Brings a server, or a set of SQLite files, to the view's goal. An implementation reports its position and health
 /// by storing samples in the view.
 pub(crate) trait Reconcile: Send {
-    /// Follows a source, or is promoted. Dropping it fences the store. It is called again if it returns.
+    /// Follows a source, or is promoted. Dropping the future fences the store. The loop calls this again if it returns.
     fn pursue(&mut self, goal: &Goal) -> impl Future<Output = Result<()>> + Send;
     /// Takes the database out of use.
     fn stop(&mut self) -> impl Future<Output = ()> + Send;
@@ -33,12 +33,14 @@ pub(crate) trait Reconcile: Send {
 impl Primary {
     /// Returns once the database has stopped for good.
     pub(crate) async fn reconcile(self, mut target: impl Reconcile) {
-        let (mut backoff, mut failed_at) = (BACKOFF_MIN, Instant::now());
+        let mut backoff = BACKOFF_MIN;
+        let mut failed_at = Instant::now();
         loop {
             let (goal, term) = self.update(|view| {
                 let term = view.term;
                 view.local.restamp(|stamp| stamp.fence = term);
-                (view.local.interruption, view.local.warnings) = (None, Vec::new());
+                view.local.interruption = None;
+                view.local.warnings = Vec::new();
                 (view.goal(), term)
             });
             let is_outdated =
@@ -77,7 +79,9 @@ impl Primary {
             if view.local.failure.as_ref() != Some(&error) {
                 warn!(%error, next = error.next, "this node's database is not available");
             }
-            (view.local.failure, view.local.is_copying, view.adoption) = (Some(error), false, None);
+            view.local.failure = Some(error);
+            view.local.is_copying = false;
+            view.adoption = None;
         });
     }
 
@@ -101,7 +105,8 @@ impl Primary {
             .await
             .map_err(late)?;
         let mut member = Member::new(node.id, lineage);
-        (member.intact, member.led) = (true, true);
+        member.intact = true;
+        member.led = true;
         Ok(member)
     }
 }

@@ -164,8 +164,10 @@ impl Reconciler {
                 info!(source, "the database was copied");
                 let saved = engine.directory().saved();
                 self.primary.update(|view| {
-                    (view.local.member, view.local.saved) = (Some(member), saved);
-                    (view.local.failure, view.adoption) = (None, None);
+                    view.local.member = Some(member);
+                    view.local.saved = saved;
+                    view.local.failure = None;
+                    view.adoption = None;
                 });
                 Ok(())
             });
@@ -188,7 +190,8 @@ impl Reconciler {
             None,
             "a former writer restarts first"
         );
-        let (primary, connection) = (&self.primary, server.connection());
+        let primary = &self.primary;
+        let connection = server.connection();
         let streaming = async {
             let log = primary
                 .found(|view| view.local.current()?.received.clone())
@@ -212,7 +215,8 @@ impl Reconciler {
                     .await;
             }
             self.update_member(server.engine.directory(), |member| {
-                (member.lineage, member.led) = (lineage.clone(), false);
+                member.lineage = lineage.clone();
+                member.led = false;
                 // A successor may collect from this server, so it must not offer a role that it has yet to replay.
                 if own.lineage.password != lineage.password && !server.engine.has_relay_log() {
                     member.lineage.password.clear();
@@ -224,7 +228,8 @@ impl Reconciler {
                 .await?;
             primary.update(|view| {
                 view.local.restamp(|_| {});
-                (view.local.failure, view.local.is_copying) = (None, false);
+                view.local.failure = None;
+                view.local.is_copying = false;
             });
             let has_new_account = |view: &View| {
                 let theirs = view.peers.get(source).and_then(|it| it.lineage.as_ref());
@@ -303,7 +308,8 @@ impl Reconciler {
 
     /// Notes when the server has all that it may have confirmed earlier, and keeps the list of events.
     async fn catch_up(&self, server: &Server, source: &str) -> Error {
-        let (primary, directory) = (&self.primary, server.engine.directory());
+        let primary = &self.primary;
+        let directory = server.engine.directory();
         let following = async {
             primary
                 .until(|view| view.local.current().is_some_and(|seen| seen.streaming))
@@ -335,7 +341,8 @@ impl Reconciler {
 
     /// Stores the source's password once this server has applied the account. Returns only on failure.
     async fn await_account(&self, server: &Server, source: &str, lineage: &Lineage) -> Error {
-        let (primary, password) = (&self.primary, &lineage.password);
+        let primary = &self.primary;
+        let password = &lineage.password;
         if (primary.view().member()).is_some_and(|member| member.lineage.password != *password) {
             let target = primary
                 .found(|view| view.peers.get(source)?.log.clone())
@@ -422,14 +429,13 @@ impl Reconciler {
     ) -> Result<()> {
         info!(source, "copying the database");
         let (listener, port) = listen().await?;
-        let snapshot = match theirs.has_snapshots && engine.snapshot(0).is_some() {
-            true => Some(self.primary.open(source, Purpose::Snapshot).await?),
-            false => None,
+        let snapshot = if theirs.has_snapshots && engine.snapshot(0).is_some() {
+            Some(self.primary.open(source, Purpose::Snapshot).await?)
+        } else {
+            None
         };
-        let (node, launcher) = (
-            self.primary.view().quorum.node.clone(),
-            &self.primary.0.launcher,
-        );
+        let node = self.primary.view().quorum.node.clone();
+        let launcher = &self.primary.0.launcher;
         let copying = engine.copy(
             Source {
                 port,
@@ -452,10 +458,8 @@ impl Reconciler {
 
 impl View {
     fn needs_copy(&self, source: &str) -> Option<String> {
-        let (seen, theirs) = (
-            self.local.current()?,
-            self.peers.get(source)?.lineage.as_ref()?,
-        );
+        let seen = self.local.current()?;
+        let theirs = self.peers.get(source)?.lineage.as_ref()?;
         let own = &self.member()?.lineage;
         if own.epochs != theirs.epochs && !own.can_follow(seen.received.as_ref()?, theirs) {
             return Some(format!("the log of {source} was reset"));

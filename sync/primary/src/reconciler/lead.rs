@@ -21,11 +21,11 @@ use crate::state::status::Role;
 use crate::state::view::{Service, View};
 use crate::{Result, TICK};
 
-/// Clients that have been silent for this long are between requests. A handover waits for that, ...
+/// Clients that have been silent for this long are between requests. A handover waits for such a pause.
 const QUIET: Duration = Duration::from_millis(120);
-/// ... but not for long, ...
+/// How long a handover waits for that pause.
 const QUIET_MAX: Duration = Duration::from_millis(360);
-/// ... and for the transactions that were open when it began, and the requests of an app that runs on the writer.
+/// How long a handover waits for the transactions that were open when it began, and the requests of an app that runs on the writer.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
@@ -33,10 +33,8 @@ const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Reconciler {
     pub(super) async fn found(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
-        let (node, contents) = {
-            let view = self.primary.view();
-            (view.quorum.node.clone(), view.local.contents)
-        };
+        let node = self.primary.view().quorum.node.clone();
+        let contents = self.primary.view().local.contents;
         if contents == Some(Contents::Nothing) {
             info!("creating a new database");
             let target = stage(engine.directory()).await?;
@@ -53,7 +51,9 @@ impl Reconciler {
             let member = self.primary.found_record().await?;
             server.engine.directory().set_member(Some(&member))?;
             self.primary.update(|view| {
-                (view.local.member, view.local.failure, view.adoption) = (Some(member), None, None);
+                view.local.member = Some(member);
+                view.local.failure = None;
+                view.adoption = None;
             });
             Ok(())
         };
@@ -81,9 +81,9 @@ impl Reconciler {
             outcome = self.supervise(&server, leading) => outcome?,
             never = refusing => never,
         };
-        // On a full disk it cannot finish its commits. The standbys have those that it acknowledged.
+        // On a full disk the server cannot finish its commits. The standbys have those that it acknowledged.
         if !has_quiesced && !self.primary.view().local.is_full {
-            // It sends the rest of its log to the standbys before it exits.
+            // The server sends the rest of its log to the standbys before it exits.
             tokio::select! {
                 stopped = server.process.stop() => stopped?,
                 () = self.await_final_record(&server) => {}
@@ -117,7 +117,8 @@ impl Reconciler {
         if (primary.view().local.current()).is_some_and(|seen| seen.writable) {
             self.create_standby_role(server, connection).await?;
         }
-        let (id, mut lineage) = (random()?, Lineage::default());
+        let id = random()?;
+        let mut lineage = Lineage::default();
         let password = new_password()?;
         // The wait for a holder also ends when an operator removes it.
         let has_all = {
@@ -137,11 +138,13 @@ impl Reconciler {
             if member.lineage.password.is_empty() && server.engine.has_relay_log() {
                 member.lineage.password = password;
             }
-            (member.intact, member.led) = (true, true);
+            member.intact = true;
+            member.led = true;
             lineage.clone_from(&member.lineage);
         })?;
         primary.update(|view| view.local.promoted = view.term);
-        let (start, lineage) = (&start, &lineage);
+        let start = &start;
+        let lineage = &lineage;
         connection
             .with(|session| async move { session.promote(start, lineage).await })
             .await?;
@@ -166,7 +169,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// PostgreSQL's is in the log, so only a writable server can create it. Then the standbys learn of it.
+    /// PostgreSQL's role is in the log, so only a writable server can create it. Then the standbys learn of it.
     async fn create_standby_role(
         &self,
         server: &Server,
@@ -291,7 +294,7 @@ impl Reconciler {
     }
 
     async fn collect_warnings(&self, server: &Server) {
-        // Not during the failover itself, and not on the connection that a handover needs.
+        // The queries must not delay the failover itself, or use the connection that a handover needs.
         self.primary.until(|view| view.own.role == Role::Open).await;
         loop {
             match server
@@ -347,7 +350,8 @@ impl Reconciler {
     async fn await_transactions(&self, connection: &ReconnectingSession) -> Result<()> {
         let transactions =
             || connection.with(|session| async move { session.transactions().await });
-        let (began, mut open) = (Instant::now(), transactions().await?);
+        let began = Instant::now();
+        let mut open = transactions().await?;
         loop {
             let traffic = self.primary.0.traffic.load(Relaxed);
             // MySQL refreshes its list of transactions only if it was not read for 100 ms.

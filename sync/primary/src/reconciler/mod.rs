@@ -27,7 +27,7 @@ use crate::engine::{self, Engine, Session, Start};
 use crate::process::server::Process;
 use crate::reconciler::control_loop::Reconcile;
 use crate::state::backlog::Backlog;
-use crate::state::view::{Goal, Local, Service, View};
+use crate::state::view::{Goal, Service, View};
 use crate::{Primary, Result};
 
 /// A server that does not respond for this long is restarted.
@@ -147,7 +147,8 @@ impl Reconciler {
             return Ok(server.engine.clone());
         }
         let engine = engine::open(&self.primary.0.config).await?;
-        let (directory, contents) = (engine.directory(), engine.contents()?);
+        let directory = engine.directory();
+        let contents = engine.contents()?;
         let node = self.primary.view().quorum.node.clone();
         process::end_orphan(&*engine, &node).await;
         if engine.is_in_use() {
@@ -165,7 +166,8 @@ impl Reconciler {
             let stored = member.clone();
             if !member.led && engine.was_promoted() {
                 warn!("this standby was promoted without the agent, so it needs a new copy");
-                (member.lineage.epochs, member.intact) = (Vec::new(), false);
+                member.lineage.epochs = Vec::new();
+                member.intact = false;
             }
             member.has_unlogged_changes |= engine.has_unlogged_changes()?;
             if *member != stored {
@@ -173,11 +175,15 @@ impl Reconciler {
             }
         }
         engine.use_standby_account(member.as_ref().map_or("", |it| &it.lineage.password));
-        let (has_snapshots, saved) = (engine.snapshot(0).is_some(), directory.saved());
+        let has_snapshots = engine.snapshot(0).is_some();
+        let saved = directory.saved();
         self.primary.update(|view| {
             let local = &mut view.local;
-            (local.engine, local.has_snapshots) = (Some(engine.clone()), has_snapshots);
-            (local.contents, local.member, local.saved) = (Some(contents), member, saved);
+            local.engine = Some(engine.clone());
+            local.has_snapshots = has_snapshots;
+            local.contents = Some(contents);
+            local.member = member;
+            local.saved = saved;
         });
         // If the relay cannot listen, the app is using another server.
         self.primary
@@ -186,7 +192,7 @@ impl Reconciler {
         Ok(engine)
     }
 
-    /// Returns once the server accepts connections. One that may be writable is restarted if need be.
+    /// Returns once the server accepts connections. A server that may be writable is restarted if need be.
     async fn start(&mut self, engine: Arc<dyn Engine>, as_standby: bool) -> Result<Server> {
         if self
             .server
@@ -319,15 +325,18 @@ impl Reconciler {
         }
     }
 
-    /// It has a connection of its own, because its statements can wait behind commits that wait for a standby.
+    /// Maintenance has a connection of its own, because its statements can wait behind commits that wait for a standby.
     async fn keep_up(&self, server: &Server) -> Error {
-        let (directory, connection) = (server.engine.directory(), server.connection());
+        let directory = server.engine.directory();
+        let connection = server.connection();
         loop {
             sleep(MAINTENANCE_INTERVAL).await;
-            let (is_full, saved) = (directory.is_full(), directory.saved());
+            let is_full = directory.is_full();
+            let saved = directory.saved();
             let is_outdated = process::is_outdated(directory);
             self.primary.update(|view| {
-                (view.local.is_full, view.local.saved) = (is_full, saved);
+                view.local.is_full = is_full;
+                view.local.saved = saved;
                 view.local.is_outdated = is_outdated;
             });
             if self.primary.view().is_standby()
@@ -352,17 +361,10 @@ impl Reconciler {
                 }
             };
             let has_new_events = self.primary.update(|view| {
-                let Local {
-                    oldest,
-                    member,
-                    is_saturated,
-                    ..
-                } = &mut view.local;
-                (*oldest, *is_saturated) = (maintenance.oldest, maintenance.is_saturated);
-                view.own.is_leading()
-                    && member
-                        .as_ref()
-                        .is_some_and(|member| member.lineage.events != maintenance.events)
+                view.local.oldest = maintenance.oldest;
+                view.local.is_saturated = maintenance.is_saturated;
+                let differs = |member: &Member| member.lineage.events != maintenance.events;
+                view.own.is_leading() && view.local.member.as_ref().is_some_and(differs)
             });
             if has_new_events
                 && let Err(error) = self.update_member(directory, |member| {

@@ -11,7 +11,7 @@ use crate::TICK;
 use crate::data::directory::Directory;
 use crate::engine::{Engine, PID_FILE};
 
-/// It was told to stop when its agent ended, and a clean stop saves a recovery.
+/// How long an orphaned server gets to stop. It was signalled when its agent ended, and a clean stop saves a recovery.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn pid(directory: &Directory) -> Option<i32> {

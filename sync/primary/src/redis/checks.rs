@@ -57,9 +57,10 @@ impl Config {
 pub async fn check_snapshot(path: &Path) -> Result<String> {
     let mut head = Vec::new();
     File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
-    let name = match String::from_utf8_lossy(&head).contains("valkey-ver") {
-        true => "valkey-check-rdb",
-        false => "redis-check-rdb",
+    let name = if String::from_utf8_lossy(&head).contains("valkey-ver") {
+        "valkey-check-rdb"
+    } else {
+        "redis-check-rdb"
     };
     let Ok(program) = tool::find(&[name], None) else {
         return Ok(format!(

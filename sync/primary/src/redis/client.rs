@@ -60,7 +60,8 @@ impl Client {
     }
 
     pub(super) async fn reply(&mut self) -> Result<Vec<Vec<u8>>> {
-        let (mut values, mut remaining) = (Vec::new(), 1_u64);
+        let mut values = Vec::new();
+        let mut remaining = 1_u64;
         while remaining > 0 {
             remaining -= 1;
             let line = self.line().await?;

@@ -2,7 +2,7 @@
 //! `agent/docs/redis.md` has the guarantees.
 //!
 //! Redis has a writer record of its own, with the same election as every other store. So it works beside
-//! any topology, and its standbys and failures do not affect the database's. It hands over to the
+//! any topology, and its standbys and failures do not affect the database's. Redis hands over to the
 //! cluster's writer whenever that node is in sync.
 //!
 //! Redis replicates asynchronously. So the relay holds whatever the server sends, until an in-sync
@@ -72,7 +72,7 @@ pub struct Config {
     pub command: Vec<String>,
 }
 
-/// One node's server and relay. Clones share it.
+/// One node's server and relay. Clones share both.
 #[derive(Clone)]
 pub struct Redis(Arc<Shared>);
 
@@ -95,11 +95,14 @@ impl Redis {
     /// `voter` is that of Redis's own record, and `connect` must lead to the peer's [`Redis::serve`].
     pub fn new(config: Config, voter: Voter, connect: Connect, launcher: Launcher) -> Self {
         let quorum = voter.quorum().borrow().clone();
-        let (access, released) = (watch::Sender::default(), watch::Sender::default());
+        let access = watch::Sender::default();
+        let released = watch::Sender::default();
         let observation_wanted = Arc::new(Notify::new());
         let on_update = {
-            let (access, released) = (access.clone(), released.clone());
-            let (goal, wanted) = (watch::Sender::new(Goal::Wait), observation_wanted.clone());
+            let access = access.clone();
+            let released = released.clone();
+            let goal = watch::Sender::new(Goal::Wait);
+            let wanted = observation_wanted.clone();
             move |view: &View| {
                 publish(&access, &view.access());
                 publish(&released, &view.released);
@@ -123,7 +126,7 @@ impl Redis {
         }))
     }
 
-    /// Runs until it is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.
+    /// Runs the node until the future is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.
     pub async fn run(&self, cluster: Option<Voter>) {
         let mut reconciler = JoinSet::new();
         reconciler.spawn(self.clone().reconcile());
@@ -143,7 +146,7 @@ impl Redis {
         self.0.mesh.set_members(&members);
     }
 
-    /// Call it once the other members have been discovered.
+    /// Lets this node found the record. Call this once the other members have been discovered.
     pub fn allow_founding(&self) {
         self.update(|view| view.knows_members = true);
     }

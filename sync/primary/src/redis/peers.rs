@@ -23,10 +23,10 @@ use crate::relay::transport::{BUFFER_BYTES, forward, join};
 use crate::state::status::{HEARTBEAT_INTERVAL, SILENCE_MAX};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Between the writer's statuses. Standbys notice its writes sooner, in the replication stream.
+/// The delay between the writer's statuses. Standbys notice its writes sooner, in the replication stream.
 const WRITER_STATUS_DELAY: Duration = Duration::from_millis(5);
 
-/// The response is whether it is accepted.
+/// A peer's request. The response is whether the request is accepted.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Request {
@@ -52,9 +52,10 @@ impl Redis {
             let address = address.ok_or(io::ErrorKind::NotFound)?;
             let mut stream = (self.0.connect)(node.to_owned(), address).await?;
             write(&mut stream, request).await?;
-            match read(&mut stream).await? {
-                true => Ok(stream),
-                false => Err(io::ErrorKind::ConnectionRefused.into()),
+            if read(&mut stream).await? {
+                Ok(stream)
+            } else {
+                Err(io::ErrorKind::ConnectionRefused.into())
             }
         };
         timeout(SILENCE_MAX, opening).await?
@@ -158,9 +159,10 @@ impl Redis {
             let _place = place.transpose().map_err(io::Error::other)?;
             let server = server::open(&self.0.config).await?;
             write(&mut stream, &true).await?;
-            match is_client {
-                true => self.join_client(access.term, stream, server).await,
-                false => join(stream, Box::new(server)).await,
+            if is_client {
+                self.join_client(access.term, stream, server).await
+            } else {
+                join(stream, Box::new(server)).await
             }
         };
         // A lost node's blocked client would take an element from a list, and never receive it.

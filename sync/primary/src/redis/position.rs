@@ -1,6 +1,6 @@
 //! How much of the cluster's data a server has. No IO.
 //!
-//! A position never claims more than the server has. It changes only when the server is promoted or
+//! A position never claims more than the server has. A position changes only when the server is promoted or
 //! restarted, or is observed to have what its source has offered.
 
 use basic_writer::Version;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 /// The fields are in the order of their rank.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// False once a term has ended in which it was neither the writer nor a standby. It may then
+    /// False once a term has ended in which the server was neither the writer nor a standby. The server may then
     /// lack writes that a restarted server has, although only its own offset is known.
     pub(super) is_current: bool,
-    /// The term of the last writer whose data it had, as of the promotion. `None` if its data is not the cluster's.
+    /// The term of the last writer whose data the server had, as of the promotion. `None` if the data is not the cluster's.
     pub(super) term: Option<Version>,
     pub(super) extent: Extent,
 }
@@ -41,12 +41,12 @@ pub(super) struct Mark {
 /// What the server's directory records about its append-only file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Stored {
-    /// The id of the voter to which it belongs.
+    /// The id of the voter to which the file belongs.
     pub(super) node: u64,
     pub(super) term: Option<Version>,
     /// The server was the writer of `term`.
     pub(super) led: bool,
-    /// The last term in which it was promoted, whether it opened or not.
+    /// The last term in which the server was promoted, whether it opened or not.
     pub(super) promoted: Option<Version>,
 }
 

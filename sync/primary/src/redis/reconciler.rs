@@ -39,12 +39,12 @@ struct Reconciler<'a> {
     /// The port through which the server replicates.
     port: String,
     next_check: Instant,
-    /// The position at which its own data was saved.
+    /// The position at which the server's own data was saved.
     saved: Option<Position>,
 }
 
 impl Redis {
-    /// Returns only if it cannot listen.
+    /// Runs the server. Returns only if no loopback port is available.
     pub(super) async fn reconcile(self) {
         // The server keeps connecting to this port, so no other process must get it.
         let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
@@ -100,7 +100,8 @@ impl Redis {
             let next = "give each agent its own [redis] data_dir; the server of a crashed agent exits by itself";
             return Err(Error::new(Code::Server, message).next(next));
         }
-        let (config, node) = (self.0.config.clone(), self.view().quorum.node.id);
+        let config = self.0.config.clone();
+        let node = self.view().quorum.node.id;
         let Plan {
             directory,
             launch,
@@ -112,7 +113,8 @@ impl Redis {
             let (session, info) = server::connect(&self.0.config, password.as_deref()).await?;
             self.update(|view| {
                 view.local.position = Position::restarted(&stored, info.keys());
-                (view.local.promoted, view.failure) = (stored.promoted, None);
+                view.local.promoted = stored.promoted;
+                view.failure = None;
             });
             let reconciler = Reconciler {
                 redis: self,
@@ -139,7 +141,8 @@ impl Redis {
 
 impl Reconciler<'_> {
     async fn run(mut self) -> Result<Infallible> {
-        let (mut last_step, mut misses) = (Instant::now(), 0);
+        let mut last_step = Instant::now();
+        let mut misses = 0;
         loop {
             match self.step().await {
                 Ok(()) => last_step = Instant::now(),
@@ -183,12 +186,10 @@ impl Reconciler<'_> {
         self.record_term().await
     }
 
-    /// `None` while the server replaces its data with a copy.
+    /// Returns `None` while the server replaces its data with a copy.
     async fn observe(&mut self) -> Result<Option<Observation>> {
-        let (number, at) = (
-            self.redis.0.observations.fetch_add(1, SeqCst) + 1,
-            Instant::now(),
-        );
+        let number = self.redis.0.observations.fetch_add(1, SeqCst) + 1;
+        let at = Instant::now();
         let info = self.session.info("replication").await?;
         if info.text("master_link_status") == "down" && self.is_loading_copy().await? {
             return Ok(None);
@@ -233,7 +234,8 @@ impl Reconciler<'_> {
         let warnings = blocking(move || server::warnings(&directory, &info)).await?;
         self.redis.update(|view| {
             view.local.is_full = warnings.iter().any(|it| it.code == Code::Full);
-            (view.local.users, view.local.warnings) = (users.to_hex()[..16].to_owned(), warnings);
+            view.local.users = users.to_hex()[..16].to_owned();
+            view.local.warnings = warnings;
         });
         self.next_check = Instant::now() + CHECK_INTERVAL;
         Ok(())
@@ -301,7 +303,8 @@ impl Reconciler<'_> {
     }
 
     async fn store(&mut self, stored: Stored) -> Result<()> {
-        let (directory, copy) = (self.directory.clone(), stored.clone());
+        let directory = self.directory.clone();
+        let copy = stored.clone();
         blocking(move || server::store(&directory, &copy)).await??;
         self.stored = stored;
         Ok(())
@@ -310,7 +313,8 @@ impl Reconciler<'_> {
 
 /// A missing offset must not be mistaken for one that every standby has.
 fn mark(info: &Info) -> Result<Mark> {
-    let (id, offset) = (info.text("master_replid"), info.text("master_repl_offset"));
+    let id = info.text("master_replid");
+    let offset = info.text("master_repl_offset");
     let offset = offset.parse().ok().filter(|_| !id.is_empty());
     let missing = || {
         Error::new(

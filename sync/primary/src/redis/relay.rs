@@ -86,7 +86,8 @@ impl Relay for Redis {
             std::future::pending().await
         };
         let replying = async {
-            let (mut buffer, mut released) = (vec![0; BUFFER_BYTES], self.0.released.subscribe());
+            let mut buffer = vec![0; BUFFER_BYTES];
+            let mut released = self.0.released.subscribe();
             while let length @ 1.. = replies.read(&mut buffer).await? {
                 let begun = self.0.observations.load(SeqCst);
                 self.0.observation_wanted.notify_one();

@@ -98,7 +98,8 @@ impl View {
             Some(_) if status.source.is_some() => State::Copying,
             Some(_) => State::Waiting,
         };
-        (report.serving, report.caught_up) = (writer.is_some(), is_in_sync);
+        report.serving = writer.is_some();
+        report.caught_up = is_in_sync;
         report.problems.extend(status.problems.iter().cloned());
         if node == self.quorum.node.name {
             let others = self.others.values().filter(|member| !member.left).count();

@@ -60,7 +60,8 @@ pub(super) fn plan(config: &Config, node: u64) -> Result<Plan> {
         directory.create()?;
     }
     let (program, arguments) = command(config)?;
-    let (found, has_log) = (read_stored(&directory)?, has_log(&directory)?);
+    let found = read_stored(&directory)?;
+    let has_log = has_log(&directory)?;
     // With `appendonly yes`, the server ignores its snapshot, even if there is no append-only file.
     let is_ambiguous = found.is_none() && has_log && directory.join("dump.rdb").exists();
     let is_configured = arguments.first().is_some_and(|it| !it.starts_with("--"))
@@ -140,9 +141,10 @@ pub(super) async fn connect(config: &Config, password: Option<&str>) -> Result<(
 /// Adds the next step to the exit of a server that cannot read its files.
 pub(super) fn advise(exit: Error) -> Error {
     let causes = ["redis-check-aof", "valkey-check-aof", "loading the DB"];
-    match causes.iter().any(|cause| exit.message.contains(cause)) {
-        true => exit.next("if another node is the writer, move the files out of [redis] data_dir, and this node copies the data; otherwise repair them as the message says"),
-        false => exit,
+    if causes.iter().any(|cause| exit.message.contains(cause)) {
+        exit.next("if another node is the writer, move the files out of [redis] data_dir, and this node copies the data; otherwise repair them as the message says")
+    } else {
+        exit
     }
 }
 
@@ -165,7 +167,8 @@ pub(super) async fn save(session: &mut Session, directory: &Directory) -> Result
 pub(super) fn warnings(directory: &Directory, info: &Info) -> Vec<Error> {
     let mut warnings = Vec::new();
     let mut warn = |code, message, next| warnings.push(Error::new(code, message).next(next));
-    let (limit, policy) = (info.number("maxmemory"), info.text("maxmemory_policy"));
+    let limit = info.number("maxmemory");
+    let policy = info.text("maxmemory_policy");
     let used =
         (info.number("used_memory")).saturating_sub(info.number("mem_not_counted_for_evict"));
     let threshold = match policy {

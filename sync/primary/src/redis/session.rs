@@ -63,7 +63,8 @@ impl Session {
         }
         self.0.write_all(request.as_bytes()).await?;
         let mut input = (&mut self.0).take(REPLY_BYTES_MAX);
-        let (mut reply, mut remaining) = (Vec::new(), 1_u64);
+        let mut reply = Vec::new();
+        let mut remaining = 1_u64;
         while remaining > 0 {
             let mut line = String::new();
             input.read_line(&mut line).await?;
@@ -85,7 +86,7 @@ impl Session {
 }
 
 impl Info {
-    /// Empty if there is no such field.
+    /// The field's value, which is empty if there is no such field.
     pub(super) fn text(&self, name: &str) -> &str {
         let mut lines = self.0.lines();
         let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

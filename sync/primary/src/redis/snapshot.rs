@@ -169,7 +169,7 @@ async fn download(mut writer: Client, file: File) -> Result<File> {
     while header.is_empty() {
         header = writer.line().await?;
     }
-    // Depending on `repl-diskless-sync`, it announces the length or a mark that follows the end.
+    // Depending on `repl-diskless-sync`, the server announces the length or a mark that follows the end.
     let mark = header.strip_prefix("$EOF:").unwrap_or_default().as_bytes();
     let length = header
         .strip_prefix('$')
@@ -177,8 +177,10 @@ async fn download(mut writer: Client, file: File) -> Result<File> {
     if mark.is_empty() && length.is_none() {
         return Err(Error::new(Code::Server, "Redis has sent no snapshot"));
     }
-    let (mut file, mut buffer) = (tokio::fs::File::from_std(file), vec![0; BUFFER_BYTES]);
-    let (mut received, mut tail) = (0, Vec::new());
+    let mut file = tokio::fs::File::from_std(file);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut received = 0;
+    let mut tail = Vec::new();
     while length.map_or(tail != mark, |length| received < length) {
         let count = writer.read(&mut buffer).await?;
         file.write_all(&buffer[..count]).await?;
@@ -213,7 +215,7 @@ fn owned(file: NamedTempFile, Directory { owner, .. }: &Directory) -> Result<Nam
     Ok(file)
 }
 
-/// The numbers of those that have keys.
+/// The numbers of the databases that have keys.
 async fn databases(server: &mut Client) -> Result<Vec<String>> {
     let info = server.text(&["INFO", "keyspace"]).await?;
     let number = |line: &str| Some(line.strip_prefix("db")?.split_once(':')?.0.to_owned());
@@ -253,7 +255,7 @@ async fn copy(source: &mut Client, writer: &mut Client, deletes: bool) -> Result
     Ok(keys)
 }
 
-/// Returns how many had not expired.
+/// Returns how many keys had not expired.
 async fn copy_keys(source: &mut Client, writer: &mut Client, names: &[Vec<u8>]) -> Result<u64> {
     let mut sent = 0;
     for name in names {

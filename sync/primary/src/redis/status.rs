@@ -1,4 +1,4 @@
-//! What a node tells the others about its server. It is sent as JSON. No IO.
+//! What a node reports to the others about its server, as JSON. No IO.
 
 use basic_sql::Error;
 use basic_writer::{Health, Report, Version};
@@ -16,7 +16,7 @@ pub(super) struct Status {
     pub(super) position: Option<Position>,
     /// A server that has reached this has `position`, or with a writer's the same term at its own offset.
     pub(super) offer: Mark,
-    /// The node that it replicates from, or is about to.
+    /// The node that the server replicates from, or is about to.
     pub(super) source: Option<String>,
     /// The server may be the writer or a standby.
     pub(super) is_ready: bool,
@@ -38,20 +38,27 @@ impl Status {
     /// `is_wanted` is false if another node is the cluster's writer.
     pub(super) fn report(&self, is_wanted: bool) -> Report<Position> {
         let mut report = Report::default();
-        (report.id, report.version) = (self.id, self.version);
+        report.id = self.id;
+        report.version = self.version;
         report.position.clone_from(&self.position);
         if self.is_ready {
             report.health = Health::Ready;
         }
-        if let Some(position) = &self.position {
-            let intact = position.term.zip(position.offset());
-            (report.data_term, report.size) = intact.map_or((0, 0), |(it, size)| (it.term, size));
+        if let Some(position) = &self.position
+            && let Some(version) = position.term
+            && let Some(offset) = position.offset()
+        {
+            report.data_term = version.term;
+            report.size = offset;
         }
         report.preferred = is_wanted && !self.is_drained && !self.is_full;
         report.has_backlog = !self.is_streaming && !self.is_leading;
-        (report.is_full, report.is_leading) = (self.is_full, self.is_leading);
-        (report.leaving, report.busy) = (self.leaving, self.busy);
-        (report.waiting, report.sees_writer) = (self.waiting, self.sees_writer);
+        report.is_full = self.is_full;
+        report.is_leading = self.is_leading;
+        report.leaving = self.leaving;
+        report.busy = self.busy;
+        report.waiting = self.waiting;
+        report.sees_writer = self.sees_writer;
         report
     }
 }

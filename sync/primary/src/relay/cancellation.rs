@@ -21,7 +21,7 @@ use crate::engine::confirmed_log::{ConfirmedLog, FilePosition};
 use crate::engine::guard::{Evidence, Guard};
 use crate::{Primary, Result};
 
-/// Waiting for every confirmation would make all queries as slow as commits.
+/// How long the standbys may be silent before responses wait. Waiting for every confirmation would make all queries as slow as commits.
 const SILENCE_MAX: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -50,7 +50,8 @@ impl Primary {
         standby: Box<dyn Stream>,
         server: TcpStream,
     ) -> (Box<dyn Stream>, Box<dyn Stream>) {
-        let (this, node) = (self.clone(), node.to_owned());
+        let this = self.clone();
+        let node = node.to_owned();
         let is_postgres = self.0.config.endpoint().is_postgres;
         let standby = InspectReader::new(standby, move |read: &[u8]| {
             let confirms = if is_postgres {
@@ -65,7 +66,7 @@ impl Primary {
                 {
                     log.confirm(position);
                 }
-                // It may have confirmed only the first of what was sent.
+                // The standby may have confirmed only the first of what was sent.
                 let mut unanswered = this.0.confirmations.unanswered.lock();
                 let later = unanswered.filter(|(first, last)| first != last);
                 *unanswered = later.map(|(_, last)| (Instant::now(), last));
@@ -127,7 +128,8 @@ impl Primary {
 
     /// Returns once the standbys have all that the server has written so far.
     pub(crate) async fn await_commits_in_flight(&self) -> Result<()> {
-        let (arrived, confirmations) = (Instant::now(), &self.0.confirmations);
+        let arrived = Instant::now();
+        let confirmations = &self.0.confirmations;
         if !self.needs_confirmations() {
             return Ok(());
         }
@@ -189,8 +191,8 @@ impl Primary {
     }
 }
 
-/// Whether a PostgreSQL standby's last message says that it has synced all that it has written. It
-/// also reports before each sync. The message has three positions, a time and a flag.
+/// Whether a PostgreSQL standby's last message says that it has synced all that it has written. A
+/// standby also reports before each sync. The message has three positions, a time and a flag.
 fn ends_with_flush(read: &[u8]) -> bool {
     match read.last_chunk::<39>() {
         Some([b'd', 0, 0, 0, 38, b'r', positions @ ..]) => positions[..8] == positions[8..16],

@@ -93,9 +93,10 @@ impl Relay for Primary {
     ) -> io::Result<()> {
         let guard = self.guard().ok_or(io::ErrorKind::NotConnected)?;
         let serving = term.zip(Some(server.peer_addr()?.port()));
-        let ((requests, mut to_client), (mut responses, to_server)) =
-            (tokio::io::split(client), server.into_split());
-        let (mut gate, mut end) = (self.0.access.subscribe(), self.0.access.subscribe());
+        let (requests, mut to_client) = tokio::io::split(client);
+        let (mut responses, to_server) = server.into_split();
+        let mut gate = self.0.access.subscribe();
+        let mut end = self.0.access.subscribe();
         let requesting = async {
             // Dropping the sending side passes the end on. The server's last words must still arrive.
             let _ = Self::pass_requests(&guard, requests, to_server).await;
@@ -181,7 +182,7 @@ impl Primary {
         let closed = || Error::new(Code::NoWriter, "this node is not the writer");
         let mut access = self.0.access.subscribe();
         tokio::select! {
-            // After a failure, its responses are still checked.
+            // If the wait fails, the connection's responses are still checked.
             _ = self.await_commits_in_flight() => {}
             () = async { drop(access.wait_for(|access| access.serving.is_none()).await) } => return Err(closed()),
         }
@@ -199,7 +200,8 @@ impl Primary {
         mut from: impl AsyncRead + Unpin,
         mut to: OwnedWriteHalf,
     ) -> io::Result<()> {
-        let (mut buffer, port) = (vec![0; BUFFER_BYTES], to.local_addr()?.port());
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let port = to.local_addr()?.port();
         loop {
             let length = from.read(&mut buffer).await?;
             if length == 0 {

@@ -90,19 +90,22 @@ impl Primary {
         })?
     }
 
-    /// Leads the connections to `listener` to a peer's server. They end when this is dropped.
+    /// Leads the connections to `listener` to a peer's server. Dropping the future ends them.
     pub(crate) async fn tunnel(
         &self,
         listener: &TcpListener,
         node: &str,
         purpose: Purpose,
     ) -> Error {
-        let (term, mut tunnels) = (self.view().term, FuturesUnordered::new());
+        let term = self.view().term;
+        let mut tunnels = FuturesUnordered::new();
         let engine = self.view().local.engine.clone();
         let engine = engine.filter(|_| matches!(purpose, Purpose::Replicate));
         let runtime = self.next_runtime();
         let carry = |local: TcpStream| {
-            let (this, node, purpose) = (self.clone(), node.to_owned(), purpose.clone());
+            let this = self.clone();
+            let node = node.to_owned();
+            let purpose = purpose.clone();
             let engine = engine.clone();
             on_own_task(runtime.clone(), async move {
                 local.set_nodelay(true)?;
@@ -135,8 +138,8 @@ impl Primary {
     }
 }
 
-/// Runs a tunnel where its packets do not wake the reconciler. Unlike an aborted task, it has
-/// closed its connections by the time that dropping this returns, which fencing relies on.
+/// Runs a tunnel where its packets do not wake the reconciler. Unlike an aborted task, the tunnel has
+/// closed its connections by the time that dropping this future returns, which fencing relies on.
 async fn on_own_task(
     runtime: Handle,
     tunnel: impl Future<Output = io::Result<()>> + Send + 'static,
@@ -148,7 +151,8 @@ async fn on_own_task(
         }
     }
     let slot = Slot(Arc::new(Mutex::new(Some(Box::pin(tunnel)))));
-    let (shared, mut task) = (slot.0.clone(), JoinSet::new());
+    let shared = slot.0.clone();
+    let mut task = JoinSet::new();
     let running = poll_fn(move |context| match &mut *shared.lock() {
         Some(tunnel) => tunnel.as_mut().poll(context),
         None => Poll::Ready(Ok(())),

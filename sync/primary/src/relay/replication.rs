@@ -1,5 +1,5 @@
-//! Relays replication. With MySQL, this makes a confirmation mean that an in-sync standby has the
-//! commit on its disk. With PostgreSQL, it leaves out the reports that confirm nothing.
+//! Relays replication. With MySQL, the relay makes a confirmation mean that an in-sync standby has the
+//! commit on its disk. With PostgreSQL, the relay leaves out the reports that confirm nothing.
 
 use std::io;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::engine::Engine;
 use crate::relay::transport::{BUFFER_BYTES, forward};
 use crate::state::view::Access;
 
-/// On a standby's node. Whatever a standby with a relay log sends waits until that is synced.
+/// Joins this node's standby to its source. Whatever a standby with a relay log sends waits until that log is synced.
 pub(crate) async fn join_source(
     standby: TcpStream,
     source: Box<dyn Stream>,
     engine: Arc<dyn Engine>,
 ) -> io::Result<()> {
-    let ((mut requests, to_standby), (responses, mut to_source)) =
-        (standby.into_split(), tokio::io::split(source));
+    let (mut requests, to_standby) = standby.into_split();
+    let (responses, mut to_source) = tokio::io::split(source);
     let confirming = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
@@ -46,7 +46,7 @@ pub(crate) async fn join_source(
     }
 }
 
-/// On the writer's node, for one standby. The server would accept a confirmation from any standby, so
+/// Joins one standby to this node's writer. The server would accept a confirmation from any standby, so
 /// that of one outside the required set is withheld until it belongs to the set.
 pub(crate) async fn join_standby(
     standby: Box<dyn Stream>,
@@ -54,8 +54,8 @@ pub(crate) async fn join_standby(
     node: &str,
     mut access: watch::Receiver<Access>,
 ) -> io::Result<()> {
-    let ((requests, to_standby), (responses, mut to_server)) =
-        (tokio::io::split(standby), tokio::io::split(server));
+    let (requests, to_standby) = tokio::io::split(standby);
+    let (responses, mut to_server) = tokio::io::split(server);
     let mut codec = LengthDelimitedCodec::builder();
     let mut packets = codec
         .little_endian()
@@ -91,7 +91,7 @@ pub(crate) async fn join_standby(
 }
 
 /// Whether these bytes are one report of a PostgreSQL standby that has written more than it has
-/// synced, and asks for no response. The report after the sync replaces it. It has the written,
+/// synced, and asks for no response. The report after the sync replaces it. A report has the written,
 /// synced and applied positions, a time and that flag.
 fn precedes_sync(chunk: &[u8]) -> bool {
     match chunk {

@@ -57,7 +57,7 @@ pub(crate) async fn relay(
     write(client, sequence.wrapping_add(1), &response.payload).await
 }
 
-/// The greeting has it in two parts: after the version and the connection id, and after the flags.
+/// The greeting has the nonce in two parts: after the version and the connection id, and after the flags.
 fn nonce(greeting: &[u8]) -> Option<Vec<u8>> {
     let rest = greeting.strip_prefix(&[10])?;
     let rest = rest.get(rest.iter().position(|byte| *byte == 0)? + 5..)?;
@@ -76,7 +76,8 @@ async fn pass(
 async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> {
     let header = from.read_u32_le().await?;
     // Memory grows only with the bytes that arrive.
-    let (length, mut payload) = (u64::from(header & 0xff_ffff), Vec::new());
+    let length = u64::from(header & 0xff_ffff);
+    let mut payload = Vec::new();
     if from.take(length).read_to_end(&mut payload).await? as u64 != length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }

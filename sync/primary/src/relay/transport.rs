@@ -21,7 +21,7 @@ use crate::Result;
 
 /// Connections to one relay. Further ones wait in the kernel's backlog.
 pub(crate) const CLIENTS_MAX: usize = 4096;
-/// Other nodes' connections to this node's server. They must leave capacity on the peer port.
+/// Other nodes' connections to this node's server. The limit leaves capacity on the peer port.
 pub(crate) const REMOTE_CLIENTS_MAX: usize = 800;
 /// How long a new connection or a write request waits for a writer.
 pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -69,15 +69,15 @@ pub(crate) async fn listen(host: &str, port: u16, socket: Option<&Path>) -> Resu
 
 /// Relays until the server has closed its side.
 pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io::Result<()> {
-    let ((requests, to_client), (responses, to_server)) =
-        (tokio::io::split(client), tokio::io::split(server));
+    let (requests, to_client) = tokio::io::split(client);
+    let (responses, to_server) = tokio::io::split(server);
     tokio::select! {
         outcome = forward(responses, to_client) => outcome,
         () = forward_requests(requests, to_server) => Ok(()),
     }
 }
 
-/// One for every two cores, because a query costs the server more than it costs the relay.
+/// One relay thread for every two cores, because a query costs the server more than it costs the relay.
 pub(crate) fn thread_count() -> NonZeroUsize {
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     NonZeroUsize::new(cores.div_ceil(2)).unwrap_or(NonZeroUsize::MIN)
@@ -131,8 +131,8 @@ fn accept_tcp(listener: TcpListener) -> Accepted {
     stream::poll_fn(accept).boxed()
 }
 
-/// Any user may connect, as to the server's own socket. It grants nothing that the TCP port does
-/// not.
+/// Any user may connect, as to the server's own socket. The socket grants nothing that the TCP
+/// port does not.
 async fn accept_unix(path: &Path) -> io::Result<Accepted> {
     let is_socket = path
         .symlink_metadata()

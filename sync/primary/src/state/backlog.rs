@@ -10,7 +10,7 @@ const BACKLOG_ENTRIES_MAX: usize = 600;
 
 #[derive(Default)]
 pub(crate) struct Backlog {
-    /// Positions that it has received and not applied, oldest first, with the time of their arrival.
+    /// Positions that the standby has received and not applied, oldest first, with the time of their arrival.
     waiting: VecDeque<(Log, Instant)>,
     age: Duration,
 }
@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn the_backlog_is_the_age_of_the_oldest_position_that_is_not_applied() {
-        let (mut backlog, start) = (Backlog::default(), Instant::now());
+        let mut backlog = Backlog::default();
+        let start = Instant::now();
         let mut age = |second, received, applied| {
             let seen = Observation {
                 received: Some(Log::at(received)),

@@ -114,8 +114,12 @@ mod tests {
 
     /// The views of nodes that have lost their records.
     fn views(data: [Data; 3]) -> Vec<View> {
-        let (names, now) = (["a", "b", "c"], Instant::now());
-        let view = |(id, (name, data)): (u64, (&str, Data))| {
+        let names = ["a", "b", "c"];
+        let now = Instant::now();
+        let view = |id: u8| {
+            let name = names[usize::from(id - 1)];
+            let data = data[usize::from(id - 1)];
+            let id = u64::from(id);
             let mut quorum = Quorum::default();
             quorum.node = Node::new(name, id);
             let mut view = View::new(Arc::new(Config::new(name, None, "/".into())), quorum, now);
@@ -129,7 +133,7 @@ mod tests {
             view.settle(now);
             view
         };
-        let mut views = Vec::from_iter((1..).zip(names.into_iter().zip(data)).map(view));
+        let mut views = Vec::from_iter((1..=3).map(view));
         let statuses = Vec::from_iter(views.iter().map(|view| view.own.clone()));
         for view in &mut views {
             let others = names.into_iter().zip(&statuses);

@@ -127,7 +127,8 @@ impl View {
             }
             return report;
         };
-        (report.state, report.serving) = (status.state, status.relaying);
+        report.state = status.state;
+        report.serving = status.relaying;
         report.problems.clone_from(&status.problems);
         report.caught_up = status.state == State::Ready
             && self.record().is_some_and(|record| {

@@ -15,9 +15,9 @@ pub(crate) struct Requests {
     /// This proxy's requests at the writer.
     pub(crate) in_flight: usize,
     pub(crate) ticket: u64,
-    /// On the writer, the captures that wait for a standby, ...
+    /// On the writer, the captures that wait for a standby.
     captures: VecDeque<Capture>,
-    /// ... and the tickets and the pass of the last that a standby has.
+    /// The tickets and the pass of the last capture that a standby has.
     pub(crate) acknowledged: Tickets,
     pub(crate) durable_pass: Option<u64>,
 }
@@ -54,11 +54,14 @@ impl Requests {
 
     pub(crate) fn acknowledge(&mut self, is_durable: impl Fn(&Position) -> bool) {
         while let Some(capture) = self.captures.pop_front_if(|it| is_durable(&it.position)) {
-            (self.acknowledged, self.durable_pass) = (capture.tickets, Some(capture.pass));
+            self.acknowledged = capture.tickets;
+            self.durable_pass = Some(capture.pass);
         }
     }
 
     pub(crate) fn end_term(&mut self) {
-        (self.captures, self.acknowledged, self.durable_pass) = Default::default();
+        self.captures.clear();
+        self.acknowledged.clear();
+        self.durable_pass = None;
     }
 }

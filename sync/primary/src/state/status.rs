@@ -18,9 +18,9 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Status {
-    /// `None` while it cannot store the writer record.
+    /// The voter's id, or `None` while the node cannot store the writer record.
     pub(crate) id: Option<u64>,
-    /// The newest record against whose predecessors it was fenced when it read `log`.
+    /// The newest record against whose predecessors the node was fenced when it read `log`.
     pub(crate) version: Option<Version>,
     pub(crate) state: State,
     pub(crate) engine: String,
@@ -28,33 +28,33 @@ pub(crate) struct Status {
     pub(crate) contents: Option<Contents>,
     /// See [`crate::Config::is_disposable`].
     pub(crate) disposable: bool,
-    /// `None` unless its data directory is part of a cluster.
+    /// `None` unless the node's data directory is part of a cluster.
     pub(crate) lineage: Option<Lineage>,
-    /// What its data was, before its node lost the writer record.
+    /// The role of the data before its node lost the writer record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) former: Option<Former>,
     pub(crate) responds: bool,
     pub(crate) log: Option<Log>,
-    /// The part of `log` that it has applied. An older agent does not report it.
+    /// The part of `log` that the server has applied. An older agent does not report it.
     pub(crate) applied: Option<Log>,
-    /// For how many seconds it has been applying what it had received.
+    /// For how many seconds the server has been applying what it had received.
     pub(crate) backlog: u64,
     pub(crate) oldest: Log,
     pub(crate) intact: bool,
-    /// Its server's, in the term of `version`.
+    /// The server's role in the term of `version`.
     #[serde(flatten)]
     pub(crate) role: Role,
     #[serde(flatten)]
     pub(crate) candidacy: Candidacy,
-    /// The disk of its data is full. An older agent does not report it.
+    /// The disk of the data is full. An older agent does not report it.
     pub(crate) full: bool,
     pub(crate) waiting: bool,
     pub(crate) sees_writer: bool,
-    /// Its app can reach the writer's server.
+    /// The node's app can reach the writer's server.
     pub(crate) relaying: bool,
-    /// SQLite only: its proxy has requests at a draining writer, ...
+    /// SQLite only: the node's proxy has requests at a draining writer.
     pub(crate) busy: bool,
-    /// ... its last ticket, and on the writer the tickets that are durable.
+    /// SQLite only: the proxy's last ticket, and on the writer the tickets that are durable.
     pub(crate) ticket: u64,
     pub(crate) acknowledged: BTreeMap<String, u64>,
     pub(crate) problems: Vec<Error>,
@@ -67,7 +67,7 @@ pub(crate) enum Role {
     Standby,
     /// The writer, before it has opened or during a handover.
     Closed,
-    /// It accepts new clients.
+    /// The writer, while it accepts new clients.
     Open,
 }
 
@@ -76,7 +76,7 @@ pub(crate) enum Role {
 #[serde(from = "CandidacyFields", into = "CandidacyFields")]
 pub(crate) enum Candidacy {
     Preferred,
-    /// It is drained, or its disk is full.
+    /// The node is drained, or its disk is full.
     #[default]
     LastResort,
     Leaving,
@@ -112,7 +112,9 @@ impl Status {
 
     pub(crate) fn report(&self) -> Report<Position> {
         let mut report = Report::default();
-        (report.id, report.version, report.position) = (self.id, self.version, self.position());
+        report.id = self.id;
+        report.version = self.version;
+        report.position = self.position();
         if self.responds && self.lineage.is_some() {
             report.health = Health::Ready;
         }
@@ -121,11 +123,13 @@ impl Status {
             report.size = position.log.total();
         }
         report.is_empty = self.contents.is_some_and(|it| it != Contents::Tables);
-        (report.is_leading, report.has_backlog) = (self.is_leading(), self.backlog > 0);
+        report.is_leading = self.is_leading();
+        report.has_backlog = self.backlog > 0;
         report.preferred = self.candidacy == Candidacy::Preferred;
         report.is_full = self.full;
         report.leaving = self.candidacy == Candidacy::Leaving;
-        (report.sees_writer, report.waiting) = (self.sees_writer, self.waiting);
+        report.sees_writer = self.sees_writer;
+        report.waiting = self.waiting;
         report
     }
 }

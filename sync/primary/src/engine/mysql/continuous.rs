@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOGIN_FILE: &str = "basic-agent-login.sql";
 const ENCRYPTED: &str = "SHOW GLOBAL VARIABLES WHERE variable_name IN ('encrypt_binlog', 'binlog_encryption') AND value = 'ON'";
 
-/// It is deleted when dropped, so also if the backup is cancelled.
+/// A directory that is deleted when dropped, so also if the backup is cancelled.
 struct Disposable(Directory);
 
 impl Mysql {
@@ -84,7 +84,7 @@ impl Mysql {
             };
             if index > 0 && binlog::follows_restart(&self.directory.join(name))?
                 || end.is_some_and(|end| end < at)
-                || end != Some(at) && !write_range(&self.directory, &label, (at, end), to)?
+                || end != Some(at) && !write_range(&self.directory, &label, at, end, to)?
             {
                 break;
             } else if end.is_some() {
@@ -117,7 +117,7 @@ impl Mysql {
             let backup = self.snapshot(port).ok_or_else(missing)?;
             let output = File::create_new(copy.0.join(BASE))?;
             backup.spawn(Stdio::null(), output)?.finish().await?;
-            return match write_range(&copy.0, BASE, (0, None), to)? {
+            return match write_range(&copy.0, BASE, 0, None, to)? {
                 true => Ok(()),
                 false => Err(Error::new(Code::Server, "the base copy was deleted")),
             };

@@ -110,7 +110,7 @@ impl Mysql {
                 links.try_for_each(|name| database.remove(name))?;
             }
         }
-        // That file names the plugin and the keys of an encrypted server.
+        // backup-my.cnf names the plugin and the keys of an encrypted server.
         let prepare = Tool::new(
             &tool::find(&["mariadb-backup"], Some(&self.program))?,
             target.owner,

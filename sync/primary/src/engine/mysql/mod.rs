@@ -55,7 +55,7 @@ const LOCATIONS: [&str; 3] = [
     "innodb-log-group-home-dir",
     "innodb-undo-directory",
 ];
-/// For a server on loopback whose data is disposable.
+/// The options of a server on loopback whose data is disposable.
 const SCRATCH_OPTIONS: [&str; 11] = [
     "--bind-address=127.0.0.1",
     "--skip-networking=OFF",

@@ -28,7 +28,7 @@ pub(super) fn files(directory: &Path) -> io::Result<Vec<String>> {
 pub(super) fn sync(directory: &Path) -> io::Result<()> {
     for name in files(directory)?.iter().rev().take(2) {
         match File::open(directory.join(name)) {
-            // It was applied and deleted.
+            // The server has applied and deleted the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             file => file?.sync_data()?,
         }

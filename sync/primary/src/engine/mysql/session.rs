@@ -116,7 +116,7 @@ impl Connection {
                 literal(host),
                 if *enabled { "ENABLE" } else { "DISABLE" },
             );
-            // One that fails stays disabled, and is reported as a warning.
+            // An event that fails stays disabled, and is reported as a warning.
             if let Err(error) = self
                 .rows(&format!(
                     "ALTER DEFINER = {user}@{host} EVENT {event} {state}"
@@ -200,7 +200,7 @@ impl Connection {
             size >= self.engine.config.log_max
         });
         if let Some([name, _]) = first_kept {
-            // It is refused during a backup, and then tried again.
+            // The statement is refused during a backup, and then tried again.
             if let Err(error) = self
                 .rows(&format!("PURGE BINARY LOGS TO {}", literal(name)))
                 .await

@@ -14,9 +14,9 @@ use crate::Result;
 use crate::data::history::{Lineage, Log};
 use crate::engine::{Observation, Session as _, settings};
 
-/// Each server has its own copy, which is not in the log.
+/// Each server has its own copy of this account, which is not in the log.
 pub(super) const ACCOUNT: &str = crate::engine::STANDBY_ACCOUNT;
-/// As `SHOW REPLICA STATUS` names them. They cannot be cleared by an option.
+/// The replication filters, as `SHOW REPLICA STATUS` names them. No option can clear them.
 const FILTERS: [&str; 7] = [
     "Replicate_Do_DB",
     "Replicate_Ignore_DB",
@@ -154,7 +154,7 @@ impl Connection {
                 WHERE {condition}"
             );
             for worker in self.column(&workers).await? {
-                // It may have ended meanwhile.
+                // The worker may have ended meanwhile.
                 let _ = self.run(&format!("KILL {worker}")).await;
             }
         }

@@ -19,7 +19,7 @@ use crate::process::tool::{self, Tool};
 pub(super) const RULES_FILE: &str = "basic-agent-hba.conf";
 /// The first version in which that file can include another.
 const INCLUDE_SINCE: u32 = 16;
-/// With these, `pg_rewind` needs no superuser.
+/// With these functions, `pg_rewind` needs no superuser.
 const REWIND_FUNCTIONS: &str = "pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), \
     pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean)";
 const ATTRIBUTES: &str = "LOGIN REPLICATION NOSUPERUSER CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
@@ -109,7 +109,7 @@ impl Postgres {
             return self.directory.write(RULES_FILE, &rules);
         }
         let changed = last_change(theirs).unwrap_or_default();
-        // As the server's user, who could otherwise link to a file that only the agent may read.
+        // `cat` runs as the server's user, who could otherwise link to a file that only the agent may read.
         let cat = Tool::new(&tool::find(&["cat"], None)?, self.directory.owner);
         let (cat, mut copy) = (
             cat.args([theirs.display().to_string()]),

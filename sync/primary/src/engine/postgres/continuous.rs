@@ -108,7 +108,7 @@ impl Postgres {
             };
             // A timeline's first segment is a new file, which begins with a copy of its predecessor's.
             at = at.min(fork - fork % segment);
-            if !write_range(&log, &history, (0, None), to)? {
+            if !write_range(&log, &history, 0, None, to)? {
                 return Ok(None);
             }
         }
@@ -122,7 +122,7 @@ impl Postgres {
                 (start & 0xffff_ffff) / segment
             );
             let stop = end.min(start + segment);
-            if !write_range(&log, &file, (at - start, Some(stop - start)), to)? {
+            if !write_range(&log, &file, at - start, Some(stop - start), to)? {
                 return Ok(None);
             }
             let (size, mode) = (segment, 0o600);

@@ -97,7 +97,7 @@ impl Postgres {
                 "pg_rewind has found no divergence",
             ));
         }
-        // It has replaced them with the source's.
+        // pg_rewind has replaced the settings files with the source's.
         for (name, own) in settings {
             match own {
                 Some(own) => self.directory.write(name, &own)?,

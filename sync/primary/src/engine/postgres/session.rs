@@ -53,7 +53,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// It uses the database `postgres`, so that the app's can be dropped.
+    /// The session uses the database `postgres`, so that the app's can be dropped.
     pub(super) async fn open(engine: &Postgres, host: &str, port: u16) -> Result<Self> {
         let client = connect(&engine.config, host, port, "postgres").await?;
         let sql = format!(

@@ -82,7 +82,7 @@ async fn end_of_log(engine: &Postgres) -> Option<u64> {
     let dump = dump
         .option("path", log.path.display())
         .option("timeline", timeline);
-    // It fails at the end of the log, after it has printed this line.
+    // pg_waldump fails at the end of the log, after it has printed this line.
     let output = dump.option("start", start).output().await.ok()?;
     let range = output
         .lines()
@@ -90,7 +90,7 @@ async fn end_of_log(engine: &Postgres) -> Option<u64> {
     parse_lsn(range.rsplit(' ').next()?.strip_suffix(':')?)
 }
 
-/// Its code makes the caller connect again.
+/// The error's code makes the caller connect again.
 fn unopened<T>() -> Result<T> {
     Err(Error::new(
         Code::Connection,
