@@ -98,6 +98,7 @@ impl Primary {
                         .spawn(Stdio::null(), Stdio::piped())
                         .map_err(io::Error::other)?;
                     let output = running
+                        .process
                         .child
                         .stdout
                         .take()

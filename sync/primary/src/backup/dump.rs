@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::sync::Arc;
 
+use basic_os::saved;
 use basic_sql::{Code, Error, Restored};
 
 use crate::engine::accounts::Restoration;
@@ -41,7 +42,7 @@ impl Primary {
         }
         session.create_database().await?;
         let current = engine.definitions().await?;
-        let name = format!("before-restore-{}.sql", crate::data::saved::timestamp());
+        let name = format!("before-restore-{}.sql", saved::timestamp());
         let saved = SavedCopy {
             path: self.0.config.directory.join(name),
             preamble: preamble(&self.0.config, &current)?,

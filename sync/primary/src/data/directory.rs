@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use basic_os::{atomic, saved};
 use basic_sql::{Code, Error};
 use basic_writer::Node;
 use rustix::fs::{Mode, OFlags};
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::data::history::Lineage;
-use crate::data::saved::timestamp;
 
 const MEMBERSHIP_FILE: &str = "basic-agent.json";
 const FORMAT: u32 = 1;
@@ -229,9 +229,7 @@ impl Directory {
                 Some(self.owner.group),
             )?;
             file.write_all(content)?;
-            file.as_file().sync_all()?;
-            file.persist(self.join(name))?;
-            File::open(&self.path)?.sync_all()
+            atomic::persist(file, &self.join(name))
         };
         write().map_err(failed(&self.join(name)))
     }
@@ -288,10 +286,10 @@ impl Directory {
             self.sibling(".copy").path,
             "only a staged copy replaces data"
         );
-        let time = timestamp();
+        let time = saved::timestamp();
         let moved = match previous {
             Previous::Unique => Self {
-                path: crate::data::saved::path(&self.path),
+                path: saved::path(&self.path),
                 owner: self.owner,
             },
             Previous::Unacknowledged => self.diverged(),
@@ -300,7 +298,7 @@ impl Directory {
         };
         ignore_not_found(fs::rename(&self.path, &moved.path))
             .and_then(|()| fs::rename(&copy.path, &self.path))
-            .and_then(|()| File::open(self.parent().path)?.sync_all())
+            .and_then(|()| atomic::sync_parent(&self.path))
             .map_err(failed(&self.path))
     }
 
@@ -352,7 +350,7 @@ impl Directory {
 
     /// The directories that copies have replaced, oldest first.
     pub(crate) fn saved(&self) -> Vec<String> {
-        crate::data::saved::copies([self.path.clone()])
+        saved::copies([self.path.clone()])
     }
 
     pub(crate) fn is_full(&self) -> bool {

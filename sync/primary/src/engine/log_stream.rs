@@ -123,7 +123,7 @@ pub(crate) fn write_range(
 /// Writes a program's output as the base copy.
 pub(crate) async fn write_base(program: &Tool, to: Sink<'_>) -> Result<()> {
     let mut running = program.spawn(Stdio::null(), Stdio::piped())?;
-    let mut output = running.child.stdout.take().expect("it is piped");
+    let mut output = running.process.child.stdout.take().expect("it is piped");
     let copying = async {
         let mut at = 0;
         let mut chunk = vec![0; CHUNK_BYTES];

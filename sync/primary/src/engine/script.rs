@@ -14,6 +14,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Wri
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use basic_os::atomic;
 use basic_sql::{Code, Error};
 use serde::{Deserialize, Serialize};
 
@@ -102,7 +103,7 @@ impl SavedCopy {
             write(file.try_clone()?).await?;
             file.write_all(TRAILER.as_bytes())?;
             file.sync_all()?;
-            Ok(File::open(directory)?.sync_all()?)
+            Ok(atomic::sync_directory(directory)?)
         };
         let written: Result<()> = writing.await;
         written.inspect_err(|_| drop(std::fs::remove_file(&self.path)))

@@ -6,6 +6,7 @@ use std::io::{self, Seek as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use basic_os::saved;
 use basic_sql::{Code, Error, Outcome, Plan};
 use rusqlite::backup::{Backup, StepResult};
 
@@ -133,12 +134,8 @@ impl Primary {
         if has_tables && !delete_newer {
             return Err(crate::engine::script::has_tables());
         }
-        let saved = has_tables.then(|| {
-            directory.join(format!(
-                "before-restore-{}.sqlite",
-                crate::data::saved::timestamp()
-            ))
-        });
+        let saved = has_tables
+            .then(|| directory.join(format!("before-restore-{}.sqlite", saved::timestamp())));
         let before = saved.clone();
         let restore = move || {
             let staging = tempfile::tempdir_in(directory)?;

@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fch
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use basic_os::{atomic, saved};
 use rustix::fs::{FlockOperation, Mode, OFlags, fcntl_lock};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
@@ -15,7 +16,6 @@ use super::digest::Digest;
 use super::sibling;
 use super::source::{connect, value};
 use super::wal::Appender;
-use crate::data::saved;
 
 /// The log is checkpointed at this length, as SQLite's own default does.
 const FRAMES_MAX: u32 = 1000;
@@ -287,7 +287,7 @@ impl Update<'_> {
             }
         };
         if is_new_file {
-            File::open(copy.path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
+            atomic::sync_parent(&copy.path)?;
         }
         copy.fingerprint = Fingerprint::of_resolved(&copy.path);
         Ok(())
@@ -352,22 +352,13 @@ pub(super) fn save_in_trash(path: &Path, name: &str, trash: &Path) -> io::Result
     }
     fs::create_dir_all(trash)?;
     // The names begin with the time, and a log follows its database.
-    let mut files: Vec<_> = fs::read_dir(trash)?.flatten().map(|it| it.path()).collect();
-    files.sort();
-    let mut bytes = path.metadata()?.len();
-    for file in files.iter().rev() {
-        let metadata = file.metadata()?;
-        bytes += metadata.len();
-        let age = metadata.modified()?.elapsed().unwrap_or_default();
-        if bytes > TRASH_BYTES_MAX && age > TRASH_RETENTION_MIN || age > TRASH_RETENTION {
-            fs::remove_file(file)?;
-        }
-    }
-    let mut name = format!(
-        "{}-{}",
-        crate::data::saved::timestamp(),
-        name.replace('/', "_")
-    );
+    let files = saved::list(trash, "")?;
+    let added = path.metadata()?.len();
+    saved::evict(&files, |file, newer| {
+        let is_full = added + newer.bytes + file.bytes > TRASH_BYTES_MAX;
+        is_full && file.age > TRASH_RETENTION_MIN || file.age > TRASH_RETENTION
+    })?;
+    let mut name = format!("{}-{}", saved::timestamp(), name.replace('/', "_"));
     while name.len() > TRASH_NAME_MAX {
         name.pop();
     }

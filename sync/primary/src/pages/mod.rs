@@ -34,6 +34,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use basic_os::saved;
 use basic_sql::{Code, Error, Stream};
 
 pub(crate) use admin::examine;
@@ -43,7 +44,6 @@ pub(crate) use reconciler::{Reconciler, forget};
 pub(crate) use store::Store;
 
 use crate::Result;
-use crate::data::saved;
 use crate::relay::transport;
 
 /// The start of the name of a file that is being received. The replicated directories ignore it.

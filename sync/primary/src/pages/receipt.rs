@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
+use basic_os::atomic;
+
 use super::store::Store;
 use super::{copy, sibling};
 
@@ -34,7 +36,7 @@ impl Receipt {
         fs::create_dir_all(store.directory())?;
         let path = store.directory().join(FILE_NAME);
         let file = (File::options().write(true).create(true).truncate(false)).open(path)?;
-        File::open(store.directory())?.sync_all()?;
+        atomic::sync_directory(store.directory())?;
         Ok(Self {
             file,
             stored: Vec::new(),

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::saved;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
@@ -335,7 +336,7 @@ impl Source {
         let log = sibling(&self.path, "-wal");
         match self.tail.backfill()?.is_complete() {
             true => std::fs::remove_file(&log)?,
-            false => std::fs::rename(&log, crate::data::saved::path(&log))?,
+            false => std::fs::rename(&log, saved::path(&log))?,
         }
         std::fs::remove_file(sibling(&self.path, "-shm"))
     }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use basic_os::program::Program;
 use rusqlite::Connection;
 
 use super::copy::saved_copies;
@@ -49,12 +50,11 @@ fn rows(path: &Path) -> u32 {
 
 /// Runs a script in another process. A descriptor that this one closed would drop the locks of its connections.
 fn shell(directory: &Path, script: &str) {
-    let mut command = std::process::Command::new("sh");
-    let status = command
+    let outcome = Program::new("sh")
         .args(["-ec", script])
-        .current_dir(directory)
-        .status();
-    assert!(status.unwrap().success(), "{script}");
+        .directory(directory)
+        .run();
+    assert!(outcome.is_ok(), "{script}: {outcome:?}");
 }
 
 /// Follows `writer` until the standby has all that is committed, and then disconnects.

@@ -1,5 +1,6 @@
 //! A server's process.
 
+use std::ffi::OsStr;
 use std::sync::Arc;
 
 use basic_sql::{Code, Error};
@@ -37,9 +38,14 @@ pub(crate) struct Process {
 
 impl Launch {
     pub(crate) fn new(tool: Tool, interrupt: bool) -> Self {
+        let program = tool.as_owner();
+        let text = |word: &OsStr| word.to_string_lossy().into_owned();
+        let variables = program.variables().iter();
         Self {
-            words: tool.words,
-            variables: tool.variables,
+            words: program.words().map(text).collect(),
+            variables: variables
+                .map(|(name, value)| (text(name), text(value)))
+                .collect(),
             interrupt,
             stop: CancellationToken::new(),
         }

@@ -1,13 +1,13 @@
 //! Finds and runs the engines' programs, as the owner of the data directory.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::{env, io};
 
+use basic_os::account::Account;
+use basic_os::program::{self, Failure, Program};
 use basic_sql::{Code, Error};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::{Child, Command};
+use rustix::process::{Signal, kill_process};
 
 use crate::Result;
 use crate::data::directory::Owner;
@@ -17,21 +17,18 @@ const LAST_LINES: usize = 4;
 const LINE_CHARS_MAX: usize = 300;
 const STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// A command line, and its variables.
+/// A command line that runs as the owner of a data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Tool {
-    name: String,
-    pub(crate) words: Vec<String>,
-    /// The words before it change the user.
-    program_index: usize,
-    pub(crate) variables: Vec<(String, String)>,
+    program: Program,
+    owner: Owner,
     directory: PathBuf,
 }
 
 /// Dropping it kills the program.
 pub(crate) struct Running {
     name: String,
-    pub(crate) child: Child,
+    pub(crate) process: program::Running,
 }
 
 /// The first of the programs that exists. `beside` is searched before `PATH`.
@@ -62,51 +59,24 @@ pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
 }
 
 /// The ids of a user of this host.
-pub(crate) async fn account(name: &str) -> Option<Owner> {
-    let number = async |option| {
-        let output = Command::new("id")
-            .args([option, name])
-            .output()
-            .await
-            .ok()?;
-        String::from_utf8_lossy(&output.stdout).trim().parse().ok()
-    };
-    let user = number("-u").await?;
-    let group = number("-g").await?;
+pub(crate) async fn account(name: &'static str) -> Option<Owner> {
+    let found = tokio::task::spawn_blocking(move || Account::find(name)).await;
+    let Account { user, group, .. } = found.ok()?.ok()??;
     Some(Owner { user, group })
 }
 
 impl Tool {
     pub(crate) fn new(program: &Path, owner: Owner) -> Self {
-        let mut words = Vec::new();
-        if owner.user != rustix::process::geteuid().as_raw() {
-            let user = format!("--reuid={}", owner.user);
-            let group = format!("--regid={}", owner.group);
-            // Debian's PostgreSQL reads its TLS key through a supplementary group.
-            words.extend([
-                "setpriv".to_owned(),
-                user,
-                group,
-                "--init-groups".to_owned(),
-            ]);
-        }
-        words.push(program.display().to_string());
         Self {
-            name: program
-                .file_name()
-                .unwrap_or_default()
-                .display()
-                .to_string(),
-            program_index: words.len() - 1,
-            words,
-            // The agent's home may be closed to the owner.
-            variables: vec![("HOME".to_owned(), "/nonexistent".to_owned())],
+            program: Program::new(program),
+            owner,
             directory: "/".into(),
         }
     }
 
     pub(crate) fn args(mut self, words: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.words.extend(words.into_iter().map(Into::into));
+        self.program
+            .args(words.into_iter().map(Into::<String>::into));
         self
     }
 
@@ -121,21 +91,24 @@ impl Tool {
     }
 
     pub(crate) fn variable(mut self, name: &str, value: Option<String>) -> Self {
-        self.variables
-            .extend(value.map(|value| (name.to_owned(), value)));
+        self.program.envs(value.map(|value| (name, value)));
         self
     }
 
     /// The command as the caller's own user, with the caller's home and directory.
     pub(crate) fn into_command(self) -> std::process::Command {
-        let words = &self.words[self.program_index..];
-        let mut command = std::process::Command::new(&words[0]);
-        let variables = self
-            .variables
-            .into_iter()
-            .filter(|(name, _)| name != "HOME");
-        command.args(&words[1..]).envs(variables);
-        command
+        self.program.command()
+    }
+
+    /// The program as the owner, without the agent's variables.
+    pub(super) fn as_owner(&self) -> Program {
+        let mut program = self.program.clone();
+        // Debian's PostgreSQL reads its TLS key through one of the owner's supplementary groups.
+        program.user(self.owner.user, self.owner.group);
+        // The agent's home may be closed to the owner.
+        program.env("HOME", "/nonexistent");
+        program.without_settings().directory(&self.directory);
+        program
     }
 
     pub(crate) fn spawn(
@@ -143,23 +116,13 @@ impl Tool {
         input: impl Into<Stdio>,
         output: impl Into<Stdio>,
     ) -> Result<Running> {
-        // The agent's variables may hold the cluster secret.
-        let inherited = env::vars_os()
-            .filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"BASIC_AGENT_"));
-        let child = Command::new(&self.words[0])
-            .args(&self.words[1..])
-            .env_clear()
-            .envs(inherited)
-            .envs(self.variables.iter().cloned())
-            .current_dir(&self.directory)
-            .stdin(input)
-            .stdout(output)
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| failure(&self.words[0], &error.to_string()))?;
-        let name = self.name.clone();
-        Ok(Running { name, child })
+        let program = self.as_owner();
+        let process = program.spawn(input, output).map_err(|error| {
+            let executed = program.words().next().unwrap_or_default();
+            failure(&executed.to_string_lossy(), &error.to_string())
+        })?;
+        let name = program.name();
+        Ok(Running { name, process })
     }
 
     /// Runs the program and returns its output, which must be small.
@@ -170,28 +133,27 @@ impl Tool {
     /// Like [`Tool::run`], whatever the exit code.
     pub(crate) async fn output(&self) -> Result<String> {
         let running = self.spawn(Stdio::null(), Stdio::piped())?;
-        let output = running.child.wait_with_output().await?;
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        match running.process.finish().await {
+            Ok(output) | Err(Failure::Exit { output, .. }) => Ok(output),
+            Err(error) => Err(io::Error::from(error).into()),
+        }
     }
 
-    /// Like [`Tool::run`], with a short input.
+    /// Like [`Tool::run`], with an input.
     pub(crate) async fn feed(&self, input: &str) -> Result<String> {
-        let mut running = self.spawn(Stdio::piped(), Stdio::piped())?;
-        if let Some(mut pipe) = running.child.stdin.take() {
-            // If it has already exited, its error is reported.
-            let _ = pipe.write_all(input.as_bytes()).await;
-        }
-        running.finish().await
+        let running = self.spawn(Stdio::piped(), Stdio::piped())?;
+        let outcome = running.process.feed(input.as_bytes()).await;
+        outcome.map_err(|error| describe(&running.name, error))
     }
 
     /// Runs the program as a server whose data is disposable, until `work` has ended.
     pub(crate) async fn serve<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let running = self.spawn(Stdio::null(), Stdio::null())?;
-        let pid = (running.child.id()).and_then(|id| Pid::from_raw(id.cast_signed()));
+        let pid = running.process.pid();
         let mut exit = std::pin::pin!(running.finish());
         let outcome = tokio::select! {
             biased;
-            exit = &mut exit => return exit.and(Err(failure(&self.name, "it has stopped"))),
+            exit = &mut exit => return exit.and(Err(failure(&self.program.name(), "it has stopped"))),
             outcome = work => outcome,
         };
         // Unlike SIGKILL, SIGQUIT lets PostgreSQL free its shared memory.
@@ -203,7 +165,7 @@ impl Tool {
 
     /// Runs the program with its output as the input of `reader`.
     pub(crate) async fn pipe(&self, reader: &Self) -> Result<()> {
-        let (output, input) = std::io::pipe()?;
+        let (output, input) = io::pipe()?;
         let reading = reader.spawn(output, Stdio::null())?;
         let writing = self.spawn(Stdio::null(), input)?;
         let (read, written) = tokio::join!(reading.finish(), writing.finish());
@@ -216,27 +178,19 @@ impl Tool {
 
 impl Running {
     pub(crate) async fn finish(self) -> Result<String> {
-        let output = self.child.wait_with_output().await?;
-        if !output.status.success() {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            return Err(failure(
-                &self.name,
-                &format!("{}: {}", output.status, last_lines(&errors)),
-            ));
-        }
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        let outcome = self.process.finish().await;
+        outcome.map_err(|error| describe(&self.name, error))
     }
 }
 
-fn last_lines(text: &str) -> String {
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let mut lines: Vec<String> = (lines
-        .rev()
-        .take(LAST_LINES)
-        .map(|line| line.chars().take(LINE_CHARS_MAX).collect()))
-    .collect();
-    lines.reverse();
-    lines.join(" | ")
+fn describe(name: &str, error: Failure) -> Error {
+    let Failure::Exit { status, errors, .. } = error else {
+        return io::Error::from(error).into();
+    };
+    let shorten = |line: &str| String::from_iter(line.chars().take(LINE_CHARS_MAX));
+    let lines = program::last_lines(&errors, LAST_LINES);
+    let lines = Vec::from_iter(lines.into_iter().map(shorten));
+    failure(name, &format!("{status}: {}", lines.join(" | ")))
 }
 
 fn failure(program: &str, cause: &str) -> Error {

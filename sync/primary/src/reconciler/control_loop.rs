@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use basic_os::backoff::Backoff;
 use basic_sql::{Code, Error};
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -15,8 +16,9 @@ use crate::data::history::Lineage;
 use crate::state::view::{Adoption, Goal, Shutdown, View};
 use crate::{Primary, Result};
 
-pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(250);
-pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// The delay before a failed server is started again.
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 /// A failure after this long is not part of a crash loop.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +35,7 @@ pub(crate) trait Reconcile: Send {
 impl Primary {
     /// Returns once the database has stopped for good.
     pub(crate) async fn reconcile(self, mut target: impl Reconcile) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut failed_at = Instant::now();
         loop {
             let (goal, term) = self.update(|view| {
@@ -61,13 +63,13 @@ impl Primary {
             target.stop().await;
             let is_loop =
                 std::mem::replace(&mut failed_at, Instant::now()).elapsed() < STABLE_AFTER;
-            backoff = if is_loop {
-                (2 * backoff).min(BACKOFF_MAX)
+            if is_loop {
+                backoff.double();
             } else {
-                BACKOFF_MIN
-            };
+                backoff.reset();
+            }
             let _ = timeout(
-                backoff,
+                backoff.delay(),
                 self.until(|view| view.shutdown.is_some() || view.adoption.is_some()),
             )
             .await;

@@ -38,7 +38,7 @@ use std::time::Instant;
 use basic_sql::{Connect, Failover, Member, Report};
 use basic_writer::{Mesh, Voter, publish};
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
@@ -46,7 +46,7 @@ use self::view::{Access, Goal, Observation, View};
 use crate::relay::clients;
 use crate::relay::transport::REMOTE_CLIENTS_MAX;
 use crate::state::view::Shutdown;
-use crate::{Launcher, TICK, has_left};
+use crate::{Launcher, Result, TICK, has_left};
 
 /// The settings of one node.
 #[derive(Clone, Default)]
@@ -224,4 +224,8 @@ impl fmt::Debug for Redis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Redis").field(&self.0.config).finish()
     }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    Ok(spawn_blocking(work).await.map_err(std::io::Error::from)?)
 }

@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 use basic_sql::{Code, Error};
 use basic_writer::{Phase, Version};
 use tokio::net::TcpListener;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::Redis;
 use super::position::{Mark, Position, Stored};
 use super::server::{self, Plan};
 use super::session::{Info, Session};
 use super::view::{Goal, Local, Observation, is_same_term};
+use super::{Redis, blocking};
 use crate::data::directory::Directory;
 use crate::process::server::Process;
-use crate::reconciler::control_loop::{BACKOFF_MAX, BACKOFF_MIN, STABLE_AFTER};
+use crate::reconciler::control_loop::{BACKOFF, STABLE_AFTER};
 use crate::state::view::Shutdown;
 use crate::{Result, TICK};
 
@@ -65,7 +65,7 @@ impl Redis {
     async fn restart_server(&self, process: &mut Option<Process>, port: u16) {
         // The system's own service may still have the port, and with it the directory.
         self.until(|view| view.listening == Some(Ok(()))).await;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let began = Instant::now();
             let Err(mut error) = self.run_server(process, port).await;
@@ -78,10 +78,9 @@ impl Redis {
             });
             self.stop_server(process).await;
             if began.elapsed() >= STABLE_AFTER {
-                backoff = BACKOFF_MIN;
+                backoff.reset();
             }
-            sleep(backoff).await;
-            backoff = (2 * backoff).min(BACKOFF_MAX);
+            sleep(backoff.advance()).await;
         }
     }
 
@@ -326,8 +325,4 @@ fn mark(info: &Info) -> Result<Mark> {
         id: id.to_owned(),
         offset: offset.ok_or_else(missing)?,
     })
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    Ok(spawn_blocking(work).await.map_err(std::io::Error::from)?)
 }

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use basic_os::{atomic, saved};
 use basic_sql::{Code, Error};
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use super::Config;
 use super::position::Stored;
 use super::session::{Info, Session};
+use super::{Config, blocking};
 use crate::Result;
 use crate::data::directory::Directory;
-use crate::data::saved::timestamp;
 use crate::process::server::Launch;
 use crate::process::tool::{self, Tool};
 
@@ -153,14 +153,14 @@ pub(super) async fn save(session: &mut Session, directory: &Directory) -> Result
     let setting = session.call(&["CONFIG", "GET", "dbfilename"]).await?;
     let snapshot = directory.join(setting.lines().nth(1).unwrap_or_default());
     session.call_within(SAVE_TIMEOUT, &["SAVE"]).await?;
-    let saved = directory.join(&format!("{SAVED_PREFIX}{}.rdb", timestamp()));
+    let saved = directory.join(&format!("{SAVED_PREFIX}{}.rdb", saved::timestamp()));
     tracing::warn!(
         ?saved,
         "replacing this node's Redis data with the cluster's"
     );
     tokio::fs::rename(snapshot, saved).await?;
-    let handle = tokio::fs::File::open(&directory.path).await?;
-    Ok(handle.sync_all().await?)
+    let path = directory.path.clone();
+    Ok(blocking(move || atomic::sync_directory(&path)).await??)
 }
 
 /// The warnings about a running server. Blocks.
@@ -210,11 +210,11 @@ pub(super) fn warnings(directory: &Directory, info: &Info) -> Vec<Error> {
             "read the agent's output, and check the disk and the free memory",
         );
     }
-    let mut saved = directory.names().unwrap_or_default();
-    saved.retain(|name| name.starts_with(SAVED_PREFIX));
-    if let Some(name) = saved.iter().max() {
+    let copies = saved::list(&directory.path, SAVED_PREFIX).unwrap_or_default();
+    if let Some(newest) = copies.first() {
         let message = format!(
-            "a copy has replaced data that may exist nowhere else; it is saved in {path}/{name}"
+            "a copy has replaced data that may exist nowhere else; it is saved in {}",
+            newest.path.display()
         );
         warn(
             Code::Advice,

@@ -10,6 +10,7 @@ use std::os::unix::fs::fchown;
 use std::path::PathBuf;
 use std::pin::pin;
 
+use basic_os::{atomic, saved};
 use basic_sql::{Code, Error, Restore};
 use futures_util::{Stream, StreamExt as _};
 use tempfile::NamedTempFile;
@@ -19,9 +20,8 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::client::Client;
-use super::{Redis, server};
+use super::{Redis, blocking, server};
 use crate::data::directory::Directory;
-use crate::data::saved::timestamp;
 use crate::process::server::{Launch, Process};
 use crate::process::tool::Tool;
 use crate::relay::transport::BUFFER_BYTES;
@@ -137,11 +137,14 @@ impl Redis {
         let mut saved = None;
         if has_data {
             let file = owned(NamedTempFile::new_in(&directory.path)?, directory)?;
-            let written = download(self.writer().await?, file.as_file().try_clone()?).await?;
-            tokio::fs::File::from_std(written).sync_all().await?;
-            let path = directory.join(&format!("{}{}.rdb", server::SAVED_PREFIX, timestamp()));
-            file.persist(&path).map_err(io::Error::from)?;
-            (tokio::fs::File::open(&directory.path).await?.sync_all()).await?;
+            download(self.writer().await?, file.as_file().try_clone()?).await?;
+            let path = directory.join(&format!(
+                "{}{}.rdb",
+                server::SAVED_PREFIX,
+                saved::timestamp()
+            ));
+            let target = path.clone();
+            blocking(move || atomic::persist(file, &target)).await??;
             saved = Some(path);
         }
         let copying = async { copy(&mut source, &mut self.writer().await?, deletes).await };

@@ -97,7 +97,7 @@ impl Mysql {
             .args(["-x"])
             .option("directory", target.path.display());
         let mut unpacking = unpacker.spawn(Stdio::piped(), Stdio::null())?;
-        if let Some(mut input) = unpacking.child.stdin.take() {
+        if let Some(mut input) = unpacking.process.child.stdin.take() {
             // An incomplete stream fails in the next two steps.
             let _ = tokio::io::copy(&mut snapshot, &mut input).await;
         }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 
+use basic_os::atomic;
 use basic_sql::{Code, Error};
 use mysql_async::Row;
 use mysql_async::prelude::Queryable as _;
@@ -129,9 +130,8 @@ impl Connection {
         if self.engine.is_mariadb {
             // Without that file, a restarted server ignores its relay log.
             let directory = &self.engine.directory;
-            for path in [&directory.join(super::SOURCE_FILE), &directory.path] {
-                File::open(path)?.sync_all()?;
-            }
+            File::open(directory.join(super::SOURCE_FILE))?.sync_all()?;
+            atomic::sync_directory(&directory.path)?;
         }
         self.run(&start).await
     }

@@ -1,11 +1,11 @@
 //! Makes a PostgreSQL data directory a standby of another server: by a new copy, or by a rewind.
 
+use basic_os::saved;
 use basic_sql::{Code, Error};
 
 use super::{OWN_SETTINGS, Postgres, SETTINGS_FILE, STANDBY_SIGNAL};
 use crate::Result;
 use crate::data::directory::{Directory, OWN_LOG};
-use crate::data::saved::timestamp;
 use crate::engine::LOOPBACK;
 use crate::process::tool::{self, Tool};
 
@@ -30,7 +30,8 @@ impl Postgres {
             }
             backup = backup.option(
                 "waldir",
-                disk.join(format!("{OWN_LOG}{}", timestamp())).display(),
+                disk.join(format!("{OWN_LOG}{}", saved::timestamp()))
+                    .display(),
             );
         }
         backup.run().await?;

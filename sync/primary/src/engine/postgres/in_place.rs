@@ -45,7 +45,12 @@ impl Postgres {
             .loader("postgres")?
             .args(["-At"])
             .spawn(Stdio::piped(), Stdio::piped())?;
-        let pipes = psql.child.stdin.take().zip(psql.child.stdout.take());
+        let pipes = psql
+            .process
+            .child
+            .stdin
+            .take()
+            .zip(psql.process.child.stdout.take());
         let (mut input, mut output) = pipes.ok_or_else(|| io::Error::other("psql has no pipes"))?;
         let (saved, mut script, output) = (
             new.saved,
