@@ -97,7 +97,7 @@ impl Info {
         self.text(name).parse().unwrap_or_default()
     }
 
-    /// In all databases.
+    /// The number of keys in all databases.
     pub(super) fn keys(&self) -> u64 {
         let keys = |line: &str| {
             let (_, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
