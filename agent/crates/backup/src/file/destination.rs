@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
+use basic_os::atomic::{directory_of, sync_parent};
 use tempfile::TempPath;
 
 use super::ArchiveError;
@@ -74,15 +75,8 @@ impl Destination {
             // Some file systems have neither a rename without replacement nor hard links.
             refused.path.persist(&self.path)?;
         }
-        File::open(directory_of(&self.path))?.sync_all()
+        sync_parent(&self.path)
     }
-}
-
-fn directory_of(path: &Path) -> &Path {
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

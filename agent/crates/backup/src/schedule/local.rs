@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
-use basic_membership::replace::replace;
+use basic_os::atomic::{draft, persist, replace};
 use basic_sql::Position;
 use basic_sync::backup::{Reader, Sealer};
 use jiff::Timestamp;
@@ -76,15 +76,9 @@ impl Local {
         self.prepare_directory(&series)?;
         let name = self.name(Timestamp::now());
         let partial = format!("{}.backup.partial", self.node);
-        // A crash may have left one.
-        let _ = fs::remove_file(self.directory.join(&partial));
-        let mut file = tempfile::Builder::new()
-            .prefix(&partial)
-            .rand_bytes(0)
-            .tempfile_in(&self.directory)?;
+        let mut file = draft(&self.directory.join(partial))?;
         let omitted = self.write(file.as_file_mut(), contents)?;
-        file.persist(self.directory.join(&name))?;
-        File::open(&self.directory)?.sync_all()?;
+        persist(file, &self.directory.join(&name))?;
         info!(name, "scheduled backup completed");
         if !omitted.is_empty() {
             warn!(name, ?omitted, "the scheduled backup omits some data");
@@ -155,7 +149,7 @@ impl Local {
             }
         }
         reader.finish().map_err(io::Error::other)?;
-        file.sync_all().map(|()| contents.omitted().to_vec())
+        Ok(contents.omitted().to_vec())
     }
 
     fn sealer(&self) -> io::Result<Sealer> {

@@ -3,10 +3,12 @@
 //! Without a key, an object is a zero, a hash of its name and its content (32 bytes), and that content.
 
 use std::fmt;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+
+use basic_os::atomic;
 
 use super::{Cipher, Error, Result};
 
@@ -69,11 +71,10 @@ impl Directory {
         (DirBuilder::new().recursive(true).mode(0o700)).create(folder)?;
         let mut file = tempfile::NamedTempFile::new_in(folder)?;
         file.write_all(&object)?;
-        file.as_file().sync_all()?;
-        file.persist(&path)?;
-        let changed = folder.ancestors().take(depth);
-        let mut changed = changed.filter(|folder| folder.starts_with(&self.path));
-        changed.try_for_each(|folder: &Path| File::open(folder)?.sync_all())
+        atomic::persist(file, &path)?;
+        let above = folder.ancestors().take(depth).skip(1);
+        let mut changed = above.filter(|folder| folder.starts_with(&self.path));
+        changed.try_for_each(atomic::sync_directory)
     }
 }
 
