@@ -9,13 +9,14 @@ use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Child;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::inspect::roots::Account;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_config::Topology;
+use basic_os::program::Program;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, table, value};
@@ -163,8 +164,7 @@ impl Loader {
             let mut file = tempfile::NamedTempFile::new()?;
             file.write_all(settings(node, api, proxy)?.as_bytes())?;
             // The agent ends with this process. Until then it holds the pipe, so that nothing is undone under it.
-            let mut agent = without_settings(Command::new("setpriv"));
-            agent.arg("--pdeathsig=TERM").arg(std::env::current_exe()?);
+            let mut agent = own_program()?.parent_death_signal("TERM").command();
             agent.args(["run", "--config"]).arg(file.path());
             let output = fs::File::create(&log)?;
             agent.stdin(undo.hold()?).stdout(output.try_clone()?);
@@ -188,7 +188,7 @@ impl Loader {
 
     fn restore(&self, node: &NewNode, arguments: &[OsString]) -> Result<()> {
         let running = || {
-            let mut restore = without_settings(Command::new(std::env::current_exe()?));
+            let mut restore = own_program()?.command();
             restore.args(["restore", "--api", &self.api.to_string(), "--config"]);
             // Standard output is for the join token.
             (restore.arg(&node.file).args(arguments).stdout(io::stderr())).status()
@@ -246,14 +246,11 @@ fn settings(node: &NewNode, api: SocketAddr, proxy: SocketAddr) -> io::Result<St
     Ok(settings.to_string())
 }
 
-/// The variables of this shell must not override the file.
-fn without_settings(mut command: Command) -> Command {
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"BASIC_AGENT_") {
-            command.env_remove(name);
-        }
-    }
-    command
+/// This program again. The variables of this shell must not override the configuration file.
+fn own_program() -> io::Result<Program> {
+    let mut program = Program::new(std::env::current_exe()?);
+    program.without_settings();
+    Ok(program)
 }
 
 fn free_addresses() -> io::Result<[SocketAddr; 2]> {

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use crate::inspect::process::Process;
 use basic_agent_autopilot::process::User;
 use basic_agent_config::Loaded;
-use basic_membership::replace::replace;
+use basic_os::atomic::{replace, sync_parent};
+use basic_os::program::Program;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tracing::info;
@@ -103,7 +104,7 @@ impl Takeover {
                 set_aside(loaded)?;
             }
             fs::remove_file(&path)?;
-            fs::File::open(&loaded.config.node.data_dir)?.sync_all()
+            sync_parent(&path)
         };
         if !path.exists() {
             return Ok(());
@@ -214,18 +215,10 @@ fn move_into(path: &Path, directory: &Path) -> io::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
-    let mut command = std::process::Command::new("mv");
+    let mut mv = Program::new("mv");
+    mv.args(["--force", "--backup=numbered", "--"])
+        .args([path, directory]);
     // In a recovery, nothing is undone while a process has this input open.
-    let output = command
-        .stdin(Stdio::inherit())
-        .args(["--force", "--backup=numbered", "--"])
-        .args([path, directory])
-        .output()?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(
-            String::from_utf8_lossy(&output.stderr).into_owned(),
-        ))
-    }
+    mv.run_with(Stdio::inherit(), Stdio::null())?;
+    Ok(())
 }

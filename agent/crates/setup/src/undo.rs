@@ -8,9 +8,10 @@ use std::fs::{self, File};
 use std::io::{self, PipeWriter};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use basic_membership::replace::replace;
+use basic_os::atomic::{replace, sync_parent};
+use basic_os::program::Program;
 
 use crate::error::{Result, about, refuse};
 use crate::node::quoted;
@@ -62,7 +63,7 @@ impl Undo {
 
     fn guard(script: &Path, lock: &File) -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
-        let mut shell = Command::new("sh");
+        let mut shell = Program::new("sh").command();
         shell.args(["-c", GUARDIAN]).arg(script).process_group(0);
         Ok(Self {
             guardian: shell.stdin(reader).stdout(lock.try_clone()?).spawn()?,
@@ -103,9 +104,7 @@ impl Undo {
 
     /// Keeps the changes.
     pub(crate) fn commit(self) -> Result<()> {
-        let directory = self.script.parent().unwrap_or(&self.script);
-        let removed =
-            fs::remove_file(&self.script).and_then(|()| File::open(directory)?.sync_all());
+        let removed = fs::remove_file(&self.script).and_then(|()| sync_parent(&self.script));
         removed.map_err(about(&self.script))
     }
 }

@@ -1,7 +1,6 @@
 //! Creates the agent's account on a database server, with the server's own client program.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use basic_os::program::Program;
 
 use super::{Error, Result};
 use crate::undo::{self, Undo};
@@ -53,25 +52,10 @@ impl NewAccount {
 
 /// The statements go to standard input, where other users cannot see a password.
 pub(crate) fn run(client: &[String], statements: &str) -> Result<String, String> {
-    let mut command = Command::new("timeout");
-    command.arg("30").args(client).current_dir("/");
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| error.to_string())?;
-    // If it has already exited, its error is reported.
-    let _ = child
-        .stdin
-        .take()
-        .map(|mut input| writeln!(input, "{statements};"));
-    let output = child
-        .wait_with_output()
-        .map_err(|error| error.to_string())?;
-    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
+    let mut program = Program::new("timeout");
+    program.arg("30").args(client).directory("/");
+    match program.feed(format!("{statements};\n").as_bytes()) {
+        Ok(output) => Ok(output.trim().to_owned()),
+        Err(failure) => Err(failure.to_string()),
     }
 }

@@ -9,12 +9,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
 use crate::inspect::names;
 use basic_agent_config::Loaded;
+use basic_os::account::Account;
+use basic_os::program::Program;
 use basic_sql::Code;
 
 use crate::node::sqlite_file;
@@ -37,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How the unit must run.
 pub struct Service {
-    user: String,
+    account: Account,
     group: String,
     drop_in: String,
     backups: Option<PathBuf>,
@@ -55,6 +57,8 @@ pub(crate) enum ServiceError {
     Path(PathBuf),
     #[error("{} does not exist, and would belong to root; create it for the app's user", .0.display())]
     NoOwner(PathBuf),
+    #[error("the service must run as user {0}, but this host lacks that account or its group")]
+    NoUser(String),
     #[error("cannot use {}", .0.display())]
     File(PathBuf, #[source] io::Error),
     #[error("`{0}` has failed: {1}")]
@@ -146,8 +150,10 @@ impl Service {
             Some(owner) => owner.to_string(),
             None => USER_DEFAULT.to_owned(),
         };
-        let group = run(&["id", "-ng", &user])?;
-        let user = run(&["id", "-nu", &user])?;
+        let missing = || ServiceError::NoUser(user.clone());
+        let account = Account::find(&user).ok().flatten().ok_or_else(missing)?;
+        let group = account.group_name().map_err(|_| missing())?;
+        let user = &account.name;
 
         let mut drop_in = format!(
             "# Written by `basic-agent init` or `join`. Make changes with `systemctl edit basic-agent`.\n[Service]\nUser={user}\n"
@@ -179,7 +185,7 @@ impl Service {
             drop_in += &format!("\n{}", shipped("primary.conf")?);
         }
         Ok(Self {
-            user,
+            account,
             group,
             drop_in,
             backups,
@@ -189,11 +195,12 @@ impl Service {
     /// Hands the node's files to the unit's user, and enables the unit. The configuration stays root's.
     pub fn install(&self, output: &mut dyn Operator) -> Result<(), Error> {
         let Self {
-            user,
+            account,
             group,
             drop_in,
             backups,
         } = self;
+        let user = &account.name;
         run(&["chown", "-R", &format!("{user}:{group}"), STATE_DIR])?;
         run(&["chown", &format!("root:{group}"), CONFIG_DIR, CONFIG])?;
         for (path, mode) in [(CONFIG_DIR, 0o750), (CONFIG, 0o640)] {
@@ -208,18 +215,11 @@ impl Service {
         run(&["systemctl", "enable", UNIT])?;
         output.remark(&format!("the service runs as {user}: {DROP_IN}"));
         if let Some(path) = backups.as_deref().and_then(Path::to_str)
-            && run(&[
-                "setpriv",
-                "--reuid",
-                user,
-                "--regid",
-                group,
-                "--init-groups",
-                "test",
-                "-w",
-                path,
-            ])
-            .is_err()
+            && Program::new("test")
+                .args(["-w", path])
+                .user(account.user, account.group)
+                .run()
+                .is_err()
         {
             output.remark(&format!(
                 "warning: {user} cannot write to {path}, so backups fail; create [backup] dir, and `chown -R {user}` it"
@@ -309,16 +309,11 @@ pub(crate) fn run(words: &[&str]) -> Result<String, ServiceError> {
 }
 
 pub(crate) fn run_with(words: &[&str], input: Stdio) -> Result<String, ServiceError> {
-    let failed = |cause| ServiceError::Command(words.join(" "), cause);
-    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    let output = Command::new(words[0])
+    match Program::new(words[0])
         .args(&words[1..])
-        .stdin(input)
-        .output();
-    let output = output.map_err(|error| failed(error.to_string()))?;
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(failed(text(&output.stderr)))
+        .run_with(input, Stdio::piped())
+    {
+        Ok(output) => Ok(output.trim().to_owned()),
+        Err(failure) => Err(ServiceError::Command(words.join(" "), failure.to_string())),
     }
 }

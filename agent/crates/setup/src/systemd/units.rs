@@ -19,16 +19,7 @@ const MYSQL_UNITS: [&str; 5] = [
 
 /// A unit's property, which is empty if there is no systemd.
 pub(crate) fn property(unit: &str, name: &str) -> String {
-    service::run(&[
-        "systemctl",
-        "show",
-        "--value",
-        "--property",
-        name,
-        "--",
-        unit,
-    ])
-    .unwrap_or_default()
+    basic_os::unit::property(unit, name).unwrap_or_default()
 }
 
 pub(crate) fn exists(unit: &str) -> bool {
