@@ -51,7 +51,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 pub(super) fn template() -> String {
-    let all = super::Command::augment_subcommands(Command::new(""));
+    let all = super::Command::augment_subcommands(Command::default());
     let heading = all.get_styles().get_header();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (group, names) in GROUPS {
