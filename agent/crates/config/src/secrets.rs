@@ -10,7 +10,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use tempfile::{NamedTempFile, PersistError};
+use basic_os::atomic;
+use tempfile::NamedTempFile;
 
 /// The name of the key ring in the data directory.
 pub const KEYS_FILE_NAME: &str = "keys.json";
@@ -336,7 +337,7 @@ fn read_file(path: &Path) -> Result<Option<PeerSecret>, SecretError> {
 /// # Errors
 /// [`SecretError::FileUnwritable`]; the previous file is unchanged.
 pub fn write_secret(path: &Path, secret: &PeerSecret) -> Result<(), SecretError> {
-    store(path, secret, |file| file.persist(path)).map_err(|source| SecretError::FileUnwritable {
+    store(path, secret, atomic::persist).map_err(|source| SecretError::FileUnwritable {
         path: path.to_owned(),
         source,
     })
@@ -350,7 +351,7 @@ fn create_file(path: &Path) -> Result<PeerSecret, SecretError> {
         path: path.to_owned(),
         source,
     };
-    match store(path, &secret, |file| file.persist_noclobber(path)) {
+    match store(path, &secret, atomic::persist_new) {
         Ok(()) => Ok(secret),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             read_file(path)?.ok_or_else(|| unwritable(error))
@@ -359,28 +360,19 @@ fn create_file(path: &Path) -> Result<PeerSecret, SecretError> {
     }
 }
 
-/// Writes a secret durably to a private temporary file, which `persist` renames to `path`. The directory is created
-/// if necessary.
+/// Writes a secret to a private temporary file, which `persist` syncs and renames to `path`. The directory is
+/// created if necessary.
 fn store(
     path: &Path,
     secret: &PeerSecret,
-    persist: impl FnOnce(NamedTempFile) -> Result<File, PersistError>,
+    persist: fn(NamedTempFile, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let directory = directory_of(path);
+    let directory = atomic::directory_of(path);
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
     let mut file = NamedTempFile::with_prefix_in(format!("{SECRET_FILE_NAME}."), directory)?;
     writeln!(file.as_file_mut(), "{}", secret.0)?;
-    file.as_file().sync_all()?;
-    persist(file)?;
-    File::open(directory)?.sync_all()
-}
-
-/// The directory of a file; the working directory for a bare name.
-fn directory_of(path: &Path) -> &Path {
-    path.parent()
-        .filter(|dir| !dir.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
+    persist(file, path)
 }
