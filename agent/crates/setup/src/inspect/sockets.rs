@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io::{self, Read as _};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, fs};
 
+use procfs_core::net::TcpNetEntries;
+use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
 use socket2::{Domain, Protocol, Type};
 
 /// The state of a listening socket, as the kernel numbers it.
@@ -95,42 +97,26 @@ fn tables(paths: [&str; 2]) -> Vec<Socket> {
     lines.filter_map(parse_line).collect()
 }
 
+/// The tables of TCP and UDP have the same columns.
 fn parse_line(line: &str) -> Option<Socket> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let local = parse_address(fields.next()?)?;
-    let remote = parse_address(fields.next()?)?;
-    let state = u8::from_str_radix(fields.next()?, 16).ok()?;
-    // Skip the queues, the timer, the retransmissions, the user and the timeout.
-    let inode = fields.nth(5)?.parse().ok().filter(|inode| *inode != 0)?;
-    Some(Socket {
-        inode,
-        is_listening: state == LISTENING,
-        local: Some(Address::Ip(local)),
-        remote: (remote.port() != 0).then_some(Address::Ip(remote)),
-    })
-}
-
-/// Parses an address as the kernel prints it: 32-bit words in native byte order, a colon, and the
-/// port.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (host, port) = text.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    let mut bytes = [0; 16];
-    let words = host.len() / 8;
-    if !host.is_ascii() || host.len() % 8 != 0 || !(words == 1 || words == 4) {
-        return None;
-    }
-    for (word, place) in host.as_bytes().chunks(8).zip(bytes.chunks_mut(4)) {
-        let word = std::str::from_utf8(word).ok()?;
-        place.copy_from_slice(&u32::from_str_radix(word, 16).ok()?.to_ne_bytes());
-    }
-    let ip = if words == 1 {
-        let [a, b, c, d, ..] = bytes;
-        IpAddr::V4(Ipv4Addr::new(a, b, c, d))
-    } else {
-        Ipv6Addr::from(bytes).to_canonical()
+    // The parser uses only the byte order.
+    let system = ExplicitSystemInfo {
+        boot_time_secs: 0,
+        ticks_per_second: 0,
+        page_size: 0,
+        is_little_endian: cfg!(target_endian = "little"),
     };
-    Some(SocketAddr::new(ip, port))
+    // The parser skips a header, and one bad line fails a whole table. So each line is a table of its own.
+    let table = format!("\n{line}");
+    let mut entries = TcpNetEntries::from_read(table.as_bytes(), &system).ok()?;
+    let entry = entries.0.pop().filter(|entry| entry.inode != 0)?;
+    let address = |it: SocketAddr| Address::Ip(SocketAddr::new(it.ip().to_canonical(), it.port()));
+    Some(Socket {
+        inode: entry.inode,
+        is_listening: entry.state.to_u8() == LISTENING,
+        local: Some(address(entry.local_address)),
+        remote: (entry.remote_address.port() != 0).then(|| address(entry.remote_address)),
+    })
 }
 
 /// `/proc/net/unix` does not show what a client is connected to, so this asks through netlink.
@@ -228,6 +214,12 @@ mod tests {
     use super::*;
     use crate::inspect::process::Process;
 
+    fn parse_address(text: &str) -> Option<Address> {
+        let line =
+            format!("0: {text} 00000000:0000 07 00000000:00000000 00:00000000 00000000 0 0 77");
+        parse_line(&line)?.local
+    }
+
     #[test]
     fn addresses_are_read_as_the_kernel_prints_them() {
         if cfg!(target_endian = "big") {
@@ -239,7 +231,11 @@ mod tests {
             ("00000000000000000000000001000000:24B9", "[::1]:9401"),
             ("0000000000000000FFFF00000100007F:24B8", "127.0.0.1:9400"),
         ] {
-            assert_eq!(parse_address(text), address.parse().ok(), "{text}");
+            assert_eq!(
+                parse_address(text),
+                address.parse().ok().map(Address::Ip),
+                "{text}"
+            );
         }
         for text in [
             "",
