@@ -2,10 +2,10 @@
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
-use std::process::Command;
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Config;
+use basic_os::account::Account;
 
 /// Reads the disk.
 pub(super) fn finding(config: &Config) -> Option<Finding> {
@@ -39,14 +39,7 @@ fn is_writable_by_owner(file: &Metadata, database: &Metadata) -> bool {
 
 /// A user without an account, as in a container, is taken to be in the file's group.
 fn groups_of_owner(file: &Metadata) -> Vec<u32> {
-    let id = Command::new("id")
-        .args(["-G", &file.uid().to_string()])
-        .output();
-    match id {
-        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout)
-            .split_whitespace()
-            .filter_map(|group| group.parse().ok())
-            .collect(),
-        _ => vec![file.gid()],
-    }
+    let account = Account::find(&file.uid().to_string()).ok().flatten();
+    let groups = account.and_then(|account| account.groups().ok());
+    groups.unwrap_or_else(|| vec![file.gid()])
 }
