@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use basic_agent_config::Config;
+use basic_agent_config::{Config, DatabaseSettings};
 use basic_os::atomic::sync_parent;
 use basic_os::backoff::Backoff;
 use basic_primary::Primary;
@@ -29,10 +29,8 @@ pub fn task(
     database: Database,
     primary: Option<Primary>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (mark, is_enabled) = (
-        config.node.data_dir.join(FILE_NAME),
-        config.database.auto_adopt(),
-    );
+    let mark = config.node.data_dir.join(FILE_NAME);
+    let is_enabled = DatabaseSettings::of(config).auto_adopt();
     async move {
         if matches!(mark.try_exists(), Ok(false)) {
             tokio::select! {

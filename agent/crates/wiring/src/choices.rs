@@ -74,14 +74,14 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Choic
 /// # Errors
 /// If a file of the data directory, the database's password or the app's variables cannot be read.
 pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
-    let keys = fs::read_to_string(loaded.config.node.data_dir.join(KEYS_FILE_NAME))?;
-    let url = loaded.config.database.url.as_ref().map(|url| url.parsed());
-    let beside = url.and_then(|url| Some(Path::new(url.sqlite_path()?).parent()?.to_owned()));
+    let settings = loaded.settings();
+    let keys = fs::read_to_string(settings.node.data_dir.join(KEYS_FILE_NAME))?;
+    let beside = (settings.database.sqlite_file()).and_then(|file| Some(file.parent()?.to_owned()));
     let owned = |path: &PathBuf| {
         let owner = Account::find(&path.metadata().ok()?.uid().to_string()).ok()??;
         Some((path.clone(), owner.name))
     };
-    let directories = loaded.application().directories.values().chain(&beside);
+    let directories = settings.directories.paths.values().chain(&beside);
     Ok(Choices {
         keys: Some(keys),
         owners: directories.filter_map(owned).collect(),
@@ -114,21 +114,22 @@ pub fn identity(path: &Path) -> Option<String> {
 }
 
 fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
-    let (config, application) = (&loaded.config, loaded.application());
+    let settings = loaded.settings();
     let content = |path: &Option<PathBuf>| path.as_ref().map(fs::read_to_string).transpose();
-    let installation = Installation::read(&config.node.data_dir)?;
+    let installation = Installation::read(&settings.node.data_dir)?;
     let files = installation.configuration.iter();
-    let database = crate::primary::settings(config, "").map(|primary| primary.data_dir);
-    let redis = application.redis.iter().map(|it| &it.data_dir);
-    let data = application
+    let server = settings.database.server().map(|it| &it.data_dir);
+    let redis = settings.redis.as_ref().map(|it| &it.data_dir);
+    let data = settings
         .directories
+        .paths
         .values()
-        .chain(&database)
+        .chain(server)
         .chain(redis);
-    let settings = loaded.to_file();
+    let text = loaded.to_file();
     // The parser's message would quote the text.
     let invalid = |_| io::Error::other("the settings cannot be written as a file");
-    let mut tables = settings.parse::<DocumentMut>().map_err(invalid)?;
+    let mut tables = text.parse::<DocumentMut>().map_err(invalid)?;
     tables.retain(|name, _| has_files(name));
     // The new node reports a file that it gets no copy of.
     let copy = |item: &mut Item| {
@@ -136,12 +137,12 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         Some((path.to_owned(), fs::read_to_string(path).ok()?))
     };
     Ok(Choices {
-        settings,
+        settings: text,
         files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
         keys: None,
         owners: BTreeMap::new(),
-        password: content(&config.database.password_file)?,
-        environment: content(&application.environment_file)?,
+        password: content(&loaded.config.database.password_file)?,
+        environment: content(&settings.process.environment_file)?,
         digests: files
             .filter_map(|path| Some((path.clone(), digest(path)?)))
             .collect(),

@@ -15,7 +15,7 @@ use tracing::debug;
 
 use super::writer::for_client;
 use super::{peers, readiness, stores, witnesses};
-use basic_agent_config::{Config, DatabaseUrl, Topology, WITNESS_LABEL, Writes};
+use basic_agent_config::{Config, DatabaseSettings, DatabaseUrl, Topology, WITNESS_LABEL, Writes};
 use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_peer::{Connector, Incoming, Protocol};
 
@@ -27,21 +27,19 @@ const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings of replication; `None` without `[database] url`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_sql::Config> {
-    let database = &config.database;
+    let database = DatabaseSettings::of(config);
+    let options = &config.database;
     Some(basic_sql::Config {
         node: node.to_owned(),
-        url: database
-            .url
-            .as_ref()?
-            .parsed()
-            .with_password_file(database.password_file.clone()),
-        install_url: database.install_url.as_ref().map(DatabaseUrl::parsed),
-        shared: database.topology == Topology::Shared,
-        exclude: database.exclude.clone(),
-        writes_anywhere: database.writes == Writes::Anywhere,
-        require_majority: database.require_majority,
-        id_stride: database.id_stride,
-        apply_wait: database.apply_wait,
+        url: database.url()?.clone(),
+        install_url: options.install_url.as_ref().map(DatabaseUrl::parsed),
+        // In topology `primary` too, all nodes use one database, and no rows are replicated.
+        shared: !database.is_per_node(),
+        exclude: options.exclude.clone(),
+        writes_anywhere: options.writes == Writes::Anywhere,
+        require_majority: options.require_majority,
+        id_stride: options.id_stride,
+        apply_wait: options.apply_wait,
         tombstone_age: config.replication.tombstone_age,
         directory: config.node.data_dir.join("database"),
     })
@@ -107,10 +105,16 @@ pub async fn write_gate(
     config: &Config,
 ) -> Option<Arc<dyn WriteGate>> {
     let database = database.filter(|_| config.database.topology == Topology::PerNode)?;
+    Some(per_node_gate(database).await)
+}
+
+/// The gate of topology `per-node`.
+#[doc(hidden)]
+pub async fn per_node_gate(database: &Database) -> Arc<dyn WriteGate> {
     let known =
         |nodes: &Option<BTreeSet<String>>| nodes.as_ref().is_some_and(|nodes| !nodes.is_empty());
     let _ = timeout(FIRST_STATUS_TIMEOUT, database.serving().wait_for(known)).await;
-    Some(Arc::new(Gate(database.clone())))
+    Arc::new(Gate(database.clone()))
 }
 
 /// Stores this node's id offset and, on the writer, what the cluster must remember. Only `per-node` has either.

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use basic_agent_config::{ApplicationConfig, Config};
+use basic_agent_config::{ApplicationConfig, Config, Settings};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::ResponseGate;
@@ -22,17 +22,23 @@ const METHOD: &str = "directories.1";
 
 /// The settings; `None` on a node without directories.
 pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_directories::Config> {
-    if app.directories.is_empty() || config.node.is_witness() {
+    settings_for(&Settings::new(config, app))
+}
+
+/// Like [`settings`], from [`Settings`].
+#[doc(hidden)]
+pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
+    let directories = &settings.directories;
+    if directories.paths.is_empty() || settings.node.is_witness() {
         return None;
     }
-    let state_dir = config.node.data_dir.join("directories");
-    let mut settings = basic_directories::Config::new(app.directories.clone(), state_dir);
-    settings.ignore.clone_from(&app.ignore);
-    settings.replicates_wipes = app.replicates_wipes;
-    settings.warns_of_databases = !crate::primary::replicates_sqlite_files(config, app);
-    let url = database::settings(config, "").map(|database| database.url);
-    settings.database = url.and_then(|url| url.sqlite_path().map(Into::into));
-    Some(settings)
+    let state_dir = settings.node.data_dir.join("directories");
+    let mut own = basic_directories::Config::new(directories.paths.clone(), state_dir);
+    own.ignore.clone_from(&directories.ignore);
+    own.replicates_wipes = directories.replicates_wipes;
+    own.warns_of_databases = !settings.replicates_sqlite_files();
+    own.database = settings.database.sqlite_file().map(Into::into);
+    Some(own)
 }
 
 /// Returns the handle and its task.

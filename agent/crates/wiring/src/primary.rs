@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use basic_agent_config::{ApplicationConfig, Config, RunOn, Topology};
+use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
+use basic_agent_peer::Incoming;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
 use basic_membership::{Cluster, Member};
@@ -13,6 +14,7 @@ use basic_primary::{Launcher, Primary};
 use basic_sql::Membership;
 use basic_writer::Voter;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 
 use crate::{database, isolation, stores};
 
@@ -20,41 +22,45 @@ const METHOD: &str = "primary.1";
 
 /// The settings of the server or the SQLite file; `None` unless the topology is `primary`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
-    let sql = database::settings(config, node)?;
-    let mut settings = basic_primary::Config::new(node, Some(sql.url), sql.directory);
-    settings.is_disposable = config.database.auto_adopt();
-    let Some(server) = config.database.primary() else {
-        return config.database.replicates_pages().then_some(settings);
-    };
-    (settings.data_dir, settings.command) =
-        (server.data_dir.clone(), server.command.words().to_vec());
-    (settings.socket, settings.log_max) = (server.socket.clone(), server.log_max);
-    Some(settings)
+    let database = DatabaseSettings::of(config);
+    if !database.is_primary() {
+        return None;
+    }
+    let directory = config.node.data_dir.join("database");
+    let mut own = basic_primary::Config::new(node, database.url().cloned(), directory);
+    own.is_disposable = database.auto_adopt();
+    if let DatabaseSettings::Server { server, .. } = database {
+        own.data_dir = server.data_dir;
+        own.command = server.command.words().to_vec();
+        own.socket = server.socket;
+        own.log_max = server.log_max;
+    }
+    Some(own)
 }
 
-/// The same, or settings without a database if the app needs a writer that no database chooses.
-fn settings_for(
-    config: &Config,
-    application: &ApplicationConfig,
-    node: &str,
-) -> Option<basic_primary::Config> {
-    let is_per_node =
-        config.database.url.is_some() && config.database.topology == Topology::PerNode;
-    let needs_writer = application.needs_writer() || application.redis.is_some();
-    let is_bare = needs_writer && !is_per_node && !config.node.is_witness();
-    let bare = || basic_primary::Config::new(node, None, config.node.data_dir.join("database"));
-    let mut settings = settings(config, node).or_else(|| is_bare.then(bare))?;
-    if replicates_sqlite_files(config, application) {
-        settings.directories.clone_from(&application.directories);
+/// Like [`settings`], or settings without a database if the app needs a writer that no database chooses.
+fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config> {
+    let needs_writer = settings.needs_writer() || settings.redis.is_some();
+    let mut own = match settings.database {
+        DatabaseSettings::Server { .. } | DatabaseSettings::Pages { .. } => {
+            self::settings(settings, node)?
+        }
+        DatabaseSettings::None | DatabaseSettings::Shared { .. }
+            if needs_writer && !settings.node.is_witness() =>
+        {
+            basic_primary::Config::new(node, None, settings.node.data_dir.join("database"))
+        }
+        _ => return None,
+    };
+    if settings.replicates_sqlite_files() {
+        own.directories.clone_from(&settings.directories.paths);
     }
-    Some(settings)
+    Some(own)
 }
 
 /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
 pub fn replicates_sqlite_files(config: &Config, application: &ApplicationConfig) -> bool {
-    let is_per_node =
-        config.database.url.is_some() && config.database.topology == Topology::PerNode;
-    application.run_on == RunOn::Writer && !is_per_node && config.database.primary().is_none()
+    Settings::new(config, application).replicates_sqlite_files()
 }
 
 /// Returns the handle, and the task to spawn once the other members have been discovered. `own` is
@@ -68,14 +74,55 @@ pub fn open(
     directories: Option<Directories>,
     launcher: Launcher,
 ) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
-    let needs_app = application.run_on == RunOn::Writer;
-    let connect = stores::connect(rpc.clone(), METHOD);
-    let settings = settings_for(config, application, cluster.identity().id.as_str())?;
-    let primary = Primary::new(settings, voter, connect, launcher);
-    let seed = isolation::unmet_seed(config, cluster);
-    primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
-    let (handle, cluster, incoming) = (primary.clone(), cluster.clone(), rpc.accept(METHOD));
-    let task = async move {
+    let settings = Settings::new(config, application);
+    let opened = OpenedPrimary::new(&settings, cluster, rpc, voter, launcher)?;
+    let handle = opened.primary.clone();
+    Some((handle, opened.run(own, records, directories)))
+}
+
+/// A [`Primary`] that does not run yet. The database and the directories are built from it, and its task needs the
+/// directories in turn.
+#[doc(hidden)]
+pub struct OpenedPrimary {
+    pub primary: Primary,
+    cluster: Cluster,
+    incoming: mpsc::Receiver<Incoming>,
+    /// A seed that must respond before this node may found a cluster.
+    seed: Option<HostPort>,
+    needs_app: bool,
+}
+
+impl OpenedPrimary {
+    /// `None` unless the topology is `primary`, or the app needs a writer that no database chooses.
+    pub fn new(
+        settings: &Settings,
+        cluster: &Cluster,
+        rpc: &Rpc,
+        voter: Voter,
+        launcher: Launcher,
+    ) -> Option<Self> {
+        let own = settings_for(settings, cluster.identity().id.as_str())?;
+        let primary = Primary::new(own, voter, stores::connect(rpc.clone(), METHOD), launcher);
+        let seed = isolation::unmet_seed(settings, cluster);
+        primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
+        Some(Self {
+            primary,
+            cluster: cluster.clone(),
+            incoming: rpc.accept(METHOD),
+            seed,
+            needs_app: settings.run_on == RunOn::Writer,
+        })
+    }
+
+    /// Spawn it once the other members have been discovered. `own` is this node's peer address.
+    pub async fn run(self, own: SocketAddr, records: Records, directories: Option<Directories>) {
+        let Self {
+            primary,
+            cluster,
+            incoming,
+            seed,
+            needs_app,
+        } = self;
         let current = || membership(&cluster, &records, needs_app, directories.as_ref());
         let next_runtime = || primary.next_runtime();
         let serving = stores::serve_on(next_runtime, incoming, |peer, stream| {
@@ -99,8 +146,7 @@ pub fn open(
             () = reload_on_hangup(&primary) => {}
             () = primary.run() => {}
         }
-    };
-    Some((handle, task))
+    }
 }
 
 /// Passes on the SQLite files that the directories leave to page replication. Never returns.

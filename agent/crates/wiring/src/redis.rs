@@ -7,7 +7,7 @@ use std::{fmt, io};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Severity;
-use basic_agent_config::{ApplicationConfig, Config, RedisConfig};
+use basic_agent_config::{ApplicationConfig, Config, RedisConfig, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -46,17 +46,39 @@ impl RedisNode {
         cluster_voter: Option<Voter>,
         launcher: Launcher,
     ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
-        let (cluster, rpc, records) = (cluster.clone(), rpc.clone(), records.clone());
+        let settings = Settings::new(config, application);
+        Self::new(
+            &settings,
+            cluster.clone(),
+            address,
+            rpc.clone(),
+            records.clone(),
+            cluster_voter,
+            launcher,
+        )
+    }
+
+    /// Like [`RedisNode::open`], from [`Settings`]. `address` is this node's peer address.
+    #[doc(hidden)]
+    pub fn new(
+        settings: &Settings,
+        cluster: Cluster,
+        address: SocketAddr,
+        rpc: Rpc,
+        records: Records,
+        cluster_voter: Option<Voter>,
+        launcher: Launcher,
+    ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
         let mut node = Self::default();
         let mut ballot = Ballot {
-            path: config.node.data_dir.join(FILE_NAME),
+            path: settings.node.data_dir.join(FILE_NAME),
             method: VOTES_METHOD,
             incoming: rpc.accept(VOTES_METHOD),
-            is_witness: application.redis.is_none(),
-            disks: vec![config.node.data_dir.clone()],
+            is_witness: settings.redis.is_none(),
+            disks: vec![settings.node.data_dir.clone()],
             records: Some(records.clone()),
         };
-        let Some(own) = &application.redis else {
+        let Some(own) = &settings.redis else {
             let slot = node.voter.clone();
             let task = async move {
                 if ballot.incoming.recv().await.is_some() {
@@ -72,15 +94,16 @@ impl RedisNode {
             };
             return Ok((node, task.boxed()));
         };
-        let seed = isolation::unmet_seed(config, &cluster);
+        let seed = isolation::unmet_seed(settings, &cluster);
         let is_starting = node.is_starting.clone();
         ballot.disks.push(own.data_dir.clone());
         let (voter, voting) = ballot.open(&cluster, &rpc)?;
         let incoming = rpc.accept(METHOD);
         let connect = stores::connect(rpc, METHOD);
-        let settings = settings(own, cluster.identity().id.as_str());
-        let redis = Redis::new(settings, voter.clone(), connect, launcher);
-        (node.redis, node.voter) = (Some(redis.clone()), Arc::new(voter.clone().into()));
+        let own = self::settings(own, cluster.identity().id.as_str());
+        let redis = Redis::new(own, voter.clone(), connect, launcher);
+        node.redis = Some(redis.clone());
+        node.voter = Arc::new(voter.clone().into());
         let task = async move {
             let set_members = || {
                 let members = cluster.members();

@@ -5,7 +5,7 @@ use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_agent_config::{ApplicationConfig, Config, Topology};
+use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, Settings};
 use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -49,19 +49,33 @@ pub fn open_with(
     rpc: &Rpc,
     records: Option<Records>,
 ) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
-    let is_witness = config.node.is_witness();
-    let database = &config.database;
-    let is_per_node = database.url.is_some() && database.topology == Topology::PerNode;
-    let needs_writer = application.needs_writer() || application.redis.is_some();
-    if !is_witness && !is_per_node && database.primary().is_none() && !needs_writer {
+    open_voter(&Settings::new(config, application), cluster, rpc, records)
+}
+
+/// Like [`open_with`], from [`Settings`].
+#[doc(hidden)]
+pub fn open_voter(
+    settings: &Settings,
+    cluster: &Cluster,
+    rpc: &Rpc,
+    records: Option<Records>,
+) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
+    let is_witness = settings.node.is_witness();
+    let has_writer = match settings.database {
+        DatabaseSettings::None | DatabaseSettings::Shared { .. } => {
+            settings.needs_writer() || settings.redis.is_some()
+        }
+        _ => true,
+    };
+    if !is_witness && !has_writer {
         return Ok(None);
     }
     let ballot = Ballot {
-        path: config.node.data_dir.join(FILE_NAME),
+        path: settings.node.data_dir.join(FILE_NAME),
         method: METHOD,
         incoming: rpc.accept(METHOD),
         is_witness,
-        disks: disks(config),
+        disks: disks(settings),
         records,
     };
     ballot.open(cluster, rpc).map(Some)
@@ -136,13 +150,12 @@ impl Ballot {
 }
 
 /// The directories on whose disks a write depends.
-fn disks(config: &Config) -> Vec<PathBuf> {
-    let mut directories = vec![config.node.data_dir.clone()];
-    if let Some(server) = config.database.primary() {
+fn disks(settings: &Settings) -> Vec<PathBuf> {
+    let mut directories = vec![settings.node.data_dir.clone()];
+    if let Some(server) = settings.database.server() {
         directories.extend([server.data_dir.clone(), server.data_dir.join("pg_wal")]);
     }
-    let url = crate::database::settings(config, "").map(|settings| settings.url);
-    let file = url.as_ref().and_then(|url| url.sqlite_path());
+    let file = settings.database.sqlite_file();
     directories.extend(file.and_then(|file| Some(absolute(file).ok()?.parent()?.to_owned())));
     directories
 }
