@@ -70,6 +70,7 @@ pub trait SqliteAccess: Send + Sync {
 
 pub(crate) struct Settings {
     ignored: Vec<String>,
+    /// The released [`Directories::set_sqlite_access`] sets it late.
     sqlite: OnceLock<Box<dyn SqliteAccess>>,
 }
 
@@ -92,10 +93,10 @@ pub struct Archive {
 }
 
 impl Settings {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, sqlite: Option<Box<dyn SqliteAccess>>) -> Self {
         Self {
             ignored: config.ignore.clone(),
-            sqlite: OnceLock::new(),
+            sqlite: sqlite.map(OnceLock::from).unwrap_or_default(),
         }
     }
 

@@ -189,9 +189,19 @@ impl Directories {
     /// # Errors
     /// The directories overlap, or an index or inotify cannot be opened.
     pub fn open(config: &Config, connect: Connect) -> io::Result<Self> {
+        Self::with_sqlite(config, connect, None)
+    }
+
+    /// Like [`Directories::open`]. With `sqlite`, archives include the SQLite files.
+    #[doc(hidden)]
+    pub fn with_sqlite(
+        config: &Config,
+        connect: Connect,
+        sqlite: Option<Box<dyn SqliteAccess>>,
+    ) -> io::Result<Self> {
         config.check()?;
         let (databases, stop) = (watch::Sender::default(), CancellationToken::new());
-        let archiving = Arc::new(archive::Settings::new(config));
+        let archiving = Arc::new(archive::Settings::new(config, sqlite));
         let trees = config.directories.iter().map(|(name, path)| {
             let tree = Tree::open(
                 name,

@@ -53,8 +53,8 @@ mod watch;
 mod write_timeout;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
@@ -80,6 +80,8 @@ use basic_agent_control::servers::Registry;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Events;
 use basic_agent_peer::{ClientCertificate, Statistics};
+use basic_agent_wiring::redis::RedisNode;
+use basic_directories::Directories;
 
 pub use listeners::Listeners;
 
@@ -145,8 +147,10 @@ struct Shared {
     monitor: Monitor,
     documents: Arc<state::Documents>,
     features: Features,
-    directories: std::sync::OnceLock<basic_directories::Directories>,
-    redis: std::sync::OnceLock<basic_agent_wiring::redis::RedisNode>,
+    /// The released [`Api::include`] sets it late.
+    directories: OnceLock<Directories>,
+    /// The released [`Api::include_redis`] sets it late.
+    redis: OnceLock<RedisNode>,
 }
 
 /// What features add to the API.
@@ -179,7 +183,19 @@ impl Api {
     }
 
     /// Creates the API with features.
-    pub fn with_features(parts: Parts, monitor: Monitor, mut features: Features) -> Self {
+    pub fn with_features(parts: Parts, monitor: Monitor, features: Features) -> Self {
+        Self::with_stores(parts, monitor, features, None, None)
+    }
+
+    /// Creates the API with features, and with the stores that its backups include besides the database.
+    #[doc(hidden)]
+    pub fn with_stores(
+        parts: Parts,
+        monitor: Monitor,
+        mut features: Features,
+        directories: Option<Directories>,
+        redis: Option<RedisNode>,
+    ) -> Self {
         let access = Arc::new(access::Access::new(&parts));
         features.monitored.push(access.clone());
         features.routes.push(access::routes(access.clone()));
@@ -197,18 +213,18 @@ impl Api {
             monitor,
             documents,
             features,
-            directories: std::sync::OnceLock::new(),
-            redis: std::sync::OnceLock::new(),
+            directories: directories.map(OnceLock::from).unwrap_or_default(),
+            redis: redis.map(OnceLock::from).unwrap_or_default(),
         }))
     }
 
     /// Adds the replicated directories to the backups.
-    pub fn include(&self, directories: basic_directories::Directories) {
+    pub fn include(&self, directories: Directories) {
         self.0.directories.get_or_init(|| directories);
     }
 
     /// Adds Redis to the backups, if the node has it.
-    pub fn include_redis(&self, redis: basic_agent_wiring::redis::RedisNode) {
+    pub fn include_redis(&self, redis: RedisNode) {
         self.0.redis.get_or_init(|| redis);
     }
 

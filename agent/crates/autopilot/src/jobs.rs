@@ -52,7 +52,8 @@ pub struct Jobs {
     /// Jobs have the app's user, environment and stop timeout.
     app: Arc<Supervisor>,
     jobs: BTreeMap<String, Entry>,
-    directories: OnceLock<Directories>,
+    /// The released `Placement::include` sets it late.
+    pub(crate) directories: OnceLock<Directories>,
 }
 
 #[derive(Debug)]
@@ -94,6 +95,19 @@ impl Jobs {
         records: Records,
         app: Arc<Supervisor>,
     ) -> Arc<Self> {
+        Self::with_directories(settings, cluster, rpc, records, app, None)
+    }
+
+    /// Like [`Jobs::new`]. The jobs may empty `directories`, and a new writer catches up with them first.
+    #[doc(hidden)]
+    pub fn with_directories(
+        settings: &BTreeMap<String, JobSettings>,
+        cluster: Cluster,
+        rpc: Rpc,
+        records: Records,
+        app: Arc<Supervisor>,
+        directories: Option<Directories>,
+    ) -> Arc<Self> {
         let entry = |(name, settings): (&String, &JobSettings)| {
             let (state, requested) = (watch::Sender::new(State::Elsewhere), Notify::new());
             (
@@ -112,7 +126,7 @@ impl Jobs {
             records,
             app,
             jobs,
-            directories: OnceLock::new(),
+            directories: directories.map(OnceLock::from).unwrap_or_default(),
         });
         let asked = Arc::downgrade(&this);
         this.rpc.handle(RUN, move |name: String| {
@@ -149,11 +163,6 @@ impl Jobs {
             }
         }
         Err(RunError::NoWriter)
-    }
-
-    /// Lets the jobs empty these directories.
-    pub(crate) fn include(&self, directories: Directories) {
-        self.directories.get_or_init(|| directories);
     }
 
     /// Runs all jobs until `over`, and returns once their processes are gone.

@@ -2,7 +2,7 @@
 //!
 //! Two nodes never run them together: [`Lease`] has the rules.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::ProcessState;
@@ -42,7 +42,6 @@ pub struct Placement {
     /// `None` if the app runs on every node, or is not launched by the agent.
     app: Option<Arc<Supervisor>>,
     jobs: Arc<Jobs>,
-    directories: OnceLock<Directories>,
     lease: watch::Sender<Lease>,
     /// When it was last renewed, for the processes' reapers.
     renewed: watch::Sender<Instant>,
@@ -71,7 +70,6 @@ impl Placement {
             .for_each(|app| app.follow_writer(renewed.subscribe()));
         let this = Arc::new(Self {
             is_probed: watch::Sender::new(app.is_none()),
-            directories: OnceLock::new(),
             started: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cluster,
@@ -110,8 +108,7 @@ impl Placement {
 
     /// Makes a new writer catch up with the other nodes' files before it starts anything.
     pub fn include(&self, directories: Directories) {
-        self.jobs.include(directories.clone());
-        self.directories.get_or_init(|| directories);
+        self.jobs.directories.get_or_init(|| directories);
     }
 
     /// Lets the processes start, once this node has caught up.
@@ -179,7 +176,7 @@ impl Placement {
                         Clearance::SILENCE_MIN
                     })
                 );
-                if let Some(directories) = self.directories.get() {
+                if let Some(directories) = self.jobs.directories.get() {
                     directories.take_over().await;
                 }
                 if let Some(pages) = &self.pages {

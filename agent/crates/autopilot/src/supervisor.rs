@@ -56,20 +56,24 @@ pub struct Supervisor {
     /// The state to enter, `Starting` or `Stopped`, and a channel that signals when the old process
     /// has exited.
     requests: mpsc::Sender<(ProcessState, oneshot::Sender<()>)>,
+    /// The released [`Supervisor::run_as`] sets it late.
     user: OnceLock<User>,
+    /// The released [`Supervisor::run_in`] sets it late.
     surroundings: OnceLock<Surroundings>,
-    /// Set if the app runs only on the writer.
+    /// Set if the app runs only on the writer, by the placement, which is built from the supervisor.
     lease: OnceLock<Lease>,
     /// Otherwise a request to start it is ignored.
     may_run: AtomicBool,
 }
 
-#[derive(Debug, Default)]
-struct Surroundings {
-    unit: Option<String>,
-    directory: Option<PathBuf>,
-    /// Those of `[app] environment_file`.
-    variables: Variables,
+/// Where the app and the jobs run.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Surroundings {
+    pub unit: Option<String>,
+    pub directory: Option<PathBuf>,
+    /// The variables of `[app] environment_file`.
+    pub variables: Variables,
 }
 
 impl Supervisor {
@@ -78,6 +82,18 @@ impl Supervisor {
         settings: watch::Receiver<Arc<Config>>,
         node: &str,
         app: Target,
+    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
+        Self::with_surroundings(settings, node, app, None, None)
+    }
+
+    /// Like [`Supervisor::new`], with the account and the surroundings of the app and the jobs.
+    #[doc(hidden)]
+    pub fn with_surroundings(
+        settings: watch::Receiver<Arc<Config>>,
+        node: &str,
+        app: Target,
+        user: Option<User>,
+        surroundings: Option<Surroundings>,
     ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
         let (requests, mut queue) = mpsc::channel(1);
         let config = settings.borrow().clone();
@@ -98,8 +114,8 @@ impl Supervisor {
             }),
             variables: watch::Sender::new(config.launch.environment.is_none().then(Vec::new)),
             requests,
-            user: OnceLock::new(),
-            surroundings: OnceLock::new(),
+            user: user.map(OnceLock::from).unwrap_or_default(),
+            surroundings: surroundings.map(OnceLock::from).unwrap_or_default(),
             lease: OnceLock::new(),
             may_run: AtomicBool::new(true),
         });

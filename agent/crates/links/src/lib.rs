@@ -72,6 +72,7 @@ pub struct Links {
     parts: Parts,
     /// By link id.
     carriers: Mutex<BTreeMap<String, Arc<Carrier>>>,
+    /// Set late: the links open before the proxy runs, and the monitor that counts needs the running proxy.
     count_errors: OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
 }
 

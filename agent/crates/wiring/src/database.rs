@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
+use basic_primary::Primary;
 use basic_sql::{Acknowledgement, Database, Member, Membership, Permit, Stream};
 use basic_sync::net::Handle;
 use tokio::sync::mpsc;
@@ -54,6 +55,22 @@ pub fn open(
     replica: Handle,
     records: Records,
 ) -> (Database, impl Future<Output = ()> + Send) {
+    open_with(
+        settings, None, connector, incoming, cluster, replica, records,
+    )
+}
+
+/// Like [`open`]. With `primary`, the database leaves replication to it.
+#[doc(hidden)]
+pub fn open_with(
+    settings: basic_sql::Config,
+    primary: Option<Primary>,
+    connector: Connector,
+    incoming: mpsc::Receiver<Incoming>,
+    cluster: Cluster,
+    replica: Handle,
+    records: Records,
+) -> (Database, impl Future<Output = ()> + Send) {
     let connect: basic_sql::Connect = Box::new(move |node, address| {
         let connector = connector.clone();
         Box::pin(async move {
@@ -62,7 +79,8 @@ pub fn open(
         })
     });
     let is_shared = settings.shared;
-    let (database, replicating) = Database::new(settings, connect);
+    let primary = primary.map(|primary| Arc::new(primary) as Arc<dyn basic_sql::Primary>);
+    let (database, replicating) = Database::with_primary(settings, connect, primary);
     let handle = database.clone();
     let task = async move {
         let apply = || {

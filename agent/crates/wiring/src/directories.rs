@@ -7,7 +7,7 @@ use basic_agent_config::{ApplicationConfig, Config, Settings};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::ResponseGate;
-use basic_directories::{Connect, Directories, Member, Stream};
+use basic_directories::{Connect, Directories, Member, SqliteAccess, Stream};
 use basic_membership::{AnnouncedState, Cluster};
 use basic_writer::Voter;
 use tracing::error;
@@ -51,6 +51,18 @@ pub fn open(
     rpc: &Rpc,
     records: Records,
 ) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
+    open_with(settings, None, cluster, rpc, records)
+}
+
+/// Like [`open`]. With `sqlite`, backups include the SQLite files in the directories.
+#[doc(hidden)]
+pub fn open_with(
+    settings: &basic_directories::Config,
+    sqlite: Option<Box<dyn SqliteAccess>>,
+    cluster: &Cluster,
+    rpc: &Rpc,
+    records: Records,
+) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
     let caller = rpc.clone();
     let connect: Connect = Box::new(move |node, address| {
         let rpc = caller.clone();
@@ -60,7 +72,7 @@ pub fn open(
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     });
-    let directories = Directories::open(settings, connect)?;
+    let directories = Directories::with_sqlite(settings, connect, sqlite)?;
     let (handle, cluster, incoming) = (directories.clone(), cluster.clone(), rpc.accept(METHOD));
     let task = async move {
         let serving = stores::serve(incoming, |peer, stream| {

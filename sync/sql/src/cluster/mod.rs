@@ -86,6 +86,7 @@ pub struct Database(Arc<Shared>);
 struct Shared {
     config: Arc<Config>,
     connect: Connect,
+    /// The released [`Database::delegate`] sets it late.
     primary: OnceLock<Arc<dyn Primary>>,
     mesh: Arc<Mesh<View>>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
@@ -110,11 +111,26 @@ impl Database {
     /// Returns the handle and the task that replicates until it is dropped. The task outlasts any
     /// failure of the database, and ends only on a defect. Set the membership before polling it.
     pub fn new(config: Config, connect: Connect) -> (Self, impl Future<Output = ()> + Send) {
-        let (database, queue) = Self::with_clock(config, connect, Box::new(Instant::now));
+        Self::with_primary(config, connect, None)
+    }
+
+    /// Like [`Database::new`]. With `primary`, a shared database leaves replication to it.
+    #[doc(hidden)]
+    pub fn with_primary(
+        config: Config,
+        connect: Connect,
+        primary: Option<Arc<dyn Primary>>,
+    ) -> (Self, impl Future<Output = ()> + Send) {
+        let (database, queue) = Self::with_clock(config, connect, primary, Box::new(Instant::now));
         (database.clone(), Running(database).run(queue))
     }
 
-    fn with_clock(config: Config, connect: Connect, clock: Clock) -> (Self, mpsc::Receiver<Job>) {
+    fn with_clock(
+        config: Config,
+        connect: Connect,
+        primary: Option<Arc<dyn Primary>>,
+        clock: Clock,
+    ) -> (Self, mpsc::Receiver<Job>) {
         let config = Arc::new(config);
         let (jobs, queue) = mpsc::sync_channel(JOBS_MAX);
         let (serving, worker) = (watch::Sender::default(), Arc::<OnceLock<Thread>>::default());
@@ -134,7 +150,7 @@ impl Database {
             mesh: Mesh::new(view, clock, on_update),
             config,
             connect,
-            primary: OnceLock::new(),
+            primary: primary.map(OnceLock::from).unwrap_or_default(),
             serving,
             jobs,
             worker,

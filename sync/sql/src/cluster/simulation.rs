@@ -115,7 +115,8 @@ impl World {
         };
         let (clock, network) = (self.clock.clone(), self.network.clone());
         let connect = Box::new(|_, _| unreachable!("the simulation carries all messages"));
-        let (database, _) = Database::with_clock(config, connect, Box::new(move || *clock.lock()));
+        let (database, _) =
+            Database::with_clock(config, connect, None, Box::new(move || *clock.lock()));
         let member = Member {
             address: ([127, 0, 0, 1], 1).into(),
             live: true,

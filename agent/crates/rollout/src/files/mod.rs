@@ -69,6 +69,7 @@ struct Shared {
     /// One file is applied at a time, so that a failure is blamed on the right one.
     applying: Mutex<()>,
     vetoes: DashMap<FileId, Box<Veto>>,
+    /// The released [`Files::signal_app_with`] sets it late.
     signal_app: OnceLock<Box<SignalApp>>,
     counters: monitor::Counters,
 }
@@ -91,6 +92,20 @@ impl Files {
         keys: Keys,
         audit: AuditLog,
     ) -> Self {
+        Self::with_app(cluster, replica, records, rpc, keys, audit, None)
+    }
+
+    /// Like [`Files::new`]. `signal_app` signals an app that has no pid file.
+    #[doc(hidden)]
+    pub fn with_app(
+        cluster: Cluster,
+        replica: Handle,
+        records: Records,
+        rpc: &Rpc,
+        keys: Keys,
+        audit: AuditLog,
+        signal_app: Option<Box<SignalApp>>,
+    ) -> Self {
         let files = Self(Arc::new(Shared {
             cluster,
             replica,
@@ -105,7 +120,7 @@ impl Files {
             editing: std::array::from_fn(|_| Mutex::new(())),
             applying: Mutex::new(()),
             vetoes: DashMap::new(),
-            signal_app: OnceLock::new(),
+            signal_app: signal_app.map(OnceLock::from).unwrap_or_default(),
             counters: monitor::Counters::default(),
         }));
         files.serve(follow::LISTENERS, Self::local_listeners);

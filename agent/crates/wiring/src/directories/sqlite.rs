@@ -17,8 +17,14 @@ struct SqliteFiles {
 
 /// `pages` replicates the files, if anything does.
 pub fn connect(config: &Config, directories: &Directories, pages: Option<Primary>) {
+    directories.set_sqlite_access(access(config, pages));
+}
+
+/// What [`connect`] installs.
+#[doc(hidden)]
+pub fn access(config: &Config, pages: Option<Primary>) -> Box<dyn SqliteAccess> {
     let directory = config.node.data_dir.join("database");
-    directories.set_sqlite_access(Box::new(SqliteFiles { directory, pages }));
+    Box::new(SqliteFiles { directory, pages })
 }
 
 impl SqliteFiles {

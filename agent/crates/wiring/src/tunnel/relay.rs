@@ -81,6 +81,14 @@ impl Relay {
         self
     }
 
+    /// With `holds`, streams tell the proxies which responses they may release.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_holds(mut self, holds: Option<Arc<Holds>>) -> Self {
+        self.holds = Arc::new(holds.map(OnceLock::from).unwrap_or_default());
+        self
+    }
+
     /// Once this is set, new streams tell the proxies which responses they may release.
     pub fn holds(&self) -> Arc<OnceLock<Arc<Holds>>> {
         self.holds.clone()
