@@ -73,8 +73,9 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let hangups = signals::hangups().map_err(RunError::Signals)?;
     let (stop, mut stopping) = watch::channel(false);
     let starting = async {
-        let opened = Opened::open(&loaded, &secret).await?;
-        Agent::start(opened, loaded, stop).await
+        let settings = loaded.settings();
+        let opened = Opened::open(&settings, &secret).await?;
+        Agent::start(opened, &settings, loaded, stop).await
     };
     let mut agent = tokio::select! {
         started = starting => started?,
@@ -136,7 +137,8 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
 /// Everything that runs.
 struct Agent {
     apps: Arc<Apps>,
-    settings: watch::Sender<Arc<Config>>,
+    /// The settings in force, which change on reload.
+    reloaded: watch::Receiver<Arc<Config>>,
     reloader: Arc<Reloader>,
     cluster: Cluster,
     replica: Handle,
@@ -168,7 +170,7 @@ impl Agent {
         let files = self.files.clone();
         let supervisor = self.apps.supervisor().clone();
         let (began, roles) = (self.began, self.roles.clone());
-        let config = self.settings.borrow().clone();
+        let config = self.reloaded.borrow().clone();
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
@@ -210,7 +212,7 @@ impl Agent {
     async fn stop(mut self) {
         systemd::notify("STOPPING=1");
         self.files.stop();
-        let config = self.settings.borrow().clone();
+        let config = self.reloaded.borrow().clone();
         let withdrawing = async {
             // A node that is still catching up takes no traffic, and must not be listed as
             // one that can take some if need be.

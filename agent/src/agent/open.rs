@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 
 use super::site::OpenedSite;
 use crate::api::Listeners;
-use crate::config::{Loaded, PeerSecret};
+use crate::config::{PeerSecret, Settings};
 use crate::error::RunError;
 use crate::keys::OpenedKeys;
 use crate::peer_port::{self, PeerPort};
@@ -47,8 +47,8 @@ pub(super) struct Node {
 }
 
 impl Opened {
-    pub(super) async fn open(loaded: &Loaded, secret: &PeerSecret) -> Result<Self, RunError> {
-        let config = &loaded.config;
+    pub(super) async fn open(settings: &Settings, secret: &PeerSecret) -> Result<Self, RunError> {
+        let config = settings.config();
         let data_dir = &config.node.data_dir;
         let data_dir_error = |source| RunError::DataDir {
             path: data_dir.clone(),
@@ -77,8 +77,7 @@ impl Opened {
             .map_err(RunError::feature("the API"))?;
         let balancer = Balancer::new(settings::balancer(config));
         let keys = OpenedKeys::open(config, identity.id.as_str(), secret)?;
-        let https = &loaded.application().https;
-        let site = OpenedSite::open(config, https, api_listeners.tls()).await?;
+        let site = OpenedSite::open(settings, api_listeners.tls()).await?;
         let mut proxy_config = settings::proxy(config, &identity, &keys.affinity);
         proxy_config.tls = site.tls();
         let proxy = Proxy::bind(config.proxy.listen, balancer.clone(), proxy_config)?;

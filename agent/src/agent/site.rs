@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basic_agent_config::HttpsConfig;
+use basic_agent_config::{HttpsConfig, Settings};
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, Resolver};
 use basic_agent_wiring::readiness;
 use basic_balancer::{ErrorPage, Proxy, ServerTls};
@@ -11,7 +11,6 @@ use tokio::sync::watch;
 
 use super::core::Core;
 use crate::api;
-use crate::config::Config;
 use crate::error::RunError;
 use crate::keys::Keys;
 use crate::peer_port::ClientCertificate;
@@ -35,11 +34,11 @@ pub(crate) struct Site {
 impl OpenedSite {
     /// `api` is the API's certificate, whose expiry is reported with the others.
     pub(super) async fn open(
-        config: &Config,
-        https: &HttpsConfig,
+        settings: &Settings,
         api: Option<ServerTls>,
     ) -> Result<Self, RunError> {
-        let files = config.proxy.certificate();
+        let https = &settings.https;
+        let files = settings.proxy.certificate();
         let own = files.as_ref().map(ClientCertificate::open).transpose()?;
         let authority = Authority::open(https).map_err(RunError::feature("certificates"))?;
         let mut http = None;

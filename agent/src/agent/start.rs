@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tracing::info;
 
 use crate::api::{self, Api};
-use crate::config::{Config, Loaded};
+use crate::config::{Config, Loaded, Settings};
 use crate::error::RunError;
 use crate::operations::Strategies;
 use crate::sync_tasks::SyncTasks;
@@ -24,26 +24,30 @@ use super::{API_TASK, Agent};
 use crate::features::{self, Context};
 
 impl Agent {
+    /// `settings` are those of `loaded`, which a reload starts from.
     pub(super) async fn start(
         opened: Opened,
+        settings: &Settings,
         loaded: Loaded,
         stop: watch::Sender<bool>,
     ) -> Result<Self, RunError> {
-        let (began, config, mut tasks) = (Instant::now(), loaded.config.clone(), Tasks::default());
-        let (settings, current) = watch::channel(Arc::new(config.clone()));
+        let began = Instant::now();
+        let config = settings.config();
+        let mut tasks = Tasks::default();
+        let (reloading, reloaded) = watch::channel(Arc::new(config.clone()));
         let (closing, closed) = watch::channel(false);
         let (draining, is_draining) = watch::channel(false);
         let api_address = opened.traffic.node.api_address;
         let traffic = Traffic::start(
             opened.traffic,
-            &current,
-            loaded.application(),
+            settings,
+            &reloaded,
             is_draining,
             closed.clone(),
             &mut tasks,
         )
         .await?;
-        let parts = start_control(&config, &traffic, stop, began, &mut tasks)?;
+        let parts = start_control(config, &traffic, stop, began, &mut tasks)?;
         let Traffic {
             core,
             database,
@@ -55,7 +59,7 @@ impl Agent {
         let reloader = Reloader::new(
             loaded,
             reload::Parts {
-                settings: settings.clone(),
+                settings: reloading,
                 proxy: proxy.reconfigure(),
                 strategies: parts.strategies.clone(),
                 cluster: cluster.clone(),
@@ -75,15 +79,17 @@ impl Agent {
             let following = locality.run(voter, reloader.loaded(), strategies, records);
             tasks.spawn("preference for the writer", following);
         }
-        let monitor = parts.monitor(database.clone(), current.clone());
-        let (replica, records) = (core.replica.clone(), core.records.clone());
-        let files = Files::new(
+        let monitor = parts.monitor(database.clone(), reloaded.clone());
+        let supervisor = traffic.supervisor.clone();
+        let signal_app = Box::new(move |signal| supervisor.signal(signal));
+        let files = Files::with_app(
             cluster.clone(),
-            replica,
-            records,
+            core.replica.clone(),
+            core.records.clone(),
             &core.rpc,
             traffic.keys,
             audit.clone(),
+            settings.launches_processes().then_some(signal_app),
         );
         let apps = Apps::new(
             traffic.supervisor,
@@ -96,7 +102,7 @@ impl Agent {
         let context = Context {
             apps: &apps,
             roles: &traffic.roles,
-            config: &config,
+            settings,
             core: &core,
             monitor: &monitor,
             traces: traffic.traces,
@@ -105,7 +111,7 @@ impl Agent {
             database: database.as_ref(),
             directories: traffic.directories.as_ref(),
             transfers: &parts.transfers,
-            settings: current,
+            reloaded: reloaded.clone(),
             reloader: &reloader,
             splits: &traffic.splits,
             links: &traffic.links,
@@ -115,18 +121,16 @@ impl Agent {
             files: &files,
         };
         let features = features::start(&context, &mut tasks).await?;
-        let state = Api::with_features(parts, monitor, features);
-        if let Some(directories) = &traffic.directories {
-            state.include(directories.clone());
-        }
-        state.include_redis(traffic.roles.writer.redis().clone());
+        let directories = traffic.directories.clone();
+        let redis = traffic.roles.writer.redis().clone();
+        let state = Api::with_stores(parts, monitor, features, directories, Some(redis));
         let requests_cut = Arc::clone(state.requests_cut());
         let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
             apps,
-            settings,
+            reloaded,
             reloader,
             cluster: core.cluster,
             replica: core.replica,

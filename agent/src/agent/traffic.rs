@@ -3,22 +3,24 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::supervisor::Supervisor;
-use basic_agent_config::ApplicationConfig;
 use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
 use basic_agent_wiring::hold::Holds;
+use basic_agent_wiring::primary::OpenedPrimary;
 use basic_agent_wiring::{adoption, directories, primary, witnesses};
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_directories::Directories;
+use basic_primary::Primary;
 use basic_sql::Database;
 use basic_writer::Voter;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::{Config, Topology};
+use crate::config::{Config, Settings};
 use crate::error::RunError;
 use crate::features;
 use crate::keys::Keys;
@@ -37,7 +39,7 @@ use super::RELAY_TASK;
 use super::core::Core;
 use super::open::OpenedTraffic;
 use super::site::Site;
-use super::writer::Roles;
+use super::writer::{Roles, Stores, start_supervisor};
 
 /// Queued peer connections for the app or the database; many arrive at once when a load begins.
 const INCOMING_APP_WAITING: usize = 256;
@@ -66,8 +68,8 @@ pub(super) struct Traffic {
 impl Traffic {
     pub(super) async fn start(
         opened: OpenedTraffic,
-        settings: &watch::Receiver<Arc<Config>>,
-        application: &ApplicationConfig,
+        settings: &Settings,
+        reloaded: &watch::Receiver<Arc<Config>>,
         draining: watch::Receiver<bool>,
         closed: watch::Receiver<bool>,
         tasks: &mut Tasks,
@@ -80,14 +82,9 @@ impl Traffic {
             keys,
             app,
         } = opened;
-        let initial = settings.borrow().clone();
-        let config = &*initial;
+        let config = settings.config();
         let mut routes = Routes::new();
-        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
-            .with_threads(NonZeroUsize::new(config.proxy.workers.into()));
-        let relay_holds = relay.holds();
-        let relaying = relay.serve(routes.serve(Protocol::App, INCOMING_APP_WAITING));
-        tasks.spawn(RELAY_TASK, relaying);
+        let incoming_app = routes.serve(Protocol::App, INCOMING_APP_WAITING);
         let database = database::settings(config, node.identity.id.as_str())
             .map(|own| (own, routes.serve(Protocol::Database, INCOMING_APP_WAITING)));
         let link_port = routes.serve_links();
@@ -99,14 +96,8 @@ impl Traffic {
             ..
         } = &core;
         let isolation = Isolation::at_start(config, cluster, records);
-        let voting = voting::open_with(
-            config,
-            application,
-            cluster,
-            &core.rpc,
-            Some(records.clone()),
-        )
-        .map_err(RunError::feature("voting"))?;
+        let voting = voting::open_voter(settings, cluster, &core.rpc, Some(records.clone()))
+            .map_err(RunError::feature("voting"))?;
         let (voter, voting) = voting.unzip();
         if let Some(voting) = voting {
             tasks.spawn("voting", voting);
@@ -117,70 +108,56 @@ impl Traffic {
         }
         let (latch, clock, scrub) = start_guards(config, &core, tasks)?;
 
+        let opened_primary = voter.clone().and_then(|voter| {
+            OpenedPrimary::new(
+                settings,
+                cluster,
+                &core.rpc,
+                voter,
+                database_server::launcher(),
+            )
+        });
+        let primary = opened_primary.as_ref().map(|opened| opened.primary.clone());
         let open = |(own, incoming)| {
-            let (cluster, replica, records) = (cluster.clone(), replica.clone(), records.clone());
-            database::open(
+            database::open_with(
                 own,
+                primary.clone().filter(|_| settings.database.is_primary()),
                 core.connector.clone(),
                 incoming,
-                cluster,
-                replica,
-                records,
+                cluster.clone(),
+                replica.clone(),
+                records.clone(),
             )
         };
         let (database, replicating) = database.map(open).unzip();
-        if let Some(database) = database
-            .as_ref()
-            .filter(|_| application.pauses_on_migrations)
-        {
+        if let Some(database) = database.as_ref().filter(|_| settings.pauses_on_migrations) {
             database.pause_on_migrations();
         }
-        let directories = directories::settings(config, application)
-            .map(|settings| directories::open(&settings, cluster, &core.rpc, records.clone()))
-            .transpose()
-            .map_err(RunError::feature("directories"))?
-            .map(|(directories, replicating)| {
-                tasks.spawn("directories", replicating);
-                directories
-            });
-        let (supervisor, supervising) = Supervisor::new(
-            settings.clone(),
-            cluster.identity().id.as_str(),
-            app.clone(),
-        );
-        tasks.spawn("app supervision", supervising);
-        let (roles, running_server) = Roles::open(
-            (config, application),
-            &core,
-            voter.as_ref(),
-            database.as_ref(),
-            directories.as_ref(),
-            &supervisor,
-            tasks,
-        )?;
+        let pages = primary
+            .clone()
+            .filter(|_| settings.replicates_sqlite_files());
+        let directories = start_directories(settings, &core, pages, tasks)?;
+        let supervisor = start_supervisor(settings, reloaded, &core, app.clone(), tasks)?;
+        let stores = Stores {
+            voter: voter.clone(),
+            primary,
+            database: database.clone(),
+            directories: directories.clone(),
+        };
+        let roles = Roles::open(settings, &core, stores, &supervisor, tasks)?;
         let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), roles.pages());
-        let holds = (!holds.is_empty()).then(|| relay_holds.get_or_init(|| holds).clone());
-        let pages = roles.primary.clone();
-        let pages = pages.filter(|_| primary::replicates_sqlite_files(config, application));
-        if let Some(directories) = &directories {
-            basic_agent_wiring::directories::sqlite::connect(config, directories, pages.clone());
-        }
-        if let Some((placement, directories)) = roles.placement.as_ref().zip(directories.clone()) {
-            if let Some(pages) = pages {
-                tasks.spawn(
-                    "SQLite files",
-                    primary::follow_sqlite_files(pages, directories.clone()),
-                );
-            }
-            placement.include(directories);
-        }
+        let holds = Some(holds).filter(|holds| !holds.is_empty());
+        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
+            .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
+            .with_holds(holds.clone());
+        tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
         let is_probed = roles
             .placement
             .as_ref()
             .map(|placement| placement.is_probed());
         let is_probed = is_probed.filter(|is_probed| !*is_probed.borrow());
         let (registry, probe) = start_routing(
-            settings,
+            reloaded,
             &core,
             &proxy,
             &balancer,
@@ -210,9 +187,10 @@ impl Traffic {
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
         let site = site.start(&core, &keys, &proxy, closed, tasks);
-        let links = start_links(config, &core, &keys, audit, &database, link_port, tasks)?;
-        if let Some(running_server) = running_server {
-            tasks.spawn("database server", running_server);
+        let links = start_links(settings, &core, &keys, audit, &database, link_port, tasks)?;
+        if let Some(opened) = opened_primary {
+            let running = opened.run(core.advertised, records.clone(), directories.clone());
+            tasks.spawn("database server", running);
         }
         // A link decides which id offsets the database may use.
         if let Some(replicating) = replicating {
@@ -250,7 +228,7 @@ impl Traffic {
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
-        let proxy = match roles.gate(database.as_ref(), config).await {
+        let proxy = match roles.gate(database.as_ref(), settings).await {
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };
@@ -279,8 +257,30 @@ impl Traffic {
     }
 }
 
+/// `pages` replicates the SQLite files in the directories, if anything does.
+fn start_directories(
+    settings: &Settings,
+    core: &Core,
+    pages: Option<Primary>,
+    tasks: &mut Tasks,
+) -> Result<Option<Directories>, RunError> {
+    let Some(own) = directories::settings_for(settings) else {
+        return Ok(None);
+    };
+    let sqlite = Some(directories::sqlite::access(settings, pages.clone()));
+    let (directories, replicating) =
+        directories::open_with(&own, sqlite, &core.cluster, &core.rpc, core.records.clone())
+            .map_err(RunError::feature("directories"))?;
+    tasks.spawn("directories", replicating);
+    if let Some(pages) = pages {
+        let following = primary::follow_sqlite_files(pages, directories.clone());
+        tasks.spawn("SQLite files", following);
+    }
+    Ok(Some(directories))
+}
+
 fn start_links(
-    config: &Config,
+    settings: &Settings,
     core: &Core,
     keys: &Keys,
     audit: &AuditLog,
@@ -288,9 +288,9 @@ fn start_links(
     (accepted, incoming): (LinkKeys, mpsc::Receiver<LinkStream>),
     tasks: &mut Tasks,
 ) -> Result<Arc<Links>, RunError> {
-    let is_per_node = config.database.topology == Topology::PerNode;
+    let is_per_node = settings.database.is_per_node();
     let links = Links::open(basic_agent_links::Parts {
-        config: config.clone(),
+        config: settings.config().clone(),
         cluster: core.cluster.clone(),
         replica: core.replica.clone(),
         records: core.records.clone(),
@@ -350,7 +350,7 @@ fn start_guards(
 
 /// Probes the apps and keeps the balancer's endpoints current.
 fn start_routing(
-    settings: &watch::Receiver<Arc<Config>>,
+    reloaded: &watch::Receiver<Arc<Config>>,
     core: &Core,
     proxy: &Proxy,
     balancer: &Balancer,
@@ -375,7 +375,7 @@ fn start_routing(
         health::announce_writes(cluster.clone(), replica.clone()),
     );
     // A witness cannot tell which databases are current, so its proxy has no endpoints.
-    if settings.borrow().node.is_witness() {
+    if reloaded.borrow().node.is_witness() {
         tasks.spawn(
             "witness record",
             witnesses::announce(cluster.clone(), records.clone()),
@@ -384,7 +384,7 @@ fn start_routing(
     }
     tasks.spawn(
         "probes of servers without an agent",
-        probes::servers(settings.clone(), registry.clone(), cluster.clone()),
+        probes::servers(reloaded.clone(), registry.clone(), cluster.clone()),
     );
 
     tasks.spawn(
@@ -396,7 +396,7 @@ fn start_routing(
             replica.clone(),
             Targets::new(
                 app.clone(),
-                settings.borrow().proxy.app_networks.clone(),
+                reloaded.borrow().proxy.app_networks.clone(),
                 core.connector.clone(),
                 tokio::runtime::Handle::current(),
             ),
@@ -404,7 +404,7 @@ fn start_routing(
         ),
     );
 
-    let (probe, following) = probes::app_while(settings.clone(), app, is_probed);
+    let (probe, following) = probes::app_while(reloaded.clone(), app, is_probed);
     tasks.spawn("probe settings", following);
     tasks.spawn(
         "app health",

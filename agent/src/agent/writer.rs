@@ -7,21 +7,30 @@ use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
 use basic_agent_autopilot::placement::Placement;
 use basic_agent_autopilot::process::User;
-use basic_agent_autopilot::supervisor::Supervisor;
-use basic_agent_config::{ApplicationConfig, Config, RunOn};
+use basic_agent_autopilot::supervisor::{Supervisor, Surroundings};
+use basic_agent_config::{Config, ProcessSettings, RunOn, Settings};
 use basic_agent_rollout::files::parse_env;
 use basic_agent_wiring::redis::RedisNode;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
-use basic_balancer::WriteGate;
+use basic_balancer::{Target, WriteGate};
 use basic_directories::Directories;
 use basic_primary::Primary;
 use basic_sql::Database;
 use basic_writer::Voter;
+use tokio::sync::watch;
 
 use super::core::Core;
 use crate::error::RunError;
 use crate::tasks::Tasks;
+
+/// The parts that hold the app's state, or choose its writer.
+pub(super) struct Stores {
+    pub(super) voter: Option<Voter>,
+    pub(super) primary: Option<Primary>,
+    pub(super) database: Option<Database>,
+    pub(super) directories: Option<Directories>,
+}
 
 #[derive(Clone)]
 pub(crate) struct Roles {
@@ -35,52 +44,33 @@ pub(crate) struct Roles {
 }
 
 impl Roles {
-    /// Also returns the task of `primary`, to spawn once the other members have been discovered.
     pub(super) fn open(
-        (config, application): (&Config, &ApplicationConfig),
+        settings: &Settings,
         core: &Core,
-        voter: Option<&Voter>,
-        database: Option<&Database>,
-        directories: Option<&Directories>,
+        stores: Stores,
         supervisor: &Arc<Supervisor>,
         tasks: &mut Tasks,
-    ) -> Result<(Self, Option<impl Future<Output = ()> + Send + use<>>), RunError> {
-        let (cluster, rpc) = (&core.cluster, &core.rpc);
-        let user = application.user.as_deref().map(User::find).transpose();
-        supervisor.run_as(user.map_err(RunError::feature("the app's user"))?.flatten());
-        let variables = read_variables(application);
-        supervisor.run_in(
-            application,
-            variables.map_err(RunError::feature("[app] environment_file"))?,
-        );
-        let opened = voter.and_then(|voter| {
-            let parts = (cluster, core.advertised, rpc);
-            primary::open(
-                config,
-                application,
-                parts,
-                core.records.clone(),
-                voter.clone(),
-                directories.cloned(),
-                database_server::launcher(),
-            )
-        });
-        let (primary, task) = opened.unzip();
-        let has_server = config.database.primary().is_some();
-        let is_bare = !has_server && !config.database.replicates_pages();
-        if let Some((database, primary)) = database.zip(primary.clone()).filter(|_| !is_bare) {
-            database.delegate(Arc::new(primary));
-        }
-        let jobs = Jobs::new(
-            &application.jobs,
+    ) -> Result<Self, RunError> {
+        let Core { cluster, rpc, .. } = core;
+        let Stores {
+            voter,
+            primary,
+            database,
+            directories,
+        } = stores;
+        let has_server = settings.database.server().is_some();
+        let jobs = Jobs::with_directories(
+            &settings.jobs,
             cluster.clone(),
             rpc.clone(),
             core.records.clone(),
             supervisor.clone(),
+            directories,
         );
-        let only_on_writer = application.run_on == RunOn::Writer;
+        let only_on_writer = settings.run_on == RunOn::Writer;
         let placement = voter
-            .filter(|_| application.needs_writer() && !config.node.is_witness())
+            .as_ref()
+            .filter(|_| settings.needs_writer() && !settings.node.is_witness())
             .map(|voter| {
                 let pages = primary.clone().filter(|_| !has_server);
                 Placement::new(
@@ -97,32 +87,32 @@ impl Roles {
             Some(placement) => tasks.spawn("what runs on the writer", placement.clone().run()),
             None => Placement::serve_none(rpc),
         }
-        let (redis, running) = RedisNode::open(
-            (config, application),
-            (cluster, core.advertised, rpc, &core.records),
-            voter.cloned(),
+        let (redis, running) = RedisNode::new(
+            settings,
+            cluster.clone(),
+            core.advertised,
+            rpc.clone(),
+            core.records.clone(),
+            voter,
             database_server::redis_launcher(),
         )
         .map_err(RunError::feature("Redis"))?;
         tasks.spawn("Redis", running);
         let writer = Writer::new(
             cluster.identity().id.as_str(),
-            database.cloned(),
-            primary.clone().filter(|_| is_bare),
+            database,
+            primary.clone().filter(|_| !settings.database.is_primary()),
             only_on_writer,
         )
         .with_redis(redis);
-        Ok((
-            Self {
-                writer,
-                jobs,
-                placement,
-                primary,
-                only_on_writer,
-                has_server,
-            },
-            task,
-        ))
+        Ok(Self {
+            writer,
+            jobs,
+            placement,
+            primary,
+            only_on_writer,
+            has_server,
+        })
     }
 
     /// What replicates the app's SQLite files, if it has any.
@@ -139,13 +129,14 @@ impl Roles {
     pub(super) async fn gate(
         &self,
         database: Option<&Database>,
-        config: &Config,
+        settings: &Settings,
     ) -> Option<Arc<dyn WriteGate>> {
         let gate = match self.primary.clone() {
             Some(primary) if self.only_on_writer => writer::admitting_gate(primary),
             Some(primary) if self.has_server => primary::gate(primary),
             Some(_) => return None,
-            None => database::write_gate(database, config).await?,
+            None if settings.database.is_per_node() => database::per_node_gate(database?).await,
+            None => return None,
         };
         Some(if self.only_on_writer {
             writer::only_on_writer(gate)
@@ -155,8 +146,31 @@ impl Roles {
     }
 }
 
-fn read_variables(application: &ApplicationConfig) -> io::Result<Vec<(String, String)>> {
-    let Some(path) = &application.environment_file else {
+/// The app itself starts later, with [`Supervisor::start`].
+pub(super) fn start_supervisor(
+    settings: &Settings,
+    reloaded: &watch::Receiver<Arc<Config>>,
+    core: &Core,
+    app: Target,
+    tasks: &mut Tasks,
+) -> Result<Arc<Supervisor>, RunError> {
+    let process = &settings.process;
+    let user = process.user.as_deref().map(User::find).transpose();
+    let user = user.map_err(RunError::feature("the app's user"))?.flatten();
+    let surroundings = Surroundings {
+        unit: process.unit.clone(),
+        directory: process.working_dir.clone(),
+        variables: read_variables(process).map_err(RunError::feature("[app] environment_file"))?,
+    };
+    let node = core.cluster.identity().id.as_str();
+    let (supervisor, supervising) =
+        Supervisor::with_surroundings(reloaded.clone(), node, app, user, Some(surroundings));
+    tasks.spawn("app supervision", supervising);
+    Ok(supervisor)
+}
+
+fn read_variables(process: &ProcessSettings) -> io::Result<Vec<(String, String)>> {
+    let Some(path) = &process.environment_file else {
         return Ok(Vec::new());
     };
     let read = fs::read(path).and_then(|content| parse_env(&content).map_err(io::Error::other));

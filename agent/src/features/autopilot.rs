@@ -15,13 +15,14 @@ use crate::api::{self, Features};
 use crate::tasks::Tasks;
 
 pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
-    let (config, core) = (context.config, context.core);
+    let Context { settings, core, .. } = *context;
+    let config = settings.config();
     if !config.launch.command.words().is_empty() {
         features.monitored.push(context.apps.supervisor().clone());
     }
     let (jobs, writer) = (context.roles.jobs.clone(), context.roles.writer.clone());
-    if !config.launch.command.words().is_empty() || !jobs.list().is_empty() {
-        connect_shared_files(context, tasks);
+    if settings.launches_processes() {
+        follow_environment(context, tasks);
     }
     features.monitored.push(jobs.clone());
     features.monitored.push(Arc::new(writer.clone()));
@@ -37,11 +38,10 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         core.replica.clone(),
         context.database.cloned(),
     );
-    let loaded = context.reloader.loaded();
-    let offsite = loaded.borrow().application().offsite.clone();
+    let offsite = &settings.offsite;
     let backups = backups.or_else(|| {
         let store = (core.replica.clone(), core.records.clone());
-        Backups::offsite((config, &offsite), node, store, context.database.cloned())
+        Backups::offsite((config, offsite), node, store, context.database.cloned())
     });
     let (cluster, records) = (core.cluster.clone(), core.records.clone());
     let safety = SafetyMonitor::new(
@@ -51,7 +51,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         backups.clone(),
     );
     let drills = Drills::new(
-        (config, &offsite),
+        (config, offsite),
         (core.cluster.clone(), core.records.clone(), core.rpc.clone()),
         context.roles.writer.clone(),
         backups.clone(),
@@ -62,18 +62,17 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     tasks.spawn("data safety", safety.clone().run());
     features.monitored.push(safety.clone());
     if let Some(backups) = &backups {
-        backups.include_settings(loaded.clone());
-        let has_redis = loaded.borrow().application().redis.is_some();
+        backups.include_settings(context.reloader.loaded());
         backups.include_redis(context.roles.writer.redis().clone());
         if let Some(directories) = context.directories {
             backups.include(directories.clone());
         }
         let continuous = context.roles.primary.clone().and_then(|primary| {
             let stores = (primary, context.directories.cloned());
-            Continuous::new((config, &offsite), node, stores, core.records.clone())
+            Continuous::new((config, offsite), node, stores, core.records.clone())
         });
         if let Some(continuous) = continuous {
-            if has_redis {
+            if settings.redis.is_some() {
                 continuous.omit_redis();
             }
             backups.report_on(continuous.clone());
@@ -105,16 +104,12 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     ]);
 }
 
-/// Lets shared files signal the app and provide its environment.
-fn connect_shared_files(context: &Context<'_>, tasks: &mut Tasks) {
-    let supervisor = context.apps.supervisor().clone();
-    context
-        .files
-        .signal_app_with(move |signal| supervisor.signal(signal));
-    let Some(file) = context.config.launch.environment.clone() else {
+/// Lets a shared file provide the environment of the app and the jobs.
+fn follow_environment(context: &Context<'_>, tasks: &mut Tasks) {
+    let Some(file) = context.settings.launch.environment.clone() else {
         return;
     };
-    if let Some((fact, next)) = context.config.launch.environment_warning() {
+    if let Some((fact, next)) = context.settings.launch.environment_warning() {
         tracing::warn!(next, "{fact}");
     }
     let parse = |content: &[u8]| parse_env(content).map_err(|error| error.to_string());

@@ -18,14 +18,15 @@ pub(super) async fn start(
     tasks: &mut Tasks,
     features: &mut Features,
 ) -> Result<(), RunError> {
-    let Context { config, files, .. } = *context;
+    let config = context.settings.config();
+    let files = context.files;
     tasks.spawn("shared files", files.clone().track());
     tasks.spawn(
         "gray releases",
         files.clone().guard(context.balancer.clone()),
     );
     for (id, file) in &config.files {
-        let (app, current) = (settings::app(config).await?, context.settings.clone());
+        let (app, current) = (settings::app(config).await?, context.reloaded.clone());
         let delivery = Delivery {
             files: files.clone(),
             id: id.parse().expect("validated with the configuration"),

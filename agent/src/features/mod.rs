@@ -30,7 +30,7 @@ use crate::agent::core::Core;
 use crate::agent::site::Site;
 use crate::agent::writer::Roles;
 use crate::api::Features;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::error::RunError;
 use crate::operations::AuditLog;
 use crate::tasks::Tasks;
@@ -39,9 +39,9 @@ use crate::wiring::reload::Reloader;
 /// The running parts that features use.
 pub(crate) struct Context<'a> {
     /// The settings at startup.
-    pub(crate) config: &'a Config,
+    pub(crate) settings: &'a Settings,
     /// The current settings, which change on reload.
-    pub(crate) settings: watch::Receiver<Arc<Config>>,
+    pub(crate) reloaded: watch::Receiver<Arc<Config>>,
     pub(crate) reloader: &'a Arc<Reloader>,
     pub(crate) splits: &'a Arc<Splits>,
     pub(crate) links: &'a Arc<Links>,

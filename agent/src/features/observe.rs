@@ -49,7 +49,7 @@ pub(super) fn start(
             ..
         },
         config,
-    ) = (context.core, context.config);
+    ) = (context.core, context.settings);
     let logs = Logs::start(
         &config.node.data_dir,
         &config.log_store,
@@ -75,7 +75,7 @@ pub(super) fn start(
     features.routes.push(api::nodes::routes(nodes));
 
     let alerts = Alerts::new(
-        context.settings.clone(),
+        context.reloaded.clone(),
         context.monitor.clone(),
         rpc.clone(),
         context.core.records.clone(),

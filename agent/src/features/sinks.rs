@@ -19,7 +19,7 @@ pub(super) fn start(
     features: &mut Features,
 ) -> Result<(), RunError> {
     let sinks = Sinks::new(Parts {
-        settings: context.settings.clone(),
+        settings: context.reloaded.clone(),
         cluster: context.core.cluster.clone(),
         replica: context.core.replica.clone(),
         records: context.core.records.clone(),
@@ -33,7 +33,7 @@ pub(super) fn start(
     if let Some(database) = context.database {
         tasks.spawn(
             "tables of sinks",
-            follow_tables(context.settings.clone(), database.clone()),
+            follow_tables(context.reloaded.clone(), database.clone()),
         );
     }
     features.routes.push(api::sinks::routes(sinks.clone()));
