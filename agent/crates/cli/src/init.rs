@@ -146,7 +146,7 @@ impl SetupArgs {
         // Scripts use the other flags to prepare a node before its host is ready.
         let is_strict = self.service || has(&["--database", "--directory"]);
         if !self.no_check && (is_strict || has(&["--app-url", "--proxy-listen"])) {
-            preflight::check(&node.loaded, is_strict, output)?;
+            preflight::check(&node.settings, is_strict, output)?;
         }
         self.prepared(node, None)
     }
@@ -154,7 +154,7 @@ impl SetupArgs {
     fn prepared(&self, node: NewNode, chores: Option<Chores>) -> Result<Prepared, CliError> {
         let service = self
             .service
-            .then(|| Service::plan(&node.loaded))
+            .then(|| Service::plan(&node.settings))
             .transpose()?;
         Ok(Prepared {
             node,

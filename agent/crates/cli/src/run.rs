@@ -44,17 +44,18 @@ impl Run {
             sources.flags.push(command_flag(&self.command));
         }
         let loaded = Config::load(&sources)?;
+        let settings = loaded.settings();
         launch::check_in(
-            loaded.config.launch.command.words(),
-            loaded.application().working_dir.as_deref(),
+            settings.launch.command.words(),
+            settings.process.working_dir.as_deref(),
         )?;
         let secret = loaded.peer_secret.read_or_create()?;
-        telemetry::init(&loaded.config.log)?;
+        telemetry::init(&settings.log)?;
         if let Some(file) = loaded.peer_secret.overridden() {
             let file = file.display();
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
-        Takeover::finish(&loaded, &mut Output::stdio())?;
+        Takeover::finish(&settings, &mut Output::stdio())?;
         if let Err(error) = OpenFiles::raise() {
             tracing::warn!(%error, "cannot raise the open file limit");
         }

@@ -250,7 +250,7 @@ pub fn kept(file: PathBuf, flags: &[FlagValue], token: &JoinToken) -> Result<New
         };
         return Err(error.into());
     }
-    Ok(NewNode { file, loaded })
+    Ok(NewNode::new(file, loaded))
 }
 
 /// Adds the token's cluster and seeds, which override the given flags: the cluster must match, and

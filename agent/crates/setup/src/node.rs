@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use basic_agent_config::{
     Config, ConfigErrors, Environment, FlagValue, Loaded, PeerSecret, SECRET_FILE_NAME, SET,
-    SecretError, Sources, write_secret,
+    SecretError, Settings, Sources, write_secret,
 };
 use basic_agent_control::keys::KeyFile;
 use basic_membership::replace::replace;
@@ -28,8 +28,10 @@ pub(crate) const DATA_DIR_DEFAULT: &str = "basic-agent-data";
 pub struct NewNode {
     /// The file.
     pub file: PathBuf,
-    /// The loaded settings.
+    /// The settings with their origins.
     pub loaded: Loaded,
+    /// The settings of `loaded`.
+    pub settings: Settings,
 }
 
 /// The configuration file to write: as given, or the usual one in the working directory.
@@ -47,6 +49,14 @@ pub(crate) fn existing(file: &Path) -> Result<Loaded, ConfigErrors> {
 }
 
 impl NewNode {
+    pub(crate) fn new(file: PathBuf, loaded: Loaded) -> Self {
+        Self {
+            file,
+            settings: loaded.settings(),
+            loaded,
+        }
+    }
+
     /// Plans a node from the given settings and those derived from them.
     pub fn plan(file: PathBuf, given: Vec<FlagValue>) -> Result<Self, Error> {
         Self::plan_from(file, None, given)
@@ -91,10 +101,9 @@ impl NewNode {
             environment: Environment::default(),
             flags: flags.collect(),
         };
-        let absolute = absolute_paths(&Config::load(&sources)?)?;
+        let absolute = absolute_paths(&Config::load(&sources)?.settings())?;
         sources.flags.extend(absolute);
-        let loaded = Config::load(&sources)?;
-        Ok(Self { file, loaded })
+        Ok(Self::new(file, Config::load(&sources)?))
     }
 
     /// Atomically replaces the file (mode 0600, its directory 0700).
@@ -147,12 +156,6 @@ pub(crate) fn quoted(path: &Path) -> String {
     }
 }
 
-/// The app's SQLite database, if it has one.
-pub(crate) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
-    let url = loaded.config.database.url.as_ref()?.parsed();
-    url.sqlite_path().map(PathBuf::from)
-}
-
 /// The secret that the node will use. If it already has cluster keys, they determine it. Otherwise
 /// it is read from the configured file, which is created if it is missing.
 pub fn read_or_make_secret(node: &NewNode) -> Result<PeerSecret, Error> {
@@ -200,30 +203,30 @@ impl Draft {
 }
 
 /// Flags that replace the relative paths of the app's data, because the agent may run in another directory.
-fn absolute_paths(loaded: &Loaded) -> Result<Vec<FlagValue>, SetupError> {
+fn absolute_paths(settings: &Settings) -> Result<Vec<FlagValue>, SetupError> {
     let mut flags = Vec::new();
-    if let Some(path) = sqlite_file(loaded).filter(|path| path.is_relative()) {
+    if let Some(path) = settings
+        .database
+        .sqlite_file()
+        .filter(|path| path.is_relative())
+    {
         flags.push(flag(
             "--database",
-            format_args!("sqlite:{}", full(path)?.display()),
+            format_args!("sqlite:{}", full(path.into())?.display()),
         ));
     }
-    if let Some(server) = loaded.config.database.primary() {
+    if let Some(server) = settings.database.server() {
         flags.push(flag(
             "--database-dir",
             full(server.data_dir.clone())?.display(),
         ));
     }
+    let paths = &settings.directories.paths;
     let mut directories = Vec::new();
-    for (name, path) in &loaded.application().directories {
+    for (name, path) in paths {
         directories.push(format!("{name}={}", full(path.clone())?.display()));
     }
-    if loaded
-        .application()
-        .directories
-        .values()
-        .any(|path| path.is_relative())
-    {
+    if paths.values().any(|path| path.is_relative()) {
         flags.push(flag("--directory", directories.join(",")));
     }
     Ok(flags)

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Config, Loaded};
+use basic_agent_config::{Config, Settings};
 
-use crate::node::sqlite_file;
 use crate::{Error, Operator};
 
 #[derive(Debug, thiserror::Error)]
@@ -26,45 +25,45 @@ impl From<PreflightError> for Error {
 }
 
 /// Prints what needs attention. With `is_strict`, a failure is an error.
-pub fn check(loaded: &Loaded, is_strict: bool, output: &mut dyn Operator) -> Result<(), Error> {
+pub fn check(settings: &Settings, is_strict: bool, output: &mut dyn Operator) -> Result<(), Error> {
     if is_strict {
-        check_paths(loaded, output)?;
+        check_paths(settings, output)?;
     }
-    check_config(loaded, is_strict, output)
+    check_config(settings, is_strict, output)
 }
 
 /// Checks the ports and the app. It leaves out the database, whose server may be about to be taken over.
-pub(crate) fn check_ports(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
-    let mut config = loaded.config.clone();
+pub(crate) fn check_ports(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
+    let mut config = settings.config().clone();
     config.database.url = None;
-    examine(config, loaded, true, output)
+    examine(config, settings, true, output)
 }
 
 /// Checks the ports, the database and the app.
 pub(crate) fn check_config(
-    loaded: &Loaded,
+    settings: &Settings,
     is_strict: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
-    examine(loaded.config.clone(), loaded, is_strict, output)
+    examine(settings.config().clone(), settings, is_strict, output)
 }
 
 fn examine(
     config: Config,
-    loaded: &Loaded,
+    settings: &Settings,
     is_strict: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
-    if !output.examine(config, loaded.application().https.http_listen)? && is_strict {
+    if !output.examine(config, settings.https.http_listen)? && is_strict {
         return Err(PreflightError::Failed.into());
     }
     Ok(())
 }
 
 /// The agent creates what is missing, so a misspelled path would go unnoticed.
-pub(crate) fn check_paths(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
-    let file = sqlite_file(loaded);
-    let directories = &loaded.application().directories;
+pub(crate) fn check_paths(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
+    let file = settings.database.sqlite_file().map(Path::to_owned);
+    let directories = &settings.directories.paths;
     for path in file.iter().chain(directories.values()) {
         if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
             return Err(PreflightError::Missing(path.clone()).into());

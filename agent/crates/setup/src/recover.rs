@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use crate::inspect::roots::Account;
 use basic_agent_backup::restore::Recovery;
-use basic_agent_config::Topology;
+use basic_agent_config::DatabaseSettings;
 use basic_os::program::Program;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, table, value};
 
 use crate::error::{Error, Result, about, refuse};
-use crate::node::{NewNode, quoted, sqlite_file, uninstall_database};
+use crate::node::{NewNode, quoted, uninstall_database};
 use crate::plan::{Client, Plan};
 use crate::takeover::Takeover;
 use crate::undo::Undo;
@@ -60,8 +60,7 @@ pub(crate) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
 }
 
 pub(crate) fn launches_app(node: &NewNode) -> bool {
-    node.loaded.application().unit.is_some()
-        || !node.loaded.config.launch.command.words().is_empty()
+    node.settings.process.unit.is_some() || !node.settings.launch.command.words().is_empty()
 }
 
 /// The app and the database server must have been stopped.
@@ -71,23 +70,23 @@ pub(crate) fn run(
     undo: &mut Undo,
     output: &mut dyn Operator,
 ) -> Result<()> {
-    let config = &node.loaded.config;
+    let config = node.settings.config();
+    let database = &node.settings.database;
     let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
     // The undo script would delete it, with the log and the files that were set aside.
     undo.push(keep_failed(&config.node.data_dir, &time))?;
-    undo.push(Takeover::reversal(&node.loaded))?;
-    let server = config.database.primary().map(|it| &it.data_dir);
+    undo.push(Takeover::reversal(&node.settings))?;
+    let server = database.server().map(|it| &it.data_dir);
     let previous = server.map(|it| set_aside(it, &time, undo, output));
     let previous = previous.transpose()?.flatten();
-    let redis = &node.loaded.application().redis;
+    let redis = &node.settings.redis;
     if let Some(redis) = redis {
         set_aside(&redis.data_dir, &time, undo, output)?;
     }
 
     let rebuilt = block_on(recovery.rebuild(config, output))??;
     let is_rebuilt = rebuilt.is_some();
-    let has_server = config.database.url.is_some() && sqlite_file(&node.loaded).is_none();
-    if has_server && server.is_none() && config.database.topology != Topology::Shared {
+    if database.is_per_node() && database.sqlite_file().is_none() {
         // The host's own server stays in use, and the agent's tables would keep its account alive.
         undo.push(uninstall_database(node)?)?;
     }
@@ -95,7 +94,7 @@ pub(crate) fn run(
     if let Some(rebuilt) = rebuilt {
         block_on(rebuilt.restore_files(loader.api, output))??;
     }
-    let is_shared = config.database.topology == Topology::Shared;
+    let is_shared = database.is_primary() || matches!(database, DatabaseSettings::Shared { .. });
     for arguments in recovery.restores(is_shared, is_rebuilt) {
         loader.restore(node, &arguments)?;
     }
@@ -157,7 +156,7 @@ fn keep_failed(directory: &Path, time: &str) -> String {
 impl Loader {
     /// Returns once it accepts a restore.
     fn start(node: &NewNode, undo: &Undo) -> Result<Self> {
-        let data_dir = &node.loaded.config.node.data_dir;
+        let data_dir = &node.settings.node.data_dir;
         let log = data_dir.join("recovery.log");
         let spawn = || {
             let [api, proxy] = free_addresses()?;

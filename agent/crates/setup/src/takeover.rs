@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::inspect::process::Process;
 use basic_agent_autopilot::process::User;
-use basic_agent_config::Loaded;
+use basic_agent_config::Settings;
 use basic_os::atomic::{replace, sync_parent};
 use basic_os::program::Program;
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 use wildmatch::WildMatch;
 
-use crate::node::{quoted, sqlite_file};
+use crate::node::quoted;
 use crate::systemd::service;
 use crate::{Error, Operator, preflight};
 
@@ -52,8 +52,8 @@ impl Takeover {
 
     /// The shell commands that put this host's own files back, however far [`Self::finish`] has got. What has taken their
     /// place moves to the data directory.
-    pub(crate) fn reversal(loaded: &Loaded) -> String {
-        let data_dir = &loaded.config.node.data_dir;
+    pub(crate) fn reversal(settings: &Settings) -> String {
+        let data_dir = &settings.node.data_dir;
         let saved = Self::saved_in(data_dir);
         let restored = data_dir.join("restored");
         let mut clearing = String::from(":\n");
@@ -65,11 +65,11 @@ impl Takeover {
                 "[ ! -d {from} ] || find -H {from} -mindepth 1 -maxdepth 1 {tests}-exec {tool} -t {to} {{}} +\n"
             )
         };
-        for (name, directory) in &loaded.application().directories {
+        for (name, directory) in &settings.directories.paths {
             let entries = fs::read_dir(directory).into_iter().flatten().flatten();
             let ignored = entries
                 .map(|it| it.path())
-                .filter(|path| is_ignored(loaded, path));
+                .filter(|path| is_ignored(settings, path));
             let tests = ignored.map(|path| format!("! -name {} ", name_pattern(&path)));
             let tests = String::from_iter(tests);
             let place = Path::new("directories").join(name);
@@ -81,7 +81,7 @@ impl Takeover {
                 returning += &each(&saved.join(&place), "", tool, directory);
             }
         }
-        for file in sqlite_files(loaded) {
+        for file in sqlite_files(settings) {
             let own = quoted(&saved.join(file.file_name().unwrap_or_default()));
             let file = quoted(&file);
             let restored = quoted(&restored);
@@ -95,13 +95,13 @@ impl Takeover {
     }
 
     /// Does the work, if there is any. An interrupted attempt can be repeated.
-    pub fn finish(loaded: &Loaded, output: &mut dyn Operator) -> Result<(), Error> {
-        let path = loaded.config.node.data_dir.join(FILE_NAME);
+    pub fn finish(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
+        let path = settings.node.data_dir.join(FILE_NAME);
         let finish = || {
             let this: Self = serde_json::from_slice(&fs::read(&path)?)?;
             this.processes.iter().try_for_each(stop)?;
             if this.sets_aside {
-                set_aside(loaded)?;
+                set_aside(settings)?;
             }
             fs::remove_file(&path)?;
             sync_parent(&path)
@@ -110,8 +110,8 @@ impl Takeover {
             return Ok(());
         }
         // Nothing would bring the app back if the agent then failed to start.
-        preflight::check_ports(loaded, output)?;
-        let user = loaded.application().user.as_deref().map(User::find);
+        preflight::check_ports(settings, output)?;
+        let user = settings.process.user.as_deref().map(User::find);
         let finished = user.transpose().and_then(|_| finish());
         finished.map_err(|error| Error::Other(Box::new(TakeoverError(path.clone(), error))))
     }
@@ -155,24 +155,24 @@ pub(crate) fn stop(process: &Process) -> io::Result<()> {
     Ok(())
 }
 
-fn set_aside(loaded: &Loaded) -> io::Result<()> {
-    let application = loaded.application();
-    let saved = Takeover::saved_in(&loaded.config.node.data_dir);
-    if let Some(unit) = &application.unit {
+fn set_aside(settings: &Settings) -> io::Result<()> {
+    let saved = Takeover::saved_in(&settings.node.data_dir);
+    if let Some(unit) = &settings.process.unit {
         service::run(&["systemctl", "stop", "--", unit]).map_err(io::Error::other)?;
     }
-    for (name, directory) in application
+    for (name, directory) in settings
         .directories
+        .paths
         .iter()
         .filter(|(_, path)| path.exists())
     {
         for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
-            if !is_ignored(loaded, &entry.path()) {
+            if !is_ignored(settings, &entry.path()) {
                 move_into(&entry.path(), &saved.join("directories").join(name))?;
             }
         }
     }
-    for file in sqlite_files(loaded).filter(|file| file.exists()) {
+    for file in sqlite_files(settings).filter(|file| file.exists()) {
         move_into(&file, &saved)?;
     }
     if saved.exists() {
@@ -181,9 +181,9 @@ fn set_aside(loaded: &Loaded) -> io::Result<()> {
     Ok(())
 }
 
-fn is_ignored(loaded: &Loaded, entry: &Path) -> bool {
+fn is_ignored(settings: &Settings, entry: &Path) -> bool {
     let name = entry.file_name().unwrap_or_default().to_string_lossy();
-    let mut patterns = loaded.application().ignore.iter();
+    let mut patterns = settings.directories.ignore.iter();
     name == "lost+found"
         || patterns.any(|pattern| WildMatch::new(pattern.trim_matches('/')).matches(&name))
 }
@@ -199,10 +199,11 @@ fn name_pattern(path: &Path) -> String {
     quoted(escaped.as_ref())
 }
 
-fn sqlite_files(loaded: &Loaded) -> impl Iterator<Item = PathBuf> {
-    sqlite_file(loaded).into_iter().flat_map(|file| {
+fn sqlite_files(settings: &Settings) -> impl Iterator<Item = PathBuf> {
+    let file = settings.database.sqlite_file();
+    file.into_iter().flat_map(|file| {
         SQLITE_SUFFIXES.map(|suffix| {
-            let mut name = file.clone().into_os_string();
+            let mut name = file.as_os_str().to_owned();
             name.push(suffix);
             name.into()
         })

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use basic_agent_config::{Config, OffsiteConfig, StorageUrl};
+use basic_agent_config::{Config, DatabaseSettings, OffsiteConfig, StorageUrl};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -57,8 +57,8 @@ impl Plan {
     pub const VARIABLE: &str = "BASIC_AGENT_DRILL_PLAN";
 
     pub(super) fn new(config: &Config, offsite: &OffsiteConfig) -> Self {
-        let database = &config.database;
-        let server = config.database.primary();
+        let database = DatabaseSettings::of(config);
+        let server = database.server();
         // A server's user cannot enter the agent's data directory.
         let scratch = match server {
             Some(server) => {
@@ -72,10 +72,10 @@ impl Plan {
             scratch: std::path::absolute(&scratch).unwrap_or(scratch),
             name: String::new(),
             moment: None,
-            database: database.url.as_ref().map(|url| PlannedDatabase {
+            database: config.database.url.as_ref().map(|url| PlannedDatabase {
                 url: url.expose().to_owned(),
-                password_file: database.password_file.clone(),
-                is_primary: server.is_some() || database.replicates_pages(),
+                password_file: config.database.password_file.clone(),
+                is_primary: database.is_primary(),
                 server: server.map(|it| (it.data_dir.clone(), it.command.words().to_vec())),
             }),
             directory: config.backup.dir.clone().unwrap_or_default(),

@@ -106,8 +106,8 @@ impl PointInTime<'_> {
     }
 
     async fn replay(&self, scratch: &Path, output: &mut dyn Console) -> Result<State, Error> {
-        let loaded = Config::load(&self.sources)?;
-        let mut offsite = loaded.application().offsite.clone();
+        let settings = Config::load(&self.sources)?.settings();
+        let mut offsite = settings.offsite.clone();
         offsite.key_file = self.key_file.map(Path::to_owned).or(offsite.key_file);
         let location = match self.place.map(|path| (path, path.to_str())) {
             Some((_, Some(text))) if text.starts_with("s3://") => {
@@ -119,7 +119,7 @@ impl PointInTime<'_> {
                     "--at needs a backup directory or an s3:// URL, not a file",
                 ));
             }
-            None => Location::of(&loaded.config, &offsite).ok_or_else(|| {
+            None => Location::of(&settings, &offsite).ok_or_else(|| {
                 unusable(
                     "[backup] has neither dir nor url; name the backup's place, or pass --config",
                 )
@@ -130,9 +130,9 @@ impl PointInTime<'_> {
         let fetched = storage.fetch(self.time, scratch, progress).await;
         output.end_progress();
         let mut fetched = fetched.map_err(|error| unusable(format!("{location}: {error}")))?;
-        let settings = primary::settings(&loaded.config, "");
+        let primary = primary::settings(&settings, "");
         let replayed =
-            basic_primary::replay(settings, fetched.database, &fetched.end, scratch).await;
+            basic_primary::replay(primary, fetched.database, &fetched.end, scratch).await;
         let mut replayed =
             replayed.map_err(|error| unusable(format!("the log cannot be replayed: {error}")))?;
         fetched.omitted.append(&mut replayed.omitted);
@@ -144,7 +144,7 @@ impl PointInTime<'_> {
         Ok(State {
             moment: fetched.moment,
             database: replayed.database,
-            needs_database: loaded.config.database.url.is_some(),
+            needs_database: settings.database.url().is_some(),
             files: fetched.files.map(read).transpose().map_err(no_space)?,
             omitted: fetched.omitted,
         })

@@ -118,7 +118,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let known = secret.ok().flatten();
     let (connector, keys) = trust::examine(&loaded.config, known.as_ref(), id.as_deref());
     checks.extend(keys);
-    let application = loaded.application().clone();
+    let settings = loaded.settings();
     let subject = Subject {
         at_api: running::probe(loaded.config.api.listen, credentials).await,
         config: loaded.config,
@@ -137,8 +137,8 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         "ports",
         ports::examine(
             &subject,
-            application.https.http_listen,
-            application.redis.as_ref(),
+            settings.https.http_listen,
+            settings.redis.as_ref(),
         ),
     )
     .await;
@@ -146,27 +146,21 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         limited("data directory", data_dir::examine(&subject, &identity)),
         limited("disk", disk::examine(&subject)),
         limited("app", app::examine(&subject)),
-        limited("app's state", state::examine(&subject, &application)),
+        limited("app's state", state::examine(&subject, &settings)),
         limited("database", database::examine(&subject)),
         limited("seeds", seeds::examine(&subject)),
         limited("advertised address", advertised::examine(&subject)),
     );
     let rest = [ports, data, disk, app, state, database, seeds, advertised];
     checks.extend(rest.into_iter().flatten());
-    checks.extend(limited("Redis", redis::examine(application.redis.as_ref())).await);
-    checks.extend(
-        limited(
-            "round trip",
-            round_trip::examine(&subject, application.run_on),
-        )
-        .await,
-    );
+    checks.extend(limited("Redis", redis::examine(settings.redis.as_ref())).await);
+    checks.extend(limited("round trip", round_trip::examine(&subject, settings.run_on)).await);
     checks.push(clocks::examine(&subject));
     checks.push(limits::examine(&subject));
     checks.extend(hooks::examine(&subject));
     checks.extend(access_log::examine(&subject));
     checks.extend(certificate::examine(&subject));
-    checks.extend(certificate::examine_domains(&subject, &application.https));
+    checks.extend(certificate::examine_domains(&subject, &settings.https));
     Report::of(checks)
 }
 

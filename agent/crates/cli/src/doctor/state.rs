@@ -1,7 +1,7 @@
 //! Looks for state of the app that no setting covers.
 
 use basic_agent_api_types::finding::Finding;
-use basic_agent_config::ApplicationConfig;
+use basic_agent_config::Settings;
 use basic_agent_setup::inspect::app::Hidden;
 use basic_agent_setup::inspect::coverage::{Inspector, is_dismissed};
 
@@ -11,11 +11,11 @@ use super::{Subject, blocking};
 const NAME: &str = "app's state";
 
 /// Inspects the app with this user's permissions. A running agent also remembers what it has seen earlier.
-pub(super) async fn examine(subject: &Subject, application: &ApplicationConfig) -> Vec<Check> {
+pub(super) async fn examine(subject: &Subject, settings: &Settings) -> Vec<Check> {
     if subject.config.node.is_witness() {
         return Vec::new();
     }
-    let mut inspector = Inspector::new(&subject.config, application);
+    let mut inspector = Inspector::of(settings.clone());
     let own = blocking(move || inspector.inspect()).await;
     let reported = subject
         .own_agent()
@@ -25,7 +25,7 @@ pub(super) async fn examine(subject: &Subject, application: &ApplicationConfig) 
     match own {
         Ok(own) => {
             let is_new = |finding: &Finding| {
-                !is_dismissed(finding, &application.dismiss)
+                !is_dismissed(finding, &settings.dismiss)
                     && !(findings.iter().chain(&reported.dismissed))
                         .any(|known| known.subject == finding.subject)
             };

@@ -13,11 +13,11 @@ use crate::inspect::roots::{Account, entries};
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_config::Installation;
-use basic_agent_config::{Loaded, Topology};
+use basic_agent_config::{DatabaseSettings, Settings};
 use basic_membership::replace::replace;
 
 use crate::error::{Error, Result, about, refuse};
-use crate::node::{NewNode, quoted, sqlite_file, uninstall_database};
+use crate::node::{NewNode, quoted, uninstall_database};
 use crate::plan::{self, Origin, Plan, Request, launch};
 use crate::systemd::service::{self, Service};
 use crate::systemd::units;
@@ -56,38 +56,40 @@ impl Chores {
         undo: Undo,
         output: &mut dyn Operator,
     ) -> Result<Self> {
-        let config = &node.loaded.config;
-        let application = node.loaded.application();
+        let settings = &node.settings;
         let is_first = matches!(request.origin, Origin::App);
-        for left in Inspector::new(config, application)
+        for left in Inspector::of(settings.clone())
             .inspect()
             .unwrap_or_default()
         {
             plan.note(format!("{}: {}", left.fact, left.next));
         }
-        let own = config.peer.advertised(config.peer.listen);
+        let own = settings.peer.advertised(settings.peer.listen);
         if own.ip().is_loopback() {
             plan.note(format!("other hosts cannot reach this node at {own}; for that, give --advertise ADDRESS:9400"));
         }
         let peers = format!("{own} for other nodes");
-        let proxy = config.proxy.listen;
+        let proxy = settings.proxy.listen;
         plan.found(
             "agent",
             format!("{peers}, and {proxy} for clients"),
             "--advertise and --proxy-listen",
         );
         plan.show(output);
-        let has_data = !application.directories.is_empty() || sqlite_file(&node.loaded).is_some();
+        let has_data =
+            !settings.directories.paths.is_empty() || settings.database.sqlite_file().is_some();
         let takeover = Takeover {
             processes: plan.processes.clone(),
             sets_aside: !is_first && has_data,
         };
-        let app_units = application
+        let app_units = settings
+            .process
             .unit
             .as_deref()
             .map(units::with_sockets)
             .unwrap_or_default();
-        for (app, server) in application
+        for (app, server) in settings
+            .process
             .unit
             .iter()
             .flat_map(|app| plan.server_units.iter().map(move |it| (app, it)))
@@ -122,7 +124,7 @@ impl Chores {
             recovery: None,
         };
         if request.checks {
-            preflight::check_ports(&node.loaded, output)?;
+            preflight::check_ports(&node.settings, output)?;
         }
         this.confirm(&request, node, output)?;
 
@@ -131,8 +133,8 @@ impl Chores {
             account.create(&mut this.undo)?;
         }
         if request.checks {
-            preflight::check_paths(&node.loaded, output)?;
-            verify::database(&node.loaded, is_first, output)?;
+            preflight::check_paths(&node.settings, output)?;
+            verify::database(&node.settings, is_first, output)?;
         }
         if let Origin::Backup(recovery) = request.origin {
             this.recovery = Some(recovery);
@@ -176,21 +178,14 @@ impl Chores {
                 saved.display()
             ));
         }
-        if node.loaded.config.database.auto_adopt() && sqlite_file(&node.loaded).is_none() {
+        if node.settings.database.auto_adopt() && node.settings.database.sqlite_file().is_none() {
             steps.push(format!(
                 "save this host's own database{when}, and copy the cluster's"
             ));
         }
         if let Some(recovery) = request.recovery() {
-            let database = &node.loaded.config.database;
-            if let Some(server) = database.primary() {
-                steps.push(format!("set {} aside", server.data_dir.display()));
-            } else if database.topology == Topology::Shared {
-                steps.push("leave the shared database as it is, unless it is empty".to_owned());
-            } else if database.url.is_some() && sqlite_file(&node.loaded).is_none() {
-                steps.push("save this host's own database, and replace it".to_owned());
-            }
-            let redis = node.loaded.application().redis.iter();
+            steps.extend(recovery_step(&node.settings.database));
+            let redis = node.settings.redis.iter();
             steps.extend(redis.map(|it| format!("set {} aside", it.data_dir.display())));
             steps.push(format!("restore {}", recovery.backup.display()));
             let moment = recovery.moment.iter();
@@ -247,17 +242,16 @@ impl Chores {
             self.undo.preserve(path)?;
             replace(path, content.as_bytes()).map_err(about(path))?;
         }
-        self.create_directories(&node.loaded)
+        self.create_directories(&node.settings)
     }
 
     /// An app that has never run on this host has not created them.
-    fn create_directories(&mut self, loaded: &Loaded) -> Result<()> {
-        let beside_database = sqlite_file(loaded).and_then(|file| Some(file.parent()?.to_owned()));
-        let wanted = loaded
-            .application()
-            .directories
-            .values()
-            .chain(&beside_database);
+    fn create_directories(&mut self, settings: &Settings) -> Result<()> {
+        let beside_database = settings
+            .database
+            .sqlite_file()
+            .and_then(|file| Some(file.parent()?.to_owned()));
+        let wanted = settings.directories.paths.values().chain(&beside_database);
         for directory in wanted.filter(|_| !self.is_first) {
             let owner = self.plan.owner_of(directory).and_then(Account::find);
             let missing = Vec::from_iter(directory.ancestors().take_while(|path| !path.exists()));
@@ -286,7 +280,7 @@ impl Chores {
             self.recover(node, output)?;
             return self.leave_to_operator(output);
         };
-        let app = node.loaded.application().unit.as_deref();
+        let app = node.settings.process.unit.as_deref();
         let servers = self.plan.server_units.iter();
         let servers = Vec::from_iter(servers.map(|unit| (unit, units::is_required(unit, app))));
         for unit in &self.app_units {
@@ -320,13 +314,13 @@ impl Chores {
         let start = ["systemctl", "restart", "--no-block", service::UNIT];
         if self.is_first {
             self.undo.run(&start)?;
-            verify::service(&node.loaded, Some(self.plan.front_page_works), true)?;
+            verify::service(&node.settings, Some(self.plan.front_page_works), true)?;
             self.undo.commit()?;
         } else {
             // Once it has started, the node is a member, and only the cluster can undo that.
             self.undo.commit()?;
             service::run(&start)?;
-            verify::service(&node.loaded, None, !awaits_operator)?;
+            verify::service(&node.settings, None, !awaits_operator)?;
         }
         if awaits_operator {
             output.remark("start the app now; the agent does not launch it");
@@ -379,7 +373,7 @@ impl Chores {
 
 /// Whether the new cluster stores its backups where it was recovered from.
 fn keeps_place(recovery: &Recovery, node: &NewNode) -> bool {
-    let own = Location::of(&node.loaded.config, &node.loaded.application().offsite);
+    let own = Location::of(&node.settings, &node.settings.offsite);
     own.is_some_and(|own| own.to_string() == recovery.location.to_string())
 }
 
@@ -397,7 +391,7 @@ fn uninstall(node: &NewNode) -> Result<String> {
         "--now",
         service::UNIT,
     ])];
-    if node.loaded.config.database.url.is_some() {
+    if node.settings.database.url().is_some() {
         commands.push(uninstall_database(node)?);
     }
     commands.push(format!(
@@ -432,4 +426,20 @@ fn relaunch(process: &Process) -> String {
         line(&words),
         quoted(&output.unwrap_or_else(|| PathBuf::from("/dev/null"))),
     )
+}
+
+/// What a recovery does to the host's database. An SQLite file is set aside with the other files.
+fn recovery_step(database: &DatabaseSettings) -> Option<String> {
+    match database {
+        DatabaseSettings::Server { server, .. } => {
+            Some(format!("set {} aside", server.data_dir.display()))
+        }
+        DatabaseSettings::Shared { .. } | DatabaseSettings::Pages { .. } => {
+            Some("leave the shared database as it is, unless it is empty".to_owned())
+        }
+        DatabaseSettings::PerNode { url, .. } if url.sqlite_path().is_none() => {
+            Some("save this host's own database, and replace it".to_owned())
+        }
+        _ => None,
+    }
 }

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::finding::{Code, Finding};
-use basic_agent_config::{Loaded, ProbeMode};
+use basic_agent_config::{ProbeMode, Settings};
 use basic_agent_wiring::primary;
 
 use crate::error::{Error, Result};
@@ -18,22 +18,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The server of topology `primary` still runs, which the usual check would refuse.
 pub(super) fn database(
-    loaded: &Loaded,
+    settings: &Settings,
     is_first: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
-    let settings = loaded
-        .config
-        .database
-        .primary()
-        .and(primary::settings(&loaded.config, ""));
-    let Some(settings) = settings else {
-        return preflight::check_config(loaded, true, output);
+    let is_server = settings.database.server().is_some();
+    let Some(server) = primary::settings(settings, "").filter(|_| is_server) else {
+        return preflight::check_config(settings, true, output);
     };
     block_on(async {
         let failed =
             |error: &basic_sql::Error| Error::Failed(format!("{error}\n  next: {}", error.next));
-        let plan = basic_primary::examine(settings)
+        let plan = basic_primary::examine(server)
             .await
             .map_err(|error| failed(&error))?;
         // A joining node's server is about to be replaced.
@@ -54,14 +50,14 @@ pub(super) fn database(
 
 /// Waits until the agent is ready. With `front_page_works`, the app must run here too, and as well as it did.
 pub(super) fn service(
-    loaded: &Loaded,
+    settings: &Settings,
     front_page_works: Option<bool>,
     needs_app: bool,
 ) -> Result<()> {
-    let client = Client::new(&loaded.config)?;
+    let client = Client::new(settings)?;
     let mut fine_at = Instant::now();
     loop {
-        let status = block_on(fetch::status_at(loaded.config.api.listen))?;
+        let status = block_on(fetch::status_at(settings.api.listen))?;
         let error = status
             .iter()
             .flat_map(|it| &it.findings)
@@ -83,7 +79,7 @@ pub(super) fn service(
                 fine_at = Instant::now();
                 String::new()
             }
-            _ => match front_page_works.and_then(|works| app_trouble(&client, loaded, works)) {
+            _ => match front_page_works.and_then(|works| app_trouble(&client, settings, works)) {
                 Some(trouble) => trouble,
                 None => return Ok(()),
             },
@@ -104,8 +100,8 @@ pub(super) fn service(
     }
 }
 
-fn app_trouble(client: &Client, loaded: &Loaded, front_page_works: bool) -> Option<String> {
-    let app = &loaded.config.app;
+fn app_trouble(client: &Client, settings: &Settings, front_page_works: bool) -> Option<String> {
+    let app = &settings.app;
     let health = match client.get(app.health.as_str()) {
         Ok(response) => response.status,
         Err(error) => return Some(format!("the app does not respond: {error}")),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::exact::{self, Kind};
 use basic_agent_api_types::finding::{Code, Finding};
-use basic_agent_config::{ApplicationConfig, Config, RunOn};
+use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
 
 use super::app::{App, Hidden, Usage};
 use super::files::Files;
@@ -29,8 +29,7 @@ const LOCKS: &str = "locks";
 /// app's process exits or the file is deleted.
 #[derive(Debug)]
 pub struct Inspector {
-    config: Config,
-    application: ApplicationConfig,
+    settings: Settings,
     known: Option<Known>,
     /// A written file of each directory that was reported.
     reported: Vec<PathBuf>,
@@ -46,9 +45,14 @@ struct Known {
 impl Inspector {
     /// An inspector for a node with these settings.
     pub fn new(config: &Config, application: &ApplicationConfig) -> Self {
+        Self::of(Settings::new(config, application))
+    }
+
+    /// Like [`Inspector::new`], from [`Settings`].
+    #[doc(hidden)]
+    pub fn of(settings: Settings) -> Self {
         Self {
-            config: config.clone(),
-            application: application.clone(),
+            settings,
             known: None,
             reported: Vec::new(),
         }
@@ -81,7 +85,7 @@ impl Inspector {
         app.sample(&Server::all(&sockets::streams()), usage);
 
         let roots = Roots::of(app, account.as_ref(), usage);
-        let covered = Covered::new(&self.config, &self.application);
+        let covered = Covered::new(&self.settings);
         let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
             covered.contains(path)
         });
@@ -103,7 +107,7 @@ impl Inspector {
         let lock = files
             .locks
             .first()
-            .filter(|_| self.application.run_on == RunOn::All);
+            .filter(|_| self.settings.run_on == RunOn::All);
         let findings = (databases.take(FINDINGS_MAX))
             .chain(connections.take(FINDINGS_MAX))
             .chain(directories.take(FINDINGS_MAX))
@@ -114,7 +118,10 @@ impl Inspector {
     }
 
     fn find(&self) -> Result<Known, Hidden> {
-        let app = App::find(&self.config.app.url, self.application.unit.as_deref())?;
+        let app = App::find(
+            &self.settings.app.url,
+            self.settings.process.unit.as_deref(),
+        )?;
         Ok(Known {
             account: Account::find(&app.user().to_string()),
             usage: Usage::default(),
@@ -124,17 +131,16 @@ impl Inspector {
 
     fn database(&self, path: &Path) -> Finding {
         let shown = path.display();
-        let database = &self.config.database;
-        let next = match &database.url {
-            None => format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\""),
-            Some(_) if database.replicates_pages() => {
-                "add its directory to [app] directories".to_owned()
+        let next = match &self.settings.database {
+            DatabaseSettings::None => {
+                format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\"")
             }
-            Some(url) if url.parsed().sqlite_path().is_some() => {
+            DatabaseSettings::Pages { .. } => "add its directory to [app] directories".to_owned(),
+            database if database.sqlite_file().is_some() => {
                 "set [database] topology = \"primary\", and add its directory to [app] directories"
                     .to_owned()
             }
-            Some(_) => "move its tables to the database of [database] url".to_owned(),
+            _ => "move its tables to the database of [database] url".to_owned(),
         };
         unreplicated(format!("the app's SQLite database {shown}"))
             .subject(shown)
@@ -171,15 +177,14 @@ impl Inspector {
     }
 
     fn is_relayed(&self, connection: &Connection) -> bool {
-        (self.application.redis.iter()).any(|redis| match &connection.address {
+        (self.settings.redis.iter()).any(|redis| match &connection.address {
             Address::Ip(address) => address.port() == redis.url.port,
             Address::Unix(path) => redis.socket.as_ref() == Some(path),
         })
     }
 
     fn is_configured(&self, connection: &Connection) -> bool {
-        let url = self.config.database.url.as_ref().map(|url| url.parsed());
-        let Some(own) = url.as_ref().and_then(|url| url.endpoint()) else {
+        let Some(own) = self.settings.database.url().and_then(|url| url.endpoint()) else {
             return false;
         };
         // One server has both a socket file and a port, so only two ports can be compared.
@@ -297,24 +302,24 @@ struct Covered {
 }
 
 impl Covered {
-    fn new(config: &Config, application: &ApplicationConfig) -> Self {
-        let url = config.database.url.as_ref().map(|url| url.parsed());
-        let trees = (application.directories.values())
-            .chain([&config.node.data_dir])
-            .chain(&config.backup.dir)
-            .chain(&config.proxy.access_log)
-            .chain(&config.log_store.files)
-            .chain(config.files.values().map(|file| &file.path));
-        let mut code = Installation::read(&config.node.data_dir)
+    fn new(settings: &Settings) -> Self {
+        let trees = (settings.directories.paths.values())
+            .chain([&settings.node.data_dir])
+            .chain(&settings.backup.dir)
+            .chain(&settings.proxy.access_log)
+            .chain(&settings.log_store.files)
+            .chain(settings.files.values().map(|file| &file.path));
+        let mut code = Installation::read(&settings.node.data_dir)
             .unwrap_or_default()
             .code;
         code.retain(|path| {
-            (application.ignore.iter()).any(|it| it.starts_with('/') && path.ends_with(&it[1..]))
+            (settings.directories.ignore.iter())
+                .any(|it| it.starts_with('/') && path.ends_with(&it[1..]))
         });
         Self {
             code,
             trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
-            database: url.and_then(|url| identity(url.sqlite_path()?.as_ref())),
+            database: settings.database.sqlite_file().and_then(identity),
         }
     }
 

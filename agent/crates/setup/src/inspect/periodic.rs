@@ -52,8 +52,7 @@ impl Inspections {
 
     /// Returns only if an inspection panics.
     pub async fn run(self: Arc<Self>) {
-        let loaded = self.settings.borrow().clone();
-        let mut inspector = Inspector::new(&loaded.config, loaded.application());
+        let mut inspector = Inspector::of(self.settings.borrow().settings());
         let mut interval = FIRST_DELAY;
         loop {
             sleep(interval).await;
@@ -95,19 +94,18 @@ impl Inspections {
     /// The last result.
     pub fn report(&self) -> Inspection {
         let mut inspection = self.last.borrow().clone();
-        let settings = self.settings.borrow();
-        let application = settings.application();
+        let settings = self.settings.borrow().settings();
         let directories = self.directories.iter().flat_map(Directories::status);
         let worst = directories.max_by_key(|directory| directory.recent_conflicts);
         let conflicts = worst
             .filter(|it| {
-                application.run_on == RunOn::All && it.recent_conflicts >= RECURRING_CONFLICTS
+                settings.run_on == RunOn::All && it.recent_conflicts >= RECURRING_CONFLICTS
             })
             .map(|it| coverage::recurring_conflicts(&it.path, it.recent_conflicts));
         (inspection.dismissed, inspection.findings) =
             (inspection.findings.drain(..).chain(conflicts))
                 .map(|finding| finding.about(&self.node))
-                .partition(|finding| coverage::is_dismissed(finding, &application.dismiss));
+                .partition(|finding| coverage::is_dismissed(finding, &settings.dismiss));
         inspection
     }
 }

@@ -261,7 +261,7 @@ fn parse(url: &str) -> Option<RedisConfig> {
         flags: flags.map(|it| flag(SET, it)).into(),
         ..Sources::default()
     };
-    Config::load(&sources).ok()?.application().redis.clone()
+    Config::load(&sources).ok()?.settings().redis
 }
 
 fn address(redis: &RedisConfig) -> Address {

@@ -14,12 +14,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::inspect::names;
-use basic_agent_config::Loaded;
+use basic_agent_config::Settings;
 use basic_os::account::Account;
 use basic_os::program::Program;
 use basic_sql::Code;
 
-use crate::node::sqlite_file;
 use crate::{Error, Operator, block_on, fetch};
 
 /// The unit's configuration file.
@@ -86,22 +85,19 @@ impl Service {
     }
 
     /// Decides the unit's user and drop-in, and changes nothing.
-    pub fn plan(loaded: &Loaded) -> Result<Self, Error> {
-        let application = loaded.application();
-        let server = loaded.config.database.primary();
+    pub fn plan(settings: &Settings) -> Result<Self, Error> {
+        let server = settings.database.server();
         let mut owners = BTreeSet::new();
         let mut writable = BTreeSet::new();
-        for path in sqlite_file(loaded)
-            .iter()
-            .chain(application.directories.values())
-        {
+        let file = settings.database.sqlite_file().map(Path::to_owned);
+        for path in file.iter().chain(settings.directories.paths.values()) {
             let path = nearest(path)?;
             owners.insert(path.metadata().map_err(about(&path))?.uid());
             // SQLite creates files beside the database.
             let directory = path.ancestors().find(|path| path.is_dir());
             writable.extend(directory.map(Path::to_owned));
         }
-        for path in application.directories.values() {
+        for path in settings.directories.paths.values() {
             let above = nearest(path)?.metadata().map_err(about(path))?;
             if !path.exists() && above.uid() == 0 {
                 return Err(ServiceError::NoOwner(path.clone()).into());
@@ -115,7 +111,7 @@ impl Service {
             writable.insert(nearest(path.parent().unwrap_or(path))?);
         }
         let mut runtime = None;
-        if let Some(redis) = &application.redis {
+        if let Some(redis) = &settings.redis {
             writable.insert(nearest(&redis.data_dir)?);
             if let Some(directory) = redis.socket.as_deref().and_then(Path::parent) {
                 // The package's unit deletes its directory when it stops, and nothing creates it at boot.
@@ -130,20 +126,21 @@ impl Service {
                 }
             }
         }
-        for path in application
+        for path in settings
+            .process
             .working_dir
             .iter()
             .filter(|path| !names::is_shared(path))
         {
             writable.insert(nearest(path)?);
         }
-        let backups = loaded.config.backup.dir.as_deref();
+        let backups = settings.backup.dir.as_deref();
         let backups = backups.map(nearest).transpose()?;
         writable.extend(backups.clone());
         let needs_root = server.is_some()
-            || application.redis.is_some()
-            || application.user.is_some()
-            || application.unit.is_some()
+            || settings.redis.is_some()
+            || settings.process.user.is_some()
+            || settings.process.unit.is_some()
             || owners.len() > 1;
         let user = match owners.first() {
             _ if needs_root => "0".to_owned(),
@@ -174,7 +171,7 @@ impl Service {
         for path in writable.iter().filter(is_outermost) {
             drop_in += &format!("ReadWritePaths={}\n", quoted(path)?);
         }
-        if let Some(unit) = &application.unit {
+        if let Some(unit) = &settings.process.unit {
             // If the agent is killed, so is the process that holds the app's lease.
             let unit = quoted(unit.as_ref())?;
             drop_in += &format!(
