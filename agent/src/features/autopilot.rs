@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::backups::Backups;
+use basic_agent_autopilot::backups::{Backups, Included};
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
 use basic_agent_autopilot::continuous::Continuous;
 use basic_agent_autopilot::drill::Drills;
@@ -11,6 +11,7 @@ use basic_agent_autopilot::scaling::Advisor;
 use basic_agent_rollout::files::parse_env;
 
 use super::Context;
+use crate::agent::core::Core;
 use crate::api::{self, Features};
 use crate::tasks::Tasks;
 
@@ -31,59 +32,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         .push(api::jobs::routes(jobs, writer, context.audit.clone()));
     let pause = api::pause::routes(core.records.clone(), context.audit.clone());
     features.routes.push(pause);
-    let node = core.cluster.identity().id.as_str();
-    let backups = Backups::new(
-        config,
-        node,
-        core.replica.clone(),
-        context.database.cloned(),
-    );
-    let offsite = &settings.offsite;
-    let backups = backups.or_else(|| {
-        let store = (core.replica.clone(), core.records.clone());
-        Backups::offsite((config, offsite), node, store, context.database.cloned())
-    });
-    let (cluster, records) = (core.cluster.clone(), core.records.clone());
-    let safety = SafetyMonitor::new(
-        cluster,
-        records,
-        context.roles.writer.clone(),
-        backups.clone(),
-    );
-    let drills = Drills::new(
-        (config, offsite),
-        (core.cluster.clone(), core.records.clone(), core.rpc.clone()),
-        context.roles.writer.clone(),
-        backups.clone(),
-    );
-    safety.report_on(drills.clone());
-    tasks.spawn("backup drills", drills.clone().run());
-    features.monitored.push(drills.clone());
-    tasks.spawn("data safety", safety.clone().run());
-    features.monitored.push(safety.clone());
-    if let Some(backups) = &backups {
-        backups.include_settings(context.reloader.loaded());
-        backups.include_redis(context.roles.writer.redis().clone());
-        if let Some(directories) = context.directories {
-            backups.include(directories.clone());
-        }
-        let continuous = context.roles.primary.clone().and_then(|primary| {
-            let stores = (primary, context.directories.cloned());
-            Continuous::new((config, offsite), node, stores, core.records.clone())
-        });
-        if let Some(continuous) = continuous {
-            if settings.redis.is_some() {
-                continuous.omit_redis();
-            }
-            backups.report_on(continuous.clone());
-            tasks.spawn("continuous backup", continuous.run());
-        }
-        tasks.spawn(
-            "scheduled backups",
-            backups.clone().run(core.cluster.clone()),
-        );
-        features.monitored.push(backups.clone());
-    }
+    let backups = start_backups(context, tasks, features);
     let advisor = Advisor::new(
         &config.scaling,
         core.cluster.clone(),
@@ -96,12 +45,85 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         advisor
     });
     features.routes.extend([
-        api::nodes::backup_routes(ClusterBackups::new(backups.clone(), core.rpc.clone())),
         api::autopilot::routes(context.apps.clone(), backups, advisor),
-        api::autopilot::safety_routes(safety),
-        api::autopilot::drill_routes(drills),
         api::discovery::routes(core.cluster.clone()),
     ]);
+}
+
+/// Starts the scheduled and continuous backups, their drills, and the report on the data's safety.
+fn start_backups(
+    context: &Context<'_>,
+    tasks: &mut Tasks,
+    features: &mut Features,
+) -> Option<Arc<Backups>> {
+    let Context {
+        settings,
+        core,
+        roles,
+        ..
+    } = *context;
+    let Core {
+        cluster,
+        records,
+        rpc,
+        ..
+    } = core;
+    let node = cluster.identity().id.as_str();
+    let continuous = roles.primary.clone().and_then(|primary| {
+        Continuous::with_redis(
+            settings,
+            &settings.offsite,
+            node,
+            primary,
+            context.directories.cloned(),
+            records.clone(),
+            settings.redis.is_some(),
+        )
+    });
+    let included = Included {
+        database: context.database.cloned(),
+        directories: context.directories.cloned(),
+        redis: Some(roles.writer.redis().clone()),
+        settings: Some(context.reloader.loaded()),
+        continuous: continuous.clone(),
+    };
+    let backups = Backups::open(
+        settings,
+        node,
+        core.replica.clone(),
+        records.clone(),
+        included,
+    );
+    let drills = Drills::new(
+        (settings.config(), &settings.offsite),
+        (cluster.clone(), records.clone(), rpc.clone()),
+        roles.writer.clone(),
+        backups.clone(),
+    );
+    let safety = SafetyMonitor::with_drills(
+        cluster.clone(),
+        records.clone(),
+        roles.writer.clone(),
+        backups.clone(),
+        Some(drills.clone()),
+    );
+    tasks.spawn("backup drills", drills.clone().run());
+    features.monitored.push(drills.clone());
+    tasks.spawn("data safety", safety.clone().run());
+    features.monitored.push(safety.clone());
+    if let Some(continuous) = continuous {
+        tasks.spawn("continuous backup", continuous.run());
+    }
+    if let Some(backups) = &backups {
+        tasks.spawn("scheduled backups", backups.clone().run(cluster.clone()));
+        features.monitored.push(backups.clone());
+    }
+    features.routes.extend([
+        api::nodes::backup_routes(ClusterBackups::new(backups.clone(), rpc.clone())),
+        api::autopilot::safety_routes(safety),
+        api::autopilot::drill_routes(drills),
+    ]);
+    backups
 }
 
 /// Lets a shared file provide the environment of the app and the jobs.

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use basic_directories::FeedCursor;
@@ -88,7 +89,7 @@ impl Continuous {
                 continue;
             }
             to.mark(&Mark {
-                omits_redis: self.has_redis.get().is_some(),
+                omits_redis: self.has_redis.load(Ordering::Relaxed),
                 began: Some(began),
                 time: now() + 1,
                 database: cursor,

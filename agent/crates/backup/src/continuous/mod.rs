@@ -22,7 +22,8 @@ mod schedule;
 mod shipper;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
@@ -58,7 +59,8 @@ pub struct Continuous {
     primary: Primary,
     directories: Option<Directories>,
     records: Records,
-    has_redis: OnceLock<()>,
+    /// The released [`Continuous::omit_redis`] sets it late.
+    has_redis: AtomicBool,
     started: Instant,
     /// What can be restored, oldest first. Current only on the writer.
     spans: watch::Sender<Vec<Span>>,
@@ -71,7 +73,7 @@ pub struct Continuous {
 impl Continuous {
     /// Makes a restore say that it lacks Redis.
     pub fn omit_redis(&self) {
-        self.has_redis.get_or_init(|| ());
+        self.has_redis.store(true, Ordering::Relaxed);
     }
 
     /// `None` without `[backup] continuous`.
@@ -81,6 +83,20 @@ impl Continuous {
         (primary, directories): (Primary, Option<Directories>),
         records: Records,
     ) -> Option<Arc<Self>> {
+        Self::with_redis(config, offsite, node, primary, directories, records, false)
+    }
+
+    /// Like [`Continuous::new`]. With `has_redis`, a restore says that it lacks Redis.
+    #[doc(hidden)]
+    pub fn with_redis(
+        config: &Config,
+        offsite: &OffsiteConfig,
+        node: &str,
+        primary: Primary,
+        directories: Option<Directories>,
+        records: Records,
+        has_redis: bool,
+    ) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             node: node.to_owned(),
             location: Location::of(config, offsite).filter(|_| offsite.continuous)?,
@@ -89,7 +105,7 @@ impl Continuous {
             primary,
             directories,
             records,
-            has_redis: OnceLock::new(),
+            has_redis: has_redis.into(),
             started: Instant::now(),
             spans: watch::Sender::default(),
             failure: watch::Sender::default(),

@@ -41,6 +41,7 @@ pub struct SafetyMonitor {
     records: Records,
     writer: Writer,
     backups: Option<Arc<Backups>>,
+    /// The released [`SafetyMonitor::report_on`] sets it late.
     drills: OnceLock<Arc<Drills>>,
     schedules: watch::Sender<Vec<(String, Schedule)>>,
 }
@@ -59,12 +60,24 @@ impl SafetyMonitor {
         writer: Writer,
         backups: Option<Arc<Backups>>,
     ) -> Arc<Self> {
+        Self::with_drills(cluster, records, writer, backups, None)
+    }
+
+    /// Like [`SafetyMonitor::new`], and also reports on `drills`.
+    #[doc(hidden)]
+    pub fn with_drills(
+        cluster: Cluster,
+        records: Records,
+        writer: Writer,
+        backups: Option<Arc<Backups>>,
+        drills: Option<Arc<Drills>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             cluster,
             records,
             writer,
             backups,
-            drills: OnceLock::new(),
+            drills: drills.map(OnceLock::from).unwrap_or_default(),
             schedules: watch::Sender::default(),
         })
     }

@@ -11,7 +11,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
 use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig};
+use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_http::retry::RetryPolicy;
@@ -50,12 +50,26 @@ pub struct Backups {
     about: About,
     replica: Handle,
     database: Option<Database>,
+    // The released setters, such as `include`, set the next four late.
     directories: OnceLock<Directories>,
     settings: OnceLock<watch::Receiver<Loaded>>,
     continuous: OnceLock<Arc<Continuous>>,
-    is_witness: bool,
     redis: OnceLock<RedisNode>,
+    is_witness: bool,
     history: watch::Sender<History>,
+}
+
+/// What the backups include besides the documents.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Included {
+    pub database: Option<Database>,
+    pub directories: Option<Directories>,
+    pub redis: Option<RedisNode>,
+    /// The node's settings and secrets. Only an encrypted backup has them.
+    pub settings: Option<watch::Receiver<Loaded>>,
+    /// It is only part of the reports and the findings.
+    pub continuous: Option<Arc<Continuous>>,
 }
 
 #[derive(Debug)]
@@ -78,7 +92,35 @@ struct History {
     unpruned: Option<(String, String)>,
 }
 
+impl Destination {
+    fn local(config: &Config, node: &str) -> Option<Self> {
+        Some(Self::Local(Arc::new(Local::new(config, node)?)))
+    }
+
+    fn remote(offsite: &OffsiteConfig, records: Records) -> Option<Self> {
+        Some(Self::Remote(Box::new(Remote {
+            url: offsite.url.clone()?,
+            config: offsite.clone(),
+            records,
+        })))
+    }
+}
+
 impl Backups {
+    /// `None` without `[backup] dir` or `url`.
+    #[doc(hidden)]
+    pub fn open(
+        settings: &Settings,
+        node: &str,
+        replica: Handle,
+        records: Records,
+        included: Included,
+    ) -> Option<Arc<Self>> {
+        let destination = Destination::local(settings, node)
+            .or_else(|| Destination::remote(&settings.offsite, records))?;
+        Some(Self::to(destination, settings, node, replica, included))
+    }
+
     /// `None` without `[backup] dir`.
     pub fn new(
         config: &Config,
@@ -86,8 +128,12 @@ impl Backups {
         replica: Handle,
         database: Option<Database>,
     ) -> Option<Arc<Self>> {
-        let destination = Destination::Local(Arc::new(Local::new(config, node)?));
-        Some(Self::to(destination, config, node, replica, database))
+        let destination = Destination::local(config, node)?;
+        let included = Included {
+            database,
+            ..Included::default()
+        };
+        Some(Self::to(destination, config, node, replica, included))
     }
 
     /// `None` without `[backup] url`.
@@ -97,12 +143,12 @@ impl Backups {
         (replica, records): (Handle, Records),
         database: Option<Database>,
     ) -> Option<Arc<Self>> {
-        let destination = Destination::Remote(Box::new(Remote {
-            url: offsite.url.clone()?,
-            config: offsite.clone(),
-            records,
-        }));
-        Some(Self::to(destination, config, node, replica, database))
+        let destination = Destination::remote(offsite, records)?;
+        let included = Included {
+            database,
+            ..Included::default()
+        };
+        Some(Self::to(destination, config, node, replica, included))
     }
 
     fn to(
@@ -110,8 +156,15 @@ impl Backups {
         config: &Config,
         node: &str,
         replica: Handle,
-        database: Option<Database>,
+        included: Included,
     ) -> Arc<Self> {
+        let Included {
+            database,
+            directories,
+            redis,
+            settings,
+            continuous,
+        } = included;
         Arc::new(Self {
             destination,
             config: config.backup.clone(),
@@ -123,11 +176,11 @@ impl Backups {
             },
             replica,
             database,
-            directories: OnceLock::new(),
-            settings: OnceLock::new(),
-            continuous: OnceLock::new(),
+            directories: directories.map(OnceLock::from).unwrap_or_default(),
+            settings: settings.map(OnceLock::from).unwrap_or_default(),
+            continuous: continuous.map(OnceLock::from).unwrap_or_default(),
             is_witness: config.node.is_witness(),
-            redis: OnceLock::new(),
+            redis: redis.map(OnceLock::from).unwrap_or_default(),
             history: watch::Sender::default(),
         })
     }
@@ -139,9 +192,7 @@ impl Backups {
 
     /// Adds this node's settings and secrets to the backups, if those are encrypted.
     pub fn include_settings(&self, settings: watch::Receiver<Loaded>) {
-        if self.config.key_file.is_some() && !self.is_witness {
-            self.settings.get_or_init(|| settings);
-        }
+        self.settings.get_or_init(|| settings);
     }
 
     /// Adds Redis to the backups, if the node has it.
@@ -286,7 +337,10 @@ impl Backups {
         let files = self.directories.get().map(Directories::archive);
         let mut contents =
             Contents::new(documents, rows, files.transpose()?, self.is_witness).with_redis(redis);
-        if let Some(loaded) = self.settings.get().map(|it| it.borrow().clone()) {
+        // The settings hold secrets.
+        let has_settings = self.config.key_file.is_some() && !self.is_witness;
+        let settings = self.settings.get().filter(|_| has_settings);
+        if let Some(loaded) = settings.map(|it| it.borrow().clone()) {
             contents.add_settings(&loaded);
         }
         Ok(contents)
