@@ -94,7 +94,7 @@ pub(crate) fn run(
     if let Some(rebuilt) = rebuilt {
         block_on(rebuilt.restore_files(loader.api, output))??;
     }
-    let is_shared = database.is_primary() || matches!(database, DatabaseSettings::Shared { .. });
+    let is_shared = matches!(database, DatabaseSettings::Shared { .. });
     for arguments in recovery.restores(is_shared, is_rebuilt) {
         loader.restore(node, &arguments)?;
     }

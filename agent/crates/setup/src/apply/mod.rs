@@ -434,7 +434,7 @@ fn recovery_step(database: &DatabaseSettings) -> Option<String> {
         DatabaseSettings::Server { server, .. } => {
             Some(format!("set {} aside", server.data_dir.display()))
         }
-        DatabaseSettings::Shared { .. } | DatabaseSettings::Pages { .. } => {
+        DatabaseSettings::Shared { .. } => {
             Some("leave the shared database as it is, unless it is empty".to_owned())
         }
         DatabaseSettings::PerNode { url, .. } if url.sqlite_path().is_none() => {
