@@ -68,7 +68,12 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 
 /// Makes the names in a directory durable.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    sync_file(directory)
+}
+
+/// Syncs a file that another program has written.
+pub fn sync_file(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 /// The directory of a file; the working directory for a bare name.

@@ -8,7 +8,8 @@
 //! - `saved`: copies of data that the agent has replaced.
 //! - `backoff`: the delay between attempts.
 //!
-//! It depends on none of our crates, and knows nothing of the cluster or the configuration.
+//! It depends on none of our crates, and knows nothing of the cluster or the configuration. The tests in `boundary`
+//! fail if another crate starts a program or syncs a directory by itself.
 
 #[doc(hidden)]
 pub mod account;
@@ -16,6 +17,8 @@ pub mod account;
 pub mod atomic;
 #[doc(hidden)]
 pub mod backoff;
+#[cfg(test)]
+mod boundary;
 pub mod lines;
 pub mod process;
 #[doc(hidden)]

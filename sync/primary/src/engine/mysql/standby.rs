@@ -1,7 +1,5 @@
 //! Configures a MariaDB or MySQL server as a standby, and as the source of one.
 
-use std::fs::File;
-
 use basic_os::atomic;
 use basic_sql::{Code, Error};
 use mysql_async::Row;
@@ -130,7 +128,7 @@ impl Connection {
         if self.engine.is_mariadb {
             // Without that file, a restarted server ignores its relay log.
             let directory = &self.engine.directory;
-            File::open(directory.join(super::SOURCE_FILE))?.sync_all()?;
+            atomic::sync_file(&directory.join(super::SOURCE_FILE))?;
             atomic::sync_directory(&directory.path)?;
         }
         self.run(&start).await
