@@ -10,9 +10,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::inspect::process::Process;
-use basic_agent_autopilot::process::User;
 use basic_agent_config::Settings;
 use basic_os::atomic::{replace, sync_parent};
+use basic_os::process::User;
 use basic_os::program::Program;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};

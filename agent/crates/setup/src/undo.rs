@@ -40,7 +40,7 @@ pub struct Undo {
 
 impl Undo {
     /// Waits for another set-up to end. Refuses after one that a power cut has interrupted, whose node may be in use.
-    pub fn open(configuration: &Path, is_service: bool) -> Result<Self, Error> {
+    pub fn open(configuration: &Path, is_service: bool) -> Result<Self> {
         let script = if is_service {
             PathBuf::from(SERVICE_SCRIPT)
         } else {

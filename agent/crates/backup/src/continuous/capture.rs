@@ -170,9 +170,9 @@ impl Write for Cutter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.frames.len() >= PIECE_BYTES {
             if self.marks.is_empty() {
-                self.cut(self.frames.len(), None)?
+                self.cut(self.frames.len(), None)?;
             } else {
-                self.cut_at_mark()?
+                self.cut_at_mark()?;
             }
         }
         let bytes = &bytes[..bytes.len().min(PIECE_BYTES)];

@@ -84,9 +84,9 @@ impl Chain {
         for piece in all {
             let is_linked = piece.previous == 0 || pieces.contains_key(&piece.previous);
             if is_linked && !pieces.contains_key(&piece.id) {
-                drop(pieces.insert(piece.id, piece))
+                pieces.insert(piece.id, piece);
             } else {
-                lost.extend(piece.marks)
+                lost.extend(piece.marks);
             }
         }
         Self {

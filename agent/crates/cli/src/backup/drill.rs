@@ -42,9 +42,9 @@ impl Drill {
         let response = block_on(async { Ok(request.await?) })?;
         let report: Report = response.json()?;
         if self.show.format.json {
-            output.document(&response.body)?
+            output.document(&response.body)?;
         } else {
-            output.text(&describe(&report))?
+            output.text(&describe(&report))?;
         }
         report.error.map_or(Ok(()), |_| Err(CliError::Attention))
     }

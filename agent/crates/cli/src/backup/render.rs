@@ -38,9 +38,9 @@ pub(super) fn line(survey: &Survey, file: &str) -> String {
     format!(
         "{}: {writes} writes ({deletions} deletions){redis}{rows} of cluster {} as of {}, read from {}; {}{seal}",
         Printable::plain(file),
-        Printable::plain(survey: &Survey.manifest.cluster),
+        Printable::plain(&survey.manifest.cluster),
         moment(survey.totals.ended_ms),
-        Printable::plain(survey: &Survey.manifest.node),
+        Printable::plain(&survey.manifest.node),
         ByteSize(survey.file_bytes)
     )
 }

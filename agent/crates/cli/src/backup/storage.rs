@@ -57,9 +57,9 @@ impl List {
             report.encrypted = true;
             report.files = catalog.files();
             if self.show.format.json {
-                output.document(serde_json::json!(report).to_string().as_bytes())?
+                output.document(serde_json::json!(report).to_string().as_bytes())?;
             } else {
-                output.text(&backups(report, output))?
+                output.text(&backups(report, output))?;
             }
             catalog
                 .unreadable

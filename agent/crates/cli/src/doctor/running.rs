@@ -1,6 +1,7 @@
 //! Detects a running agent at the configured API address.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::https::{CertificateList, CertificateStatus};

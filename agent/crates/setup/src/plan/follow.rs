@@ -9,9 +9,9 @@ use crate::inspect::names::file_name;
 use crate::inspect::roots::Account;
 use crate::inspect::service::Server;
 use crate::inspect::sockets;
-use basic_agent_autopilot::process::is_executable;
 use basic_agent_config::KEYS_FILE_NAME;
 use basic_agent_wiring::choices::{self, Choices};
+use basic_os::process::is_executable;
 use basic_sql::DatabaseUrl;
 use toml_edit::{DocumentMut, InlineTable, Item};
 

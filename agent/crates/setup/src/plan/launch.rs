@@ -48,7 +48,7 @@ const SESSION_VARIABLES: [&str; 16] = [
     "XDG_SESSION",
 ];
 
-pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
+pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
     let main = &observed.app.main;
     let above = |names: &[&str]| {
         main.ancestors()

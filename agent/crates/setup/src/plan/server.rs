@@ -8,7 +8,7 @@ use crate::inspect::names::file_name;
 use crate::inspect::roots::Account;
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::Address;
-use basic_agent_autopilot::process::is_executable;
+use basic_os::process::is_executable;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 

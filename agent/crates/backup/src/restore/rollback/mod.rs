@@ -333,9 +333,9 @@ impl Done {
 
     fn note(&mut self, operation: &Operation) {
         if operation.op == Op::Delete {
-            self.deleted += 1
+            self.deleted += 1;
         } else {
-            self.written += 1
+            self.written += 1;
         }
     }
 

@@ -60,9 +60,9 @@ fn expire(
                 .clone()
                 .any(|it| it.omitted.len() <= summary.omitted.len());
         if is_superseded {
-            expired.push(name)
+            expired.push(name);
         } else {
-            kept.push(summary)
+            kept.push(summary);
         }
     }
     (kept, expired)
