@@ -19,6 +19,7 @@
 //! - `driver`, `reconnect` and `disk`: the threads and the connections behind [`Voter`].
 //! - `mesh` and `frame`: connect a store to its voter and its peers.
 //! - `threads`: where relayed connections run.
+//! - `simulation`: whole clusters in simulated time, for the tests of this crate and of the stores.
 //!
 //! What is replicated, and how, is not known here. Neither are gossip, TLS and HTTP.
 
@@ -35,8 +36,8 @@ mod reconnect;
 mod record;
 mod register;
 mod report;
-#[cfg(test)]
-mod simulation;
+#[doc(hidden)]
+pub mod simulation;
 mod standbys;
 mod store;
 mod threads;

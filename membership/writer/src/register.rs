@@ -270,14 +270,12 @@ impl Register {
     }
 
     /// Orders the states that nodes know, including those that differ only in their voters.
-    #[cfg(test)]
     pub(crate) fn progress(&self) -> Option<(Group, u64)> {
         let known = self.own.known.as_ref()?;
         Some((known.group(), known.index))
     }
 
     /// The voters that this node's Raft has applied. A `Hello` may report a change before Raft's messages do.
-    #[cfg(test)]
     pub(crate) fn applied_voters(&self) -> Option<&BTreeSet<Node>> {
         Some(&self.raft.store().applied.as_ref()?.voters)
     }

@@ -26,6 +26,7 @@ pub enum Health {
 
 /// One snapshot of a node. `version` and `position` must have been read together.
 #[derive(Clone, Debug, Default)]
+#[cfg_attr(test, derive(PartialEq))]
 #[non_exhaustive]
 pub struct Report<P> {
     /// The node's voter id, unless it cannot store the record.

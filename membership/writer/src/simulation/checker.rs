@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::host::Host;
-use super::store::Entry;
+use super::{Entry, Host, Model};
 use crate::Version;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Violation {
+pub enum Violation {
     LostWrite,
     TwoWriters,
     TwoLeaseHolders,
@@ -19,9 +18,9 @@ pub(super) enum Violation {
 }
 
 #[derive(Default)]
-pub(super) struct Checker {
+pub struct Checker {
     /// The first violation that was found.
-    pub(super) violation: Option<Violation>,
+    pub violation: Option<Violation>,
     /// Entries are numbered in the order in which they are written.
     pub(super) written: u32,
     pub(super) last_acknowledged: u32,
@@ -33,11 +32,11 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub(super) fn note(&mut self, violation: Violation) {
+    pub fn note(&mut self, violation: Violation) {
         self.violation.get_or_insert(violation);
     }
 
-    pub(super) fn new_entry(&mut self, term: u64) -> Entry {
+    pub fn new_entry(&mut self, term: u64) -> Entry {
         self.written += 1;
         Entry {
             term,
@@ -46,7 +45,7 @@ impl Checker {
     }
 
     /// A writer has begun to accept writes on top of `log`.
-    pub(super) fn opened(&mut self, term: Version, host: usize, log: &[Entry]) {
+    pub fn opened(&mut self, term: Version, host: usize, log: &[Entry]) {
         let mut openings = self.openings.iter();
         if openings.any(|(other, (by, _))| other.same_term(&term) && *by != host) {
             self.note(Violation::TwoWriters);
@@ -60,7 +59,7 @@ impl Checker {
     }
 
     /// Records that the last entry of `log` was acknowledged, and with it all earlier ones.
-    pub(super) fn acknowledged(&mut self, term: Version, log: &[Entry]) {
+    pub fn acknowledged(&mut self, term: Version, log: &[Entry]) {
         let (known, newest) = &mut self.acknowledged;
         let mut later = self.openings.range(term..);
         let is_kept =
@@ -75,13 +74,13 @@ impl Checker {
         self.last_acknowledged = self.last_acknowledged.max(log[log.len() - 1].number);
     }
 
-    /// An operator has accepted the loss of whatever `log` lacks.
-    pub(super) fn forgive(&mut self, log: &[Entry]) {
+    /// Accepts the loss of whatever `log` lacks, after an operator's override or faults beyond the guarantees.
+    pub fn forgive(&mut self, log: &[Entry]) {
         let known = &mut self.acknowledged.0;
         known.truncate(known.iter().zip(log).take_while(|(a, b)| a == b).count());
     }
 
-    pub(super) fn check_leases(&mut self, hosts: &[Host], now: Instant) {
+    pub(super) fn check_leases<M: Model>(&mut self, hosts: &[Host<M>], now: Instant) {
         if hosts.iter().filter(|host| host.runs_jobs(now)).count() > 1 {
             self.note(Violation::TwoLeaseHolders);
         }

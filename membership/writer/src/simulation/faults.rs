@@ -1,43 +1,109 @@
 //! Faults, and seeded sequences of them.
 
+use std::time::Duration;
+
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::checker::Violation;
 use super::host::{Disk, Membership};
-use super::store::Store;
-use super::{Harm, RESUMPTION_MAX, World, index, seconds};
-use crate::{Phase, TICK};
+use super::{Data, Harm, Model, RESUMPTION_MAX, World, index, seconds};
+use crate::{Phase, Store, TICK};
 
+/// The seeds on which a named scenario runs.
+pub const SEEDS: std::ops::Range<u64> = 0..9;
 const ROUNDS: usize = 6;
 
-impl World {
-    pub(super) fn kill(&mut self, at: usize) {
+impl<M: Model> World<M> {
+    /// Checks safety and liveness on as many seeds as `WRITER_SEEDS` says, and otherwise on `count`.
+    pub fn check_random_faults(count: u64) {
+        let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+        let first = number("WRITER_FIRST", 0);
+        let seeds = first..first + number("WRITER_SEEDS", count);
+        let violation = |seed| {
+            Some((
+                seed,
+                Self::after_random_faults(seed, None).checker.violation?,
+            ))
+        };
+        let failed = Vec::from_iter(seeds.filter_map(violation));
+        assert!(
+            failed.is_empty(),
+            "repeat with WRITER_TRACE=1 WRITER_SEEDS=1 WRITER_FIRST=N: {failed:?}"
+        );
+    }
+
+    /// Checks on every seed that a whole cluster survives the scenario, and recovers from it. The scenario also gets
+    /// a variant, from 0 to 2.
+    #[track_caller]
+    pub fn check_scenario(size: usize, scenario: impl Fn(&mut Self, usize)) {
+        for seed in SEEDS {
+            let mut world = Self::new(seed, size);
+            world.recover();
+            scenario(&mut world, usize::try_from(seed / 3).unwrap());
+            world.recover();
+            world.assert_correct(seed);
+        }
+    }
+
+    /// Checks that the scenario passes on every seed, and that `harm` causes the expected violation on some seed.
+    /// The scenario also gets a variant, from 0 to 2.
+    #[track_caller]
+    pub fn check_safeguard(
+        size: usize,
+        harm: Harm,
+        expected: Violation,
+        scenario: impl Fn(&mut Self, usize),
+    ) {
+        let run = |seed, harm| {
+            let mut world = Self::new(seed, size);
+            world.harm = harm;
+            scenario(&mut world, usize::try_from(seed / 3).unwrap());
+            world
+        };
+        SEEDS.for_each(|seed| run(seed, None).assert_correct(seed));
+        let is_found = SEEDS
+            .into_iter()
+            .any(|seed| run(seed, Some(harm)).checker.violation == Some(expected));
+        assert!(is_found, "{harm:?} has not caused {expected:?}");
+    }
+
+    /// The seed chooses the size of the cluster, and the faults.
+    pub fn after_random_faults(seed: u64, harm: Option<Harm>) -> Self {
+        let size = [3, 2, 3, 4, 3, 5, 3, 6][usize::try_from(seed % 8).unwrap()];
+        let mut world = Self::new(seed, size);
+        world.harm = harm;
+        world.inject_faults();
+        world
+    }
+
+    pub fn kill(&mut self, at: usize) {
         (self.hosts[at].agent, self.hosts[at].is_frozen) = (None, false);
     }
 
-    pub(super) fn isolate(&mut self, at: usize) {
+    pub fn isolate(&mut self, at: usize) {
         let pairs = self.all().flat_map(|other| [(at, other), (other, at)]);
         self.cut.extend(pairs.filter(|(from, to)| from != to));
     }
 
-    pub(super) fn hang_disk(&mut self, at: usize) {
+    pub fn hang_disk(&mut self, at: usize) {
         self.hosts[at].disk.hung_since.get_or_insert(self.now);
     }
 
     /// Stops the whole host, and removes the file.
-    pub(super) fn lose_record(&mut self, at: usize) {
+    pub fn lose_record(&mut self, at: usize) {
         self.kill(at);
         (self.hosts[at].disk.record, self.hosts[at].jobs_until) = (None, self.now);
     }
 
-    pub(super) fn lose_host(&mut self, at: usize) {
+    pub fn lose_host(&mut self, at: usize) {
         self.lose_record(at);
-        self.hosts[at].store = Store::empty(self.now);
+        self.hosts[at].store = Data::empty(self.now);
+        self.hosts[at].files = M::Files::default();
     }
 
     /// All nodes are told to stop within a second, the writer last.
-    pub(super) fn stop_together(&mut self) {
+    pub fn stop_together(&mut self) {
         let mut order = Vec::from_iter(self.all());
         order.shuffle(&mut self.rng);
         let writer = self.record().map(|record| index(&record.writer.name));
@@ -51,24 +117,47 @@ impl World {
     }
 
     /// An operator's handover, without an override.
-    pub(super) fn hand_over(&mut self, at: usize) {
+    pub fn hand_over(&mut self, at: usize) {
         if let Some(agent) = &mut self.hosts[at].agent {
-            let (quorum, record) = (&agent.quorum, agent.quorum.record.as_ref());
-            let is_open = record.is_some_and(|record| record.phase == Phase::Open);
-            let node = quorum.node.clone();
-            (agent.election).designate(node, is_open, false, self.now, quorum, &agent.reports);
+            let reports = agent.view.observe(self.now);
+            let (election, quorum) = agent.view.election().unwrap();
+            let is_open = (quorum.record.as_ref()).is_some_and(|it| it.phase == Phase::Open);
+            election.designate(
+                quorum.node.clone(),
+                is_open,
+                false,
+                self.now,
+                quorum,
+                &reports,
+            );
         }
     }
 
-    pub(super) fn override_voters(&mut self, at: usize) {
+    /// Makes the node `at` propose itself, whatever the writer's state.
+    pub fn take_over(&mut self, at: usize) {
+        let now = self.now;
+        let agent = self.agent(at);
+        let record = agent.quorum.record.as_ref().unwrap();
+        let takeover = record.taken_over(agent.quorum.node.clone(), record.version.term + 1);
+        agent.election().submit(takeover, now);
+    }
+
+    /// The node's voter waits for its disk, so its view learns of no change to the record.
+    pub fn delay_voter(&mut self, at: usize, time: Duration) {
+        self.agent(at).saving = Some((self.now + time, Vec::new()));
+    }
+
+    pub fn override_voters(&mut self, at: usize) {
         self.checker.forgive(&self.hosts[at].store.log);
-        let (now, agent) = (self.now, self.agent(at));
-        let node = agent.quorum.node.clone();
-        (agent.election).appoint(node, 0, now, &agent.quorum, &agent.reports);
+        let now = self.now;
+        let view = &mut self.agent(at).view;
+        let reports = view.observe(now);
+        let (election, quorum) = view.election().unwrap();
+        election.appoint(quorum.node.clone(), 0, now, quorum, &reports);
     }
 
     /// Ends all faults, and starts all agents.
-    pub(super) fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.cut.clear();
         for at in self.all() {
             let host = &mut self.hosts[at];
@@ -82,7 +171,7 @@ impl World {
     }
 
     /// Heals, and waits for all voters and standbys that there can be, and for the jobs.
-    pub(super) fn recover(&mut self) {
+    pub fn recover(&mut self) {
         self.heal();
         let has_stopped = |world: &Self| {
             let mut agents = world.hosts.iter().flat_map(|host| &host.agent);
@@ -186,64 +275,5 @@ impl World {
             }
         }
         self.recover();
-    }
-}
-
-pub(super) fn seeds() -> std::ops::Range<u64> {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("WRITER_FIRST", 0);
-    first..first + number("WRITER_SEEDS", 300)
-}
-
-fn tormented(seed: u64, harm: Option<Harm>) -> World {
-    let size = [3, 2, 3, 4, 3, 5, 3, 6][usize::try_from(seed % 8).unwrap()];
-    let mut world = World::new(seed, size);
-    world.harm = harm;
-    world.inject_faults();
-    world
-}
-
-#[test]
-fn random_faults_violate_neither_safety_nor_liveness() {
-    let failed = seeds().filter_map(|seed| Some((seed, tormented(seed, None).checker.violation?)));
-    let failed = Vec::from_iter(failed);
-    assert!(
-        failed.is_empty(),
-        "repeat with WRITER_TRACE=1 WRITER_SEEDS=1 WRITER_FIRST=N: {failed:?}"
-    );
-}
-
-#[test]
-fn random_faults_expose_a_writer_that_does_not_wait_for_a_standby() {
-    let found = |seed| {
-        tormented(seed, Some(Harm::AcknowledgesAlone))
-            .checker
-            .violation
-    };
-    assert!((0..100).any(|seed| found(seed) == Some(Violation::LostWrite)));
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    let run = || {
-        let world = tormented(8, None);
-        (world.quorum().cloned(), world.checker.written, world.steps)
-    };
-    assert_eq!(run(), run());
-}
-
-#[test]
-fn writes_resume_in_every_partition_of_three_that_leaves_a_pair() {
-    let links = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
-    for seed in 0..3 * 64 {
-        let mut world = World::new(seed, 3);
-        let chosen = links.iter().enumerate();
-        let chosen = chosen.filter(|(bit, _)| seed & (1 << bit) != 0);
-        world.cut = chosen.map(|(_, link)| *link).collect();
-        world.run(seconds(2));
-        world.check_liveness(RESUMPTION_MAX);
-        let cut = world.cut.clone();
-        world.recover();
-        world.assert_correct((seed, cut));
     }
 }

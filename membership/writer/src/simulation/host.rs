@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 
 use super::checker::Violation;
-use super::store::{End, Running, Store};
-use super::{Harm, STEPS_PER_TICK, World, index, seconds};
-use crate::disk::STALL_MIN;
+use super::{Data, Harm, Model, STEPS_PER_TICK, World, index, seconds};
+use crate::disk::{SLOW_MIN, STALL_MIN};
 use crate::driver::JOINT_STOP_WINDOW;
 use crate::record::Group;
-use crate::register::SILENCE_MAX;
 use crate::*;
 
 /// How long a stopping agent waits for others to take its roles.
 const RESIGN_MAX: Duration = Duration::from_secs(10);
 
-pub(super) struct Host {
-    pub(super) name: String,
-    pub(super) disk: Disk,
-    pub(super) store: Store,
-    pub(super) agent: Option<Agent>,
-    pub(super) membership: Membership,
-    pub(super) is_frozen: bool,
-    pub(super) is_drained: bool,
+pub struct Host<M: Model> {
+    pub name: String,
+    pub disk: Disk,
+    pub store: Data,
+    pub files: M::Files,
+    /// `None` while it is stopped, and during its own step.
+    pub agent: Option<Agent<M>>,
+    pub membership: Membership,
+    pub is_frozen: bool,
+    pub is_drained: bool,
     /// The agent is an old release, without the newer fields of reports and `Hello`.
     pub(super) is_old: bool,
     /// When the jobs' processes are killed, unless the agent renews their lease.
@@ -33,23 +33,25 @@ pub(super) struct Host {
 }
 
 #[derive(Default)]
-pub(super) struct Disk {
-    pub(super) record: Option<Vec<u8>>,
-    pub(super) is_full: bool,
-    pub(super) delay: Duration,
+pub struct Disk {
+    pub record: Option<Vec<u8>>,
+    pub is_full: bool,
+    pub delay: Duration,
     /// When the disk stopped completing syncs.
     pub(super) hung_since: Option<Instant>,
 }
 
 /// A node's state in gossip.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Membership {
+pub enum Membership {
     Expected,
     Left,
     Removed,
 }
 
-pub(super) struct Agent {
+pub struct Agent<M: Model> {
+    pub view: M::View,
+    pub model: M,
     pub(super) register: Register,
     /// The state that its voter last published, and its time.
     pub(super) quorum: Quorum,
@@ -57,13 +59,10 @@ pub(super) struct Agent {
     observed: Instant,
     /// When the voter began to wait for a sync, and the messages to send after it.
     pub(super) saving: Option<(Instant, Vec<(String, Message)>)>,
-    pub(super) election: Election<End>,
-    /// The first version of the record's term that it has seen.
-    pub(super) term: Option<Version>,
-    /// The last report of each node, and when it arrived.
-    pub(super) reports: Reports<End>,
+    /// The change to the record that the view wants.
+    proposal: Option<Record>,
+    /// When the last status of each peer arrived.
     heard: BTreeMap<usize, Instant>,
-    pub(super) store: Running,
     lease: Lease,
     /// The nodes that may still run jobs of a term before this one.
     clearances: Option<(Version, BTreeMap<usize, Clearance>)>,
@@ -80,17 +79,39 @@ pub(super) enum Stop {
 }
 
 impl Disk {
+    pub fn is_hung(&self) -> bool {
+        self.hung_since.is_some()
+    }
+
     pub(super) fn takes_writes(&self) -> bool {
         !self.is_full && self.hung_since.is_none()
     }
 }
 
-impl Host {
+impl<M: Model> Agent<M> {
+    /// Runs the state machine, as [`Mesh::update`] does after each change of the view.
+    pub fn settle(&mut self, now: Instant) {
+        self.proposal = self.view.settle(now);
+    }
+
+    pub fn election(&mut self) -> &mut Election<<M::View as Store>::Position> {
+        self.view.election().expect("every node takes part").0
+    }
+
+    /// Whether a graceful stop has reached the point at which the store gives up its roles.
+    pub fn is_leaving(&self) -> bool {
+        matches!(self.stop, Some((Stop::HandingOver | Stop::Resigning, _)))
+            && !self.quorum.is_frozen
+    }
+}
+
+impl<M: Model> Host<M> {
     pub(super) fn new(at: usize, now: Instant) -> Self {
         Self {
             name: format!("n{at}"),
             disk: Disk::default(),
-            store: Store::empty(now),
+            store: Data::empty(now),
+            files: M::Files::default(),
             agent: None,
             membership: Membership::Expected,
             is_frozen: false,
@@ -119,7 +140,7 @@ impl Host {
         now < self.jobs_until
     }
 
-    pub(super) fn describe(&self, now: Instant) -> String {
+    pub(super) fn describe(&mut self, now: Instant) -> String {
         let flags = [
             (self.is_frozen, " frozen"),
             (self.is_old, " old"),
@@ -132,33 +153,38 @@ impl Host {
             (self.runs_jobs(now), " jobs"),
         ];
         let flags = String::from_iter(flags.iter().filter(|it| it.0).map(|it| it.1));
-        let Some(agent) = &self.agent else {
+        let Some(agent) = &mut self.agent else {
             return format!("{}{flags}: stopped", self.name);
         };
+        let election = agent.election();
+        let goal = format!(
+            "{:?}, waits for {:?}",
+            election.goal(),
+            election.waiting_for()
+        );
         let name = |node: &Node| format!("{}.{:x}", node.name, node.id);
         let names = |nodes: &BTreeSet<Node>| Vec::from_iter(nodes.iter().map(name)).join(" ");
         let record = agent.quorum.record.as_ref().map(|record| {
             let phase = format!("{:?}", record.phase);
-            let (term, writer) = (record.version.term, name(&record.writer));
+            let term = record.version.term;
+            let writer = name(&record.writer);
             format!(
                 "term {term} {phase:.4} {writer} [{}]",
                 names(&record.standbys)
             )
         });
         format!(
-            "{}{flags}: {}, voters [{}], {:?}, waits for {:?}, {:?}",
+            "{}{flags}: {}, voters [{}], {goal}, {:?}",
             name(&agent.quorum.node),
             record.unwrap_or_default(),
             names(&agent.quorum.voters),
-            agent.election.goal(),
-            agent.election.waiting_for(),
             agent.stop.map(|(stage, _)| stage),
         )
     }
 }
 
-impl World {
-    pub(super) fn start(&mut self, at: usize) {
+impl<M: Model> World<M> {
+    pub fn start(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         self.next_id += 1 << 12;
         host.membership = Membership::Expected;
@@ -167,17 +193,16 @@ impl World {
             let register = Register::open(&host.name, false, saved, self.next_id).unwrap();
             let quorum = register.quorum();
             Agent {
+                view: M::view(quorum.clone(), self.now),
+                model: M::default(),
                 lease: Lease::new(self.now, &quorum),
                 progress: register.progress(),
                 register,
                 quorum,
                 observed: self.now,
                 saving: None,
-                election: Election::default(),
-                term: None,
-                reports: Reports::new(),
+                proposal: None,
                 heard: BTreeMap::new(),
-                store: Running::default(),
                 clearances: None,
                 stop: None,
             }
@@ -190,18 +215,23 @@ impl World {
             return self.in_flight.retain(|(_, to, _)| *to != at);
         };
         self.vote(at, &mut agent);
-        self.receive_reports(at, &mut agent);
-        self.elect(at, &mut agent);
-        self.step_store(at, &mut agent);
+        self.receive_statuses(at, &mut agent);
+        self.probe_disk(at, &mut agent);
+        agent.quorum.is_paused = self.is_paused && !self.hosts[at].is_old;
+        agent.view.set_quorum(agent.quorum.clone());
+        M::inform(self, at, &mut agent);
+        agent.settle(self.now);
+        M::step(self, at, &mut agent);
         self.place_jobs(at, &mut agent);
-        match self.has_stopped(&mut agent) {
-            true => self.hosts[at].membership = Membership::Left,
-            false => self.hosts[at].agent = Some(agent),
+        if self.has_stopped(&mut agent) {
+            self.hosts[at].membership = Membership::Left;
+        } else {
+            self.hosts[at].agent = Some(agent);
         }
     }
 
     /// Delivers most messages, late and out of order, and loses a few.
-    fn vote(&mut self, at: usize, agent: &mut Agent) {
+    fn vote(&mut self, at: usize, agent: &mut Agent<M>) {
         if agent.saving.is_none() {
             let arrives = |(_, to, _): &mut (_, usize, _)| *to == at && self.rng.random_bool(0.9);
             for (from, _, message) in self.in_flight.extract_if(.., arrives) {
@@ -216,7 +246,7 @@ impl World {
                 expected: others(Membership::Expected),
                 removed: others(Membership::Removed),
             });
-            agent.register.propose(agent.election.proposal().cloned());
+            agent.register.propose(agent.proposal.clone());
             if self.steps.is_multiple_of(STEPS_PER_TICK) {
                 agent.register.tick(self.now);
             }
@@ -248,7 +278,7 @@ impl World {
     fn publish(
         &mut self,
         at: usize,
-        agent: &mut Agent,
+        agent: &mut Agent<M>,
         began: Instant,
         sent: Vec<(String, Message)>,
     ) {
@@ -262,68 +292,39 @@ impl World {
         }
     }
 
-    /// A report may be late. It outlives a silent connection for a while, and a closed one not at all.
-    fn receive_reports(&mut self, at: usize, agent: &mut Agent) {
+    /// A status may be late. It outlives a silent connection for a while, and a closed one not at all.
+    fn receive_statuses(&mut self, at: usize, agent: &mut Agent<M>) {
         for from in self.all().filter(|from| *from != at) {
-            let (name, peer) = (&self.hosts[from].name, self.hosts[from].agent.as_ref());
-            let report = peer.and_then(|peer| peer.reports.get(name));
-            let is_silent =
-                (agent.heard.get(&from)).is_some_and(|at| self.now >= *at + SILENCE_MAX);
-            if let Some(report) = report.filter(|_| self.hears(at, from)) {
+            let name = &self.hosts[from].name;
+            let peer = self.hosts[from].agent.as_ref();
+            let heard = agent.heard.get(&from);
+            let is_silent = heard.is_some_and(|at| self.now >= *at + M::View::SILENCE_MAX);
+            let statuses = agent.view.peers_mut();
+            if let Some(peer) = peer.filter(|_| self.hears(at, from)) {
                 if self.rng.random_bool(0.8) {
-                    agent.reports.insert(name.clone(), report.clone());
+                    statuses.insert(name.clone(), peer.view.own_status().clone());
                     agent.heard.insert(from, self.now);
                 }
             } else if peer.is_none() && !self.cut.contains(&(from, at)) {
-                agent.reports.remove(name);
+                statuses.remove(name);
                 agent.register.disconnect(name);
             } else if is_silent {
-                agent.reports.remove(name);
+                statuses.remove(name);
             }
         }
     }
 
-    fn elect(&mut self, at: usize, agent: &mut Agent) {
+    fn probe_disk(&self, at: usize, agent: &mut Agent<M>) {
         let host = &self.hosts[at];
-        let is_stalled = (host.disk.hung_since).is_some_and(|since| self.now >= since + STALL_MIN);
-        let watches_disk = !host.is_old && self.harm != Some(Harm::IgnoresHungDisk);
-        agent.quorum.stall = (is_stalled && watches_disk).then(String::new);
-        agent.quorum.is_paused = self.is_paused && !host.is_old;
-        let record = agent.quorum.record.as_ref();
-        let version = record.map(|record| record.version);
-        if !(version.zip(agent.term)).is_some_and(|(version, term)| version.same_term(&term)) {
-            agent.term = version;
-        }
-        let stage = agent.stop.map(|(stage, _)| stage);
-        let mut report = Report {
-            id: agent.quorum.id(),
-            preferred: !host.is_drained && !host.disk.is_full,
-            is_full: host.disk.is_full && !host.is_old,
-            leaving: matches!(stage, Some(Stop::HandingOver | Stop::Resigning))
-                && !agent.quorum.is_frozen,
-            sees_writer: record.is_some_and(|record| {
-                record.writer.name != host.name && agent.reports.contains_key(&record.writer.name)
-            }),
-            waiting: !agent.election.waiting_for().is_empty(),
-            ..self.observe(at, agent)
-        };
-        report.has_backlog &= !host.is_old;
-        match self.harm {
-            Some(Harm::TrustsStaleRecord) => report.is_empty = true,
-            Some(Harm::IgnoresFullDisk) => report.is_full = false,
-            Some(Harm::WaitsForAbsentRequests) => report.busy = true,
-            Some(Harm::AnyNodeVetoesFailover) => {
-                let writer = record.map_or(at, |record| index(&record.writer.name));
-                report.sees_writer = (self.all()).any(|at| at != writer && self.hears(at, writer));
-                report.waiting &= at != writer;
-            }
-            _ => {}
-        }
-        agent.reports.insert(host.name.clone(), report);
-        agent.election.step(self.now, &agent.quorum, &agent.reports);
+        let is_probed = !host.is_old && self.harm != Some(Harm::IgnoresHungDisk);
+        let since = host.disk.hung_since.filter(|_| is_probed);
+        let delay = since.map_or(Duration::ZERO, |since| self.now - since);
+        agent.quorum.stall = (delay >= STALL_MIN).then(String::new);
+        agent.quorum.may_stall =
+            (SLOW_MIN..STALL_MIN).contains(&delay) && self.harm != Some(Harm::IgnoresSlowSync);
     }
 
-    fn place_jobs(&mut self, at: usize, agent: &mut Agent) {
+    fn place_jobs(&mut self, at: usize, agent: &mut Agent<M>) {
         let (now, quorum, lease) = (self.now, &agent.quorum, &mut agent.lease);
         let age = match self.harm {
             Some(Harm::RenewsFromCachedQuorum) => Duration::ZERO,
@@ -382,7 +383,8 @@ impl World {
         }
     }
 
-    fn has_stopped(&mut self, agent: &mut Agent) -> bool {
+    fn has_stopped(&mut self, agent: &mut Agent<M>) -> bool {
+        let is_needed = agent.election().is_needed();
         let Some((stage, since)) = &mut agent.stop else {
             return false;
         };
@@ -397,7 +399,7 @@ impl World {
             {
                 (*stage, *since) = (Stop::HandingOver, self.now);
             }
-            Stop::HandingOver if is_joint || !agent.election.is_needed() => {
+            Stop::HandingOver if is_joint || !is_needed => {
                 agent.register.leave();
                 *stage = Stop::Resigning;
             }
@@ -409,7 +411,7 @@ impl World {
     }
 
     /// Stops a node of a healthy cluster, which must not take long.
-    pub(super) fn stop(&mut self, at: usize) {
+    pub fn stop(&mut self, at: usize) {
         self.terminate(at);
         if !self.run_until(seconds(9), |world| world.hosts[at].agent.is_none()) {
             self.checker.note(Violation::SlowStop);

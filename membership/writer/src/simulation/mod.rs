@@ -1,83 +1,89 @@
-//! The real register, election and lease of each node, with model stores, in simulated time.
+//! The real register, election and lease of each node, and a store's view, in simulated time.
 //!
 //! - `host`: one node's agent, which connects them as the real one does.
-//! - `store`: a database that replicates a log.
+//! - `model`: the [`Model`] trait, through which a store supplies its view and what lies behind it.
 //! - `checker`: safety, after every step. Liveness is [`World::check_liveness`].
 //! - `faults`: seeded sequences of faults. `WRITER_SEEDS` sets their number, and `WRITER_FIRST` the first.
+//! - `store`: the model for this crate's tests, a database that replicates a log.
 //! - `scenarios`: one fault each, and the proof that the checks notice when a safeguard is missing.
+//!
+//! The tests of other crates run their own views here. A cargo feature would make a build with tests compile every
+//! dependent crate a second time. Instead the simulator is generic, so it is not part of a program that has no model.
 
 mod checker;
 mod faults;
 mod host;
+mod model;
+#[cfg(test)]
 mod scenarios;
+#[cfg(test)]
 mod store;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
-use self::checker::{Checker, Violation};
-use self::host::{Agent, Host};
+pub use self::checker::{Checker, Violation};
+pub use self::faults::SEEDS;
+pub use self::host::{Agent, Disk, Host, Membership};
+pub use self::model::{Data, Entry, Model};
+#[cfg(test)]
 pub(crate) use self::store::End;
-use self::store::Kind;
 use crate::{Message, Quorum, Record, TICK};
 
 const STEPS_PER_TICK: u32 = 2;
 /// Writes resume within this time of one fault, if they can, and within twice that of several.
-const RESUMPTION_MAX: Duration = Duration::from_secs(10);
+pub const RESUMPTION_MAX: Duration = Duration::from_secs(10);
 
 /// A safeguard that the simulation withholds, by falsifying its input.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Harm {
+pub enum Harm {
     AcknowledgesAlone,
     TrustsStaleRecord,
     RenewsFromCachedQuorum,
     IgnoresHungDisk,
+    IgnoresSlowSync,
     IgnoresFullDisk,
     AnyNodeVetoesFailover,
     LeavesOneByOne,
     WaitsForAbsentRequests,
 }
 
-struct World {
-    hosts: Vec<Host>,
-    kind: Kind,
+pub struct World<M: Model> {
+    pub hosts: Vec<Host<M>>,
+    seed: u64,
     /// The second of each pair hears nothing from the first.
-    cut: BTreeSet<(usize, usize)>,
+    pub cut: BTreeSet<(usize, usize)>,
     in_flight: Vec<(usize, usize, Message)>,
     rng: StdRng,
-    now: Instant,
+    pub now: Instant,
     steps: u32,
     next_id: u64,
     is_paused: bool,
     harm: Option<Harm>,
-    checker: Checker,
+    pub checker: Checker,
     /// With `WRITER_TRACE`, the last line that was printed for the network and for each host.
     traced: Option<Vec<String>>,
 }
 
-fn seconds(count: u64) -> Duration {
+pub fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-fn index(name: &str) -> usize {
+/// The position in [`World::hosts`] of the named node.
+pub fn index(name: &str) -> usize {
     name[1..].parse().unwrap()
 }
 
-impl World {
-    /// A cluster whose first node is the writer. The seed also chooses the kind of store.
-    fn new(seed: u64, size: usize) -> Self {
-        let kinds = [Kind::Server, Kind::Pages, Kind::Rows];
-        Self::of(kinds[usize::try_from(seed % 3).unwrap()], seed, size)
-    }
-
-    fn of(kind: Kind, seed: u64, size: usize) -> Self {
+impl<M: Model> World<M> {
+    /// A cluster whose first node is the writer.
+    pub fn new(seed: u64, size: usize) -> Self {
         let now = Instant::now();
         let mut world = Self {
             hosts: (0..size).map(|at| Host::new(at, now)).collect(),
-            kind,
+            seed,
             cut: BTreeSet::new(),
             in_flight: Vec::new(),
             rng: StdRng::seed_from_u64(seed),
@@ -90,23 +96,52 @@ impl World {
             traced: std::env::var_os("WRITER_TRACE").map(|_| Vec::new()),
         };
         world.heal();
-        world.hosts[0].store.owner = Some(world.agent(0).register.quorum().node.id);
-        world.hosts[0].store.is_intact = true;
-        world.run(TICK);
-        world.override_voters(0);
+        M::found(&mut world);
         world.run(seconds(4));
         world
     }
 
-    fn all(&self) -> std::ops::Range<usize> {
+    pub fn all(&self) -> std::ops::Range<usize> {
         0..self.hosts.len()
     }
 
-    fn agent(&mut self, at: usize) -> &mut Agent {
+    /// Returns true with that probability.
+    pub fn chance(&mut self, probability: f64) -> bool {
+        self.rng.random_bool(probability)
+    }
+
+    pub fn random(&mut self) -> u64 {
+        self.rng.random()
+    }
+
+    /// Returns whether the disk has completed the last sync, and if so begins the next.
+    pub fn sync(&mut self, at: usize) -> bool {
+        let host = &mut self.hosts[at];
+        let is_free = self.now >= host.store.next_sync && host.disk.takes_writes();
+        if is_free {
+            host.store.next_sync = self.now + host.disk.delay;
+        }
+        is_free
+    }
+
+    /// Appends some of what the log of `source` has beyond the length of this one. Like an engine, it does not
+    /// compare the entries that both have.
+    pub fn replicate(&mut self, at: usize, source: usize) {
+        let [own, theirs] = self.hosts.get_disjoint_mut([at, source]).unwrap();
+        let lacking = theirs
+            .store
+            .log
+            .get(own.store.log.len()..)
+            .unwrap_or_default();
+        let count = self.rng.random_range(0..=lacking.len() + 3);
+        own.store.log.extend(lacking.iter().take(count));
+    }
+
+    pub fn agent(&mut self, at: usize) -> &mut Agent<M> {
         self.hosts[at].agent.as_mut().unwrap()
     }
 
-    fn hears(&self, listener: usize, speaker: usize) -> bool {
+    pub fn hears(&self, listener: usize, speaker: usize) -> bool {
         !self.cut.contains(&(speaker, listener)) && self.hosts[speaker].is_responsive()
     }
 
@@ -116,41 +151,42 @@ impl World {
         Some(&agents.max_by_key(|agent| agent.progress)?.quorum)
     }
 
-    fn record(&self) -> Option<&Record> {
+    pub fn record(&self) -> Option<&Record> {
         self.quorum()?.record.as_ref()
     }
 
-    fn writer(&self) -> usize {
+    pub fn writer(&self) -> usize {
         index(&self.record().unwrap().writer.name)
     }
 
     /// The numbers of voters and standbys.
-    fn shape(&self) -> (usize, usize) {
+    pub fn shape(&self) -> (usize, usize) {
         let standbys = self.record().unwrap().standbys.len();
         (self.quorum().unwrap().voters.len(), standbys)
     }
 
     /// Advances the simulation by `time`, and returns whether a write was acknowledged.
-    fn run(&mut self, time: Duration) -> bool {
+    pub fn run(&mut self, time: Duration) -> bool {
         let before = self.checker.acknowledgements;
         self.run_until(time, |_| false);
         self.checker.acknowledgements > before
     }
 
     /// Returns whether a write that begins from now on is acknowledged in time.
-    fn resumes_within(&mut self, time: Duration) -> bool {
+    pub fn resumes_within(&mut self, time: Duration) -> bool {
         let written = self.checker.written;
         self.run_until(time, |world| world.checker.last_acknowledged > written)
     }
 
     /// Returns whether the condition came true in time.
-    fn run_until(&mut self, time: Duration, condition: impl Fn(&Self) -> bool) -> bool {
+    pub fn run_until(&mut self, time: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + time;
         while !condition(self) {
             if self.now >= end {
                 return false;
             }
-            (self.now, self.steps) = (self.now + TICK / STEPS_PER_TICK, self.steps + 1);
+            self.now += TICK / STEPS_PER_TICK;
+            self.steps += 1;
             self.all().for_each(|at| self.step(at));
             self.checker.check_leases(&self.hosts, self.now);
             self.trace();
@@ -159,8 +195,15 @@ impl World {
     }
 
     /// While the faults stay as they are, writes resume if a healthy majority holds the acknowledged ones.
-    fn check_liveness(&mut self, time: Duration) {
+    pub fn check_liveness(&mut self, time: Duration) {
         if !self.resumes_within(time) && self.has_able_majority() && !self.hides_full_disk() {
+            self.checker.note(Violation::WritesDoNotResume);
+        }
+    }
+
+    /// Writes must resume in time, whatever the record has become.
+    pub fn expect_writes(&mut self, time: Duration) {
+        if !self.resumes_within(time) {
             self.checker.note(Violation::WritesDoNotResume);
         }
     }
@@ -206,7 +249,7 @@ impl World {
             return;
         };
         let mut lines = vec![format!("cut {:?}, {:?}", self.cut, self.checker.violation)];
-        lines.extend(self.hosts.iter().map(|host| host.describe(self.now)));
+        lines.extend(self.hosts.iter_mut().map(|host| host.describe(self.now)));
         for line in lines.iter().filter(|line| !traced.contains(line)) {
             eprintln!("{:.2?} {line}", TICK / STEPS_PER_TICK * self.steps);
         }
@@ -214,8 +257,17 @@ impl World {
     }
 
     #[track_caller]
-    fn assert_correct(&self, case: impl std::fmt::Debug) {
+    pub fn assert_correct(&self, case: impl std::fmt::Debug) {
         let violation = self.checker.violation;
         assert_eq!(violation, None, "{case:?}; WRITER_TRACE=1 shows the run");
+    }
+}
+
+/// Names the seed when an assertion fails, also one in the code under test.
+impl<M: Model> Drop for World<M> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("the simulation failed with seed {}", self.seed);
+        }
     }
 }

@@ -2,42 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::checker::Violation;
-use super::host::Membership;
-use super::store::Kind;
-use super::{Harm, RESUMPTION_MAX, World, index, seconds};
+use super::store::{Kind, Running};
+use super::{Harm, Membership, RESUMPTION_MAX, SEEDS, Violation, index, seconds};
 use crate::{Register, TICK};
 
-const SEEDS: std::ops::Range<u64> = 0..9;
-
-/// Checks that the scenario passes on every seed, and that `harm` causes the expected violation on some seed.
-#[track_caller]
-fn check(size: usize, harm: Harm, expected: Violation, scenario: impl Fn(&mut World, usize)) {
-    let run = |seed, harm| {
-        let mut world = World::new(seed, size);
-        world.harm = harm;
-        scenario(&mut world, usize::try_from(seed / 3).unwrap());
-        world
-    };
-    SEEDS.for_each(|seed| run(seed, None).assert_correct(seed));
-    let found = Vec::from_iter(SEEDS.map(|seed| run(seed, Some(harm)).checker.violation));
-    assert!(found.contains(&Some(expected)), "{harm:?}: {found:?}");
-}
+type World = super::World<Running>;
 
 impl World {
-    /// Makes the node `at` propose itself, whatever the writer's state.
-    fn take_over(&mut self, at: usize) {
-        let (now, agent) = (self.now, self.agent(at));
-        let record = agent.quorum.record.as_ref().unwrap();
-        let takeover = record.taken_over(agent.quorum.node.clone(), record.version.term + 1);
-        agent.election.submit(takeover, now);
-    }
-
     /// No write is acknowledged, and that node names the one that it waits for.
     fn check_waits(&mut self, at: usize, absent: &str) {
         self.run(seconds(2));
         self.run(seconds(8));
-        if *self.agent(at).election.waiting_for() != BTreeSet::from([absent.to_owned()]) {
+        if *self.agent(at).election().waiting_for() != BTreeSet::from([absent.to_owned()]) {
             self.checker.note(Violation::SilentWait);
         }
         assert!(!self.run(seconds(1)) || self.harm.is_some());
@@ -45,8 +21,48 @@ impl World {
 }
 
 #[test]
+fn random_faults_violate_neither_safety_nor_liveness() {
+    World::check_random_faults(300);
+}
+
+#[test]
+fn random_faults_expose_a_writer_that_does_not_wait_for_a_standby() {
+    let found = |seed| {
+        World::after_random_faults(seed, Some(Harm::AcknowledgesAlone))
+            .checker
+            .violation
+    };
+    assert!((0..100).any(|seed| found(seed) == Some(Violation::LostWrite)));
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    let run = || {
+        let world = World::after_random_faults(8, None);
+        (world.quorum().cloned(), world.checker.written, world.steps)
+    };
+    assert_eq!(run(), run());
+}
+
+#[test]
+fn writes_resume_in_every_partition_of_three_that_leaves_a_pair() {
+    let links = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+    for seed in 0..3 * 64 {
+        let mut world = World::new(seed, 3);
+        let chosen = links.iter().enumerate();
+        let chosen = chosen.filter(|(bit, _)| seed & (1 << bit) != 0);
+        world.cut = chosen.map(|(_, link)| *link).collect();
+        world.run(seconds(2));
+        world.check_liveness(RESUMPTION_MAX);
+        let cut = world.cut.clone();
+        world.recover();
+        world.assert_correct((seed, cut));
+    }
+}
+
+#[test]
 fn a_stale_record_does_not_replace_a_writer_that_wrote_alone() {
-    check(
+    World::check_safeguard(
         2,
         Harm::TrustsStaleRecord,
         Violation::LostWrite,
@@ -60,7 +76,7 @@ fn a_stale_record_does_not_replace_a_writer_that_wrote_alone() {
             world.check_waits(1, "n0");
             world.heal();
             // The other stores cannot prove that the data is still the writer's.
-            match world.kind {
+            match world.kind() {
                 Kind::Rows => world.recover(),
                 _ => world.check_waits(1, "n0"),
             }
@@ -71,7 +87,7 @@ fn a_stale_record_does_not_replace_a_writer_that_wrote_alone() {
 #[test]
 fn the_jobs_stop_while_the_voter_waits_for_its_disk() {
     let (harm, expected) = (Harm::RenewsFromCachedQuorum, Violation::TwoLeaseHolders);
-    check(3, harm, expected, |world, _| {
+    World::check_safeguard(3, harm, expected, |world, _| {
         world.hang_disk(0);
         // The voter has to store this change.
         world.hand_over(1);
@@ -87,7 +103,7 @@ fn the_jobs_stop_while_the_voter_waits_for_its_disk() {
 #[test]
 fn writes_resume_within_ten_seconds_of_any_one_disk_hanging() {
     let (harm, expected) = (Harm::IgnoresHungDisk, Violation::WritesDoNotResume);
-    check(3, harm, expected, |world, victim| {
+    World::check_safeguard(3, harm, expected, |world, victim| {
         world.hang_disk(victim);
         world.check_liveness(RESUMPTION_MAX);
         world.recover();
@@ -97,7 +113,7 @@ fn writes_resume_within_ten_seconds_of_any_one_disk_hanging() {
 #[test]
 fn a_writer_with_a_full_disk_hands_over_even_to_a_drained_node() {
     let (harm, expected) = (Harm::IgnoresFullDisk, Violation::WritesDoNotResume);
-    check(3, harm, expected, |world, _| {
+    World::check_safeguard(3, harm, expected, |world, _| {
         (1..3).for_each(|at| world.hosts[at].is_drained = true);
         world.run(seconds(1));
         world.hosts[0].disk.is_full = true;
@@ -109,7 +125,7 @@ fn a_writer_with_a_full_disk_hands_over_even_to_a_drained_node() {
 #[test]
 fn a_successor_whose_disk_fills_while_it_collects_is_replaced() {
     let (harm, expected) = (Harm::IgnoresFullDisk, Violation::WritesDoNotResume);
-    check(3, harm, expected, |world, _| {
+    World::check_safeguard(3, harm, expected, |world, _| {
         world.cut.extend([(0, 1), (2, 1)]);
         world.run(seconds(3));
         // The successor stores the takeover, but cannot yet fetch what it has missed.
@@ -165,7 +181,7 @@ fn a_successor_whose_disk_hangs_is_replaced_by_the_writer_that_wrote_alone() {
 #[test]
 fn a_writer_is_replaced_only_if_most_voters_have_lost_it() {
     let (harm, expected) = (Harm::AnyNodeVetoesFailover, Violation::WritesDoNotResume);
-    check(5, harm, expected, |world, variant| {
+    World::check_safeguard(5, harm, expected, |world, variant| {
         // The standbys first, so that the writer is left with nodes that are none.
         let standbys = world.record().unwrap().standbys.clone();
         let mut others = Vec::from_iter(1..5);
@@ -182,19 +198,17 @@ fn a_writer_is_replaced_only_if_most_voters_have_lost_it() {
 #[test]
 fn any_majority_resumes_after_a_joint_shutdown() {
     let (harm, expected) = (Harm::LeavesOneByOne, Violation::WritesDoNotResume);
-    check(3, harm, expected, |world, absent| {
+    World::check_safeguard(3, harm, expected, |world, absent| {
         world.stop_together();
         (world.all().filter(|at| *at != absent)).for_each(|at| world.start(at));
-        if !world.resumes_within(RESUMPTION_MAX) {
-            world.checker.note(Violation::WritesDoNotResume);
-        }
+        world.expect_writes(RESUMPTION_MAX);
     });
 }
 
 #[test]
 fn a_writer_stops_as_soon_as_its_requests_have_ended() {
     let (harm, expected) = (Harm::WaitsForAbsentRequests, Violation::SlowStop);
-    check(3, harm, expected, |world, _| {
+    World::check_safeguard(3, harm, expected, |world, _| {
         world.stop(0);
         world.check_liveness(RESUMPTION_MAX);
     });
@@ -236,7 +250,7 @@ fn lost_records_on_any_subset_lose_no_write() {
         (world.all().filter(|at| subset & (1 << at) != 0)).for_each(|at| world.lose_record(at));
         world.heal();
         let resumes = world.resumes_within(2 * RESUMPTION_MAX);
-        let names_one = |at| !world.agent(at).election.waiting_for().is_empty();
+        let names_one = |at| !world.agent(at).election().waiting_for().is_empty();
         assert!(resumes || subset == 7 || (0..3).any(names_one), "{seed}");
         world.assert_correct(seed);
     }
