@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
-use basic_writer::Confirmation;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
@@ -26,8 +25,7 @@ use crate::engine::connection::ReconnectingSession;
 use crate::engine::{self, Engine, Session, Start};
 use crate::process::server::Process;
 use crate::reconciler::control_loop::Reconcile;
-use crate::state::backlog::Backlog;
-use crate::state::view::{Goal, Service, View};
+use crate::state::view::{Goal, View};
 use crate::{Primary, Result};
 
 /// A server that does not respond for this long is restarted.
@@ -90,14 +88,7 @@ impl Reconcile for Reconciler {
             self.primary
                 .fail(Error::new(Code::Server, "the database server did not respond").next(next));
         }
-        self.primary.update(|view| {
-            let local = &mut view.local;
-            (local.port, local.sample, local.promoted) = (None, None, None);
-            (local.backlog, local.guard) = (Backlog::default(), None);
-            local.has_reset_log = false;
-            (local.service, local.confirmers) = (Service::Serving, Confirmation::default());
-            local.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
-        });
+        self.primary.update(|view| view.local.forget_server());
         if let Some(server) = &self.server {
             let is_running = !server.process.is_stopping();
             match server.process.stop().await {

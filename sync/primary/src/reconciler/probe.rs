@@ -73,10 +73,11 @@ impl Primary {
                     && !is_excused
                 {
                     view.local.is_silent = has_timed_out;
-                    view.observed(observation.map(|observation| Sample {
+                    let sample = observation.map(|observation| Sample {
                         stamp: stamp.clone(),
                         observation,
-                    }));
+                    });
+                    view.observed(sample, Instant::now());
                 }
                 let is_changing = view.route() == Route::Pending
                     && Instant::now() < view.term_started + TRANSITION_MAX;

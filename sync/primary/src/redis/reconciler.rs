@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
-use basic_writer::{Phase, Version};
+use basic_writer::Version;
 use tokio::net::TcpListener;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::position::{Mark, Position, Stored};
 use super::server::{self, Plan};
 use super::session::{Info, Session};
-use super::view::{Goal, Local, Observation, is_same_term};
+use super::view::{Goal, Local, Observation};
 use super::{Redis, blocking};
 use crate::data::directory::Directory;
 use crate::process::server::Process;
@@ -280,21 +280,9 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Records whose data the append-only file has. A term that never opens must not outrank the standbys of the last.
+    /// Records whose data the append-only file has.
     async fn record_term(&mut self) -> Result<()> {
-        let wanted = {
-            let view = self.redis.view();
-            let (record, term) = (view.record(), view.local.position.term);
-            let is_fencing = record.is_some_and(|it| matches!(it.phase, Phase::Fencing { .. }));
-            let term = if is_fencing { self.stored.term } else { term };
-            Stored {
-                node: view.quorum.node.id,
-                term,
-                led: is_same_term(term, self.stored.promoted)
-                    || term == self.stored.term && self.stored.led,
-                promoted: self.stored.promoted,
-            }
-        };
+        let wanted = self.redis.view().to_store(&self.stored);
         if wanted != self.stored && self.session.info("persistence").await?.is_logged() {
             self.store(wanted).await?;
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use basic_sql::{Error, Member};
 use basic_writer::{Election, Phase, Quorum, Record, Reports, Store, Version};
 
-use super::position::{Extent, Mark, Position};
+use super::position::{Extent, Mark, Position, Stored};
 use super::status::Status;
 use crate::state::view::Shutdown;
 
@@ -294,6 +294,24 @@ impl View {
             let term = self.local.position.term;
             term.is_none_or(|term| !term.same_group(&record.version) && !is_holder)
         })
+    }
+
+    /// What the directory should record in place of `stored`. A term that never opens must not outrank the standbys
+    /// of the last.
+    pub(super) fn to_store(&self, stored: &Stored) -> Stored {
+        let is_fencing =
+            (self.record()).is_some_and(|it| matches!(it.phase, Phase::Fencing { .. }));
+        let term = if is_fencing {
+            stored.term
+        } else {
+            self.local.position.term
+        };
+        Stored {
+            node: self.quorum.node.id,
+            term,
+            led: is_same_term(term, stored.promoted) || term == stored.term && stored.led,
+            promoted: stored.promoted,
+        }
     }
 
     /// The nodes that may have better data than this one, if its own is not the cluster's.

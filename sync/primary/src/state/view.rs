@@ -201,6 +201,19 @@ impl Local {
         sample.map(|sample| &sample.observation)
     }
 
+    /// Resets all that belongs to one run of the server, which closes its clients' connections.
+    pub(crate) fn forget_server(&mut self) {
+        self.port = None;
+        self.sample = None;
+        self.promoted = None;
+        self.backlog = Backlog::default();
+        self.guard = None;
+        self.has_reset_log = false;
+        self.service = Service::Serving;
+        self.confirmers = Confirmation::default();
+        self.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
+    }
+
     pub(crate) fn restamp(&mut self, change: impl FnOnce(&mut Stamp)) {
         self.stamp.generation += 1;
         change(&mut self.stamp);
@@ -381,7 +394,7 @@ impl View {
         }
     }
 
-    pub(crate) fn observed(&mut self, mut sample: Option<Sample>) {
+    pub(crate) fn observed(&mut self, mut sample: Option<Sample>, now: Instant) {
         let is_standby = self.member().is_some_and(|member| !member.led);
         let mut seen = sample.as_mut().map(|sample| &mut sample.observation);
         let previous = self.local.sample.as_ref().map(|sample| &sample.observation);
@@ -397,7 +410,7 @@ impl View {
                 self.held = log.map(|(member, log)| member.lineage.position(log));
             }
         }
-        self.local.backlog.observe(seen.as_deref(), Instant::now());
+        self.local.backlog.observe(seen.as_deref(), now);
         self.local.sample = sample;
     }
 
@@ -505,7 +518,7 @@ impl View {
             && local.promoted == self.term
             && self.term.is_some_and(|term| self.election.leads(&term));
         // A server that has had clients in an earlier term may still commit for them.
-        let is_settled = (local.service == Service::Serving || local.engine.is_none())
+        let is_settled = (local.service == Service::Serving || !self.config.has_server())
             && local.promoted.is_none_or(|term| Some(term) == self.term);
         let intact = self.member().is_some_and(|member| member.intact);
         let route = self.route();
