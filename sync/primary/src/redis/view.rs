@@ -10,15 +10,15 @@ use super::position::{Extent, Mark, Position, Stored};
 use super::status::Status;
 use crate::state::view::Shutdown;
 
-/// An older observation supports no claim.
+/// An observation that is older than this is dropped, so the node reports no position.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long a handover lets the replies to earlier commands pass.
 const DRAIN_TIME: Duration = Duration::from_millis(200);
-/// How long a takeover waits to see which node becomes the cluster's writer. That saves a handover.
+/// How long a takeover waits to see which node becomes the cluster's writer. The wait saves a handover.
 const DEFERENCE_MAX: Duration = Duration::from_secs(2);
 /// How long an override of the cluster's writer also applies to Redis.
 const OVERRIDE_TIME: Duration = Duration::from_secs(5);
-/// Beyond this, held replies share the newest entry.
+/// The most observations that wait for a standby. Later replies share the newest one.
 const HELD_MAX: usize = 256;
 
 /// The state that the reconciler works towards.
@@ -49,10 +49,10 @@ pub(super) struct Local {
     pub(super) position: Position,
     /// The term in which `position` was last set from a source or by a promotion.
     pub(super) synced: Option<Version>,
-    /// The last term in which it was promoted, and its offset then.
+    /// The last term in which the server was promoted, and its offset then.
     pub(super) promoted: Option<Version>,
     pub(super) promoted_at: u64,
-    /// The source that may replace its data, in that term.
+    /// The source that may replace the server's data, and the term in which it may.
     pub(super) upstream: Option<(Version, String)>,
     pub(super) is_full: bool,
     pub(super) users: String,
@@ -62,7 +62,7 @@ pub(super) struct Local {
 /// The state that each relayed connection watches. It changes rarely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Access {
-    /// Connections of other terms must end.
+    /// The current term. Connections of other terms must end.
     pub(super) term: Option<Version>,
     /// The node whose server may reply to clients.
     pub(super) writer: Option<String>,
@@ -88,11 +88,11 @@ pub(super) struct View {
     pub(super) shutdown: Option<Shutdown>,
     pub(super) local: Local,
     pub(super) failure: Option<Error>,
-    /// `None` until the relay has tried to listen.
+    /// Whether the relay listens, or `None` until it has tried.
     pub(super) listening: Option<Result<(), Error>>,
     pub(super) own: Status,
     pub(super) peers: BTreeMap<String, Status>,
-    /// Replies that were read before this observation began may be sent.
+    /// The number of the last confirmed observation. The relay may send the replies that it read before that began.
     pub(super) released: u64,
     /// The later observations, with the positions that a standby must reach.
     held: VecDeque<(u64, Position)>,
@@ -189,9 +189,10 @@ impl View {
     }
 
     pub(super) fn status(&self, node: &str) -> Option<&Status> {
-        match node == self.quorum.node.name {
-            true => Some(&self.own),
-            false => self.peers.get(node),
+        if node == self.quorum.node.name {
+            Some(&self.own)
+        } else {
+            self.peers.get(node)
         }
     }
 
@@ -224,7 +225,8 @@ impl View {
             && self.confirmed.as_ref() == Some(&self.local.position)
             && self.local.observation.as_ref().is_some_and(is_unmoved);
         if is_confirmed {
-            (self.released, self.local.observation) = (number, Some(observation.clone()));
+            self.released = number;
+            self.local.observation = Some(observation.clone());
         }
         is_confirmed
     }
@@ -233,9 +235,10 @@ impl View {
     pub(super) fn promote(&mut self, term: Version, offset: u64) {
         if self.election.preparing() == Some(term) {
             self.election.prepared(term);
-            let local = &mut self.local;
-            (local.position, local.synced) = (Position::at(term, offset), self.term);
-            (local.promoted, local.promoted_at) = (Some(term), offset);
+            self.local.position = Position::at(term, offset);
+            self.local.synced = self.term;
+            self.local.promoted = Some(term);
+            self.local.promoted_at = offset;
         }
     }
 
@@ -356,7 +359,8 @@ impl View {
                 && record.holders().all(|node| *node != self.quorum.node)
         });
         if let Some(position) = reached {
-            (self.local.position, self.local.synced) = (position, self.term);
+            self.local.position = position;
+            self.local.synced = self.term;
         } else if is_left_out && self.local.synced != self.term {
             self.local.position.is_current = false;
         }
@@ -401,8 +405,10 @@ impl View {
     }
 
     fn describe(&self, now: Instant) -> Status {
-        let (local, record) = (&self.local, self.record());
-        let (seen, is_leading) = (local.observation.as_ref(), self.is_leading());
+        let local = &self.local;
+        let record = self.record();
+        let seen = local.observation.as_ref();
+        let is_leading = self.is_leading();
         let mut offer = seen.map(|seen| seen.mark.clone()).unwrap_or_default();
         if is_leading {
             offer.offset = local.promoted_at;
@@ -436,19 +442,20 @@ impl View {
 
     fn reports(&self) -> Reports<Position> {
         let wanted = self.cluster.as_ref().map(|record| &record.writer.name);
-        let report = |node: &String, status: &Status| {
-            let is_wanted = wanted.is_none_or(|wanted| wanted == node);
-            (node.clone(), status.report(is_wanted))
-        };
-        let (node, mut own) = report(&self.quorum.node.name, &self.own);
+        let is_wanted = |node: &String| wanted.is_none_or(|wanted| wanted == node);
+        let node = &self.quorum.node.name;
+        let mut own = self.own.report(is_wanted(node));
         // Offsets are comparable only within one promotion. Data of a later term makes the election begin a new one.
         if let Some(term) = self.term.filter(|_| !self.is_leading())
             && is_same_term(self.local.promoted, self.term)
         {
             own.data_term = term.term + 1;
         }
-        let peers = self.peers.iter().map(|(node, peer)| report(node, peer));
-        peers.chain([(node, own)]).collect()
+        let peers = self
+            .peers
+            .iter()
+            .map(|(node, peer)| (node.clone(), peer.report(is_wanted(node))));
+        peers.chain([(node.clone(), own)]).collect()
     }
 }
 

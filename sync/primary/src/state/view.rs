@@ -28,9 +28,9 @@ pub(crate) struct Sample {
 /// The settings that the reconciler has applied.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Stamp {
-    /// Raised with every change, so that none can be undone unseen.
+    /// Every change raises it, so a sample from before a change that was undone is still stale.
     pub(crate) generation: u64,
-    /// No connection of an earlier term confirms anything.
+    /// The term that the reconciler has entered. No connection of an earlier term confirms a write.
     pub(crate) fence: Option<Version>,
     pub(crate) confirmation: Confirmation,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Stamp {
 pub(crate) enum Service {
     #[default]
     Serving,
-    /// Their connections are closed, and the successor is getting the rest of the log.
+    /// The clients' connections are closed, and the successor is getting the rest of the log.
     Closing,
     Closed,
 }
@@ -68,15 +68,15 @@ pub(crate) struct Local {
     pub(crate) has_snapshots: bool,
     pub(crate) contents: Option<Contents>,
     pub(crate) member: Option<Member>,
-    /// Set once the server accepts connections.
+    /// The server's private port, once it accepts connections.
     pub(crate) port: Option<u16>,
     pub(crate) stamp: Stamp,
-    /// `None` while the server does not respond.
+    /// The last observation, or `None` while the server does not respond.
     pub(crate) sample: Option<Sample>,
     pub(crate) backlog: Backlog,
     /// The writer's log was reset, and its lineage does not say so yet.
     pub(crate) has_reset_log: bool,
-    /// Set once the server is the writer.
+    /// The relay's checks of the server's responses, once the server is the writer.
     pub(crate) guard: Option<Arc<Guard>>,
     /// The term in which the running server was made writable.
     pub(crate) promoted: Option<Version>,
@@ -88,11 +88,11 @@ pub(crate) struct Local {
     /// The running server's program has been replaced.
     pub(crate) is_outdated: bool,
     pub(crate) is_saturated: bool,
-    /// The last look at it timed out.
+    /// The last observation of the server timed out.
     pub(crate) is_silent: bool,
     pub(crate) oldest: Log,
     pub(crate) failure: Option<Error>,
-    /// Why it does not follow its source, although it should.
+    /// Why the server does not follow its source, although it should.
     pub(crate) interruption: Option<Error>,
     pub(crate) warnings: Vec<Error>,
     pub(crate) saved: Vec<String>,
@@ -112,11 +112,11 @@ pub(crate) struct Access {
     pub(crate) route: Route,
     /// Where a new database connection goes. It differs while a handover waits for requests, which may still connect.
     pub(crate) database_route: Route,
-    /// Connections of other terms must end.
+    /// The current term. Connections of other terms must end.
     pub(crate) term: Option<Version>,
     /// The term in which this node's server may respond to clients, and its port.
     pub(crate) serving: Option<(Version, u16)>,
-    /// Its responses must wait.
+    /// The relay must hold the server's responses.
     pub(crate) holding: bool,
     pub(crate) confirmers: Confirmation,
     /// The peers whose status arrives.
@@ -160,16 +160,16 @@ pub(crate) struct View {
     pub(crate) term: Option<Version>,
     pub(crate) term_started: Instant,
     pub(crate) local: Local,
-    /// `local` has had a membership. It is erased when another cluster turns up.
+    /// `local.member` has been set since the agent started. The reconciler erases it when it finds another cluster.
     pub(crate) was_member: bool,
     pub(crate) own: Status,
     pub(crate) peers: BTreeMap<String, Status>,
     /// The input of the election's last step.
     pub(crate) reports: Reports<Position>,
-    /// `None` until the relay has tried to listen.
+    /// Whether the relay listens, or `None` until it has tried.
     pub(crate) listening: Option<Result<(), Error>>,
     pub(crate) adoption: Option<Adoption>,
-    /// Responses wait until this is durable, because a commit whose wait is cancelled reports success.
+    /// Responses wait until this position is durable, because a commit whose wait is cancelled reports success.
     pub(crate) held: Option<Position>,
     pub(crate) leaving: bool,
     pub(crate) shutdown: Option<Shutdown>,
@@ -248,7 +248,9 @@ impl Store for View {
             .zip(self.term)
             .is_some_and(|(version, term)| version.same_term(&term))
         {
-            (self.term, self.term_started, self.held) = (version, now, None);
+            self.term = version;
+            self.term_started = now;
+            self.held = None;
             self.requests.end_term();
         }
         self.own = self.describe();
@@ -313,9 +315,10 @@ impl View {
     }
 
     pub(crate) fn status(&self, node: &str) -> Option<&Status> {
-        match node == self.config.node {
-            true => Some(&self.own),
-            false => self.peers.get(node),
+        if node == self.config.node {
+            Some(&self.own)
+        } else {
+            self.peers.get(node)
         }
     }
 
@@ -381,9 +384,10 @@ impl View {
         let has_requests = self.successor().is_some()
             && (self.own.busy || self.peers.values().any(|peer| peer.busy));
         Access {
-            database_route: match serves && has_requests {
-                true => Route::Open(self.config.node.clone()),
-                false => route.clone(),
+            database_route: if serves && has_requests {
+                Route::Open(self.config.node.clone())
+            } else {
+                route.clone()
             },
             route,
             term: self.term,
@@ -394,12 +398,13 @@ impl View {
         }
     }
 
+    /// Takes the probe's sample, or `None` if the server has not responded.
     pub(crate) fn observed(&mut self, mut sample: Option<Sample>, now: Instant) {
         let is_standby = self.member().is_some_and(|member| !member.led);
         let mut seen = sample.as_mut().map(|sample| &mut sample.observation);
         let previous = self.local.sample.as_ref().map(|sample| &sample.observation);
         if let Some(seen) = seen.as_mut().filter(|seen| seen.writable && is_standby) {
-            // Its log may be its own, so its position says nothing about the writer's.
+            // A writable standby may have written its own log, so its position says nothing about the writer's.
             seen.received = None;
         }
         if let Some((seen, previous)) = seen.as_ref().zip(previous) {
@@ -484,31 +489,33 @@ impl View {
             .get(node)
             .filter(|report| report.health == Health::Ready);
         let Some(id) = self.record().and(able).and_then(|report| report.id) else {
-            let is_known = self.status(node).is_some() || self.membership.others.contains_key(node);
-            return Err(match is_known {
-                true => Error::new(
-                    Code::Invalid,
-                    format!(
-                        "{node} cannot become the writer: it runs no copy of the cluster's database"
-                    ),
-                ),
-                false => Error::new(Code::NotFound, "there is no such node"),
-            });
+            if self.status(node).is_none() && !self.membership.others.contains_key(node) {
+                return Err(Error::new(Code::NotFound, "there is no such node"));
+            }
+            let message = format!(
+                "{node} cannot become the writer: it runs no copy of the cluster's database"
+            );
+            return Err(Error::new(Code::Invalid, message));
         };
-        let (successor, is_open) = (Node::new(node, id), matches!(self.route(), Route::Open(_)));
-        let (quorum, reports) = (&self.quorum, &self.reports);
-        match self
-            .election
-            .designate(successor, is_open, may_override, now, quorum, reports)
-        {
-            true => Ok(()),
-            false => Err(Failover::refusal(quorum, self.election.waiting_for())
-                .expect("it waits for a node")),
+        let successor = Node::new(node, id);
+        let is_open = matches!(self.route(), Route::Open(_));
+        let election = &mut self.election;
+        if election.designate(
+            successor,
+            is_open,
+            may_override,
+            now,
+            &self.quorum,
+            &self.reports,
+        ) {
+            return Ok(());
         }
+        Err(Failover::refusal(&self.quorum, election.waiting_for()).expect("it waits for a node"))
     }
 
     fn describe(&self) -> Status {
-        let (local, record) = (&self.local, self.record());
+        let local = &self.local;
+        let record = self.record();
         let observation = local.sample.as_ref().map(|sample| &sample.observation);
         let fence = local
             .sample
@@ -571,10 +578,12 @@ impl View {
                 Some(Phase::Open) if local.service == Service::Serving => Role::Open,
                 _ => Role::Closed,
             },
-            candidacy: match self.membership.accepting && !local.is_full {
-                _ if self.leaving => Candidacy::Leaving,
-                true => Candidacy::Preferred,
-                false => Candidacy::LastResort,
+            candidacy: if self.leaving {
+                Candidacy::Leaving
+            } else if self.membership.accepting && !local.is_full {
+                Candidacy::Preferred
+            } else {
+                Candidacy::LastResort
             },
             full: local.is_full,
             waiting: !self.election.waiting_for().is_empty(),
