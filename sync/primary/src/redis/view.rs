@@ -153,6 +153,7 @@ impl Store for View {
             self.confirmed = self.held.pop_front().map(|(_, position)| position);
         }
         self.own = self.describe(now);
+        self.check_invariants();
         self.proposal.clone()
     }
 }
@@ -327,6 +328,29 @@ impl View {
             None => !(self.quorum.witnesses.contains(*node) || member.left && is_founding),
         };
         self.others.iter().filter(is_rival).map(|(node, _)| node)
+    }
+
+    fn check_invariants(&self) {
+        debug_assert!(
+            !self.is_leading()
+                || is_same_term(self.local.promoted, self.term)
+                    && is_same_term(self.local.position.term, self.term),
+            "a server at {:?} leads in {:?}",
+            self.local.position,
+            self.term
+        );
+        debug_assert!(
+            (self.held.iter()).all(|(_, position)| is_same_term(position.term, self.term)),
+            "replies of another term are held in {:?}",
+            self.term
+        );
+        debug_assert!(
+            self.held.len() <= HELD_MAX
+                && self.held.iter().all(|(number, _)| *number > self.released),
+            "observation {} is released, and {:?} are held",
+            self.released,
+            self.held
+        );
     }
 
     fn is_leading(&self) -> bool {

@@ -279,6 +279,7 @@ impl Store for View {
                 self.startup = self.startup.max(reached);
             }
         }
+        self.check_invariants();
         self.election.proposal().cloned()
     }
 }
@@ -511,6 +512,36 @@ impl View {
             return Ok(());
         }
         Err(Failover::refusal(&self.quorum, election.waiting_for()).expect("it waits for a node"))
+    }
+
+    fn check_invariants(&self) {
+        let record = self.record();
+        let is_in_term = record.is_some_and(|record| self.own.is_in(record));
+        debug_assert!(
+            !self.own.is_leading()
+                || record.is_some_and(|record| record.writer == self.quorum.node)
+                    && self.local.promoted == self.term,
+            "a server that was promoted in {:?} leads under {record:?}",
+            self.local.promoted
+        );
+        debug_assert!(
+            self.own.role != Role::Open || record.is_some_and(|it| it.phase == Phase::Open),
+            "the server accepts new clients under {record:?}"
+        );
+        debug_assert!(
+            !is_in_term
+                || self.own.log.is_none()
+                || self
+                    .local
+                    .promoted
+                    .is_none_or(|term| Some(term) == self.term),
+            "the position of a server that may still commit for {:?} counts as fenced",
+            self.local.promoted
+        );
+        debug_assert!(
+            (self.local.sample.iter()).all(|it| it.stamp.generation <= self.local.stamp.generation),
+            "a sample is newer than the reconciler's settings"
+        );
     }
 
     fn describe(&self) -> Status {
