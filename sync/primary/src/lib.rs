@@ -18,6 +18,7 @@
 //! | `backup` | Dumps, continuous backups, and trial restores |
 //! | `admin` | Operators' commands |
 //! | `serve` | Responds to other agents |
+//! | `simulation` | Tests `state` in the simulator of `basic-writer` |
 //! | [`redis`] | Redis and Valkey, beside any topology |
 //!
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
@@ -32,6 +33,8 @@ mod reconciler;
 pub mod redis;
 mod relay;
 mod serve;
+#[cfg(test)]
+mod simulation;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};

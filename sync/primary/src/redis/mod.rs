@@ -22,6 +22,8 @@ mod relay;
 mod report;
 mod server;
 mod session;
+#[cfg(test)]
+mod simulation;
 mod snapshot;
 mod status;
 #[cfg(test)]
