@@ -1,4 +1,4 @@
-//! Pursues the view's goal, and starts over whenever the goal or the term changes.
+//! Pursues the view's goal, and starts over whenever the goal, the term or the voter's id changes.
 //!
 //! A pursuit owns its replication connections, so dropping it fences this node. Every step must
 //! therefore be safe to drop at any point.
@@ -38,21 +38,19 @@ impl Primary {
         let mut backoff = BACKOFF;
         let mut failed_at = Instant::now();
         loop {
-            let (goal, term) = self.update(|view| {
+            let pursuit = self.update(|view| {
                 let term = view.term;
                 view.local.restamp(|stamp| stamp.fence = term);
                 view.local.interruption = None;
                 view.local.warnings = Vec::new();
-                (view.goal(), term)
+                view.pursuit()
             });
-            let is_outdated =
-                |view: &View| view.goal() != goal || view.term != term && goal != Goal::Found;
             let outcome = tokio::select! {
                 biased;
-                () = self.until(is_outdated) => continue,
-                outcome = target.pursue(&goal) => outcome,
+                () = self.until(|view| view.is_outdated(&pursuit)) => continue,
+                outcome = target.pursue(&pursuit.goal) => outcome,
             };
-            if goal == Goal::Stop {
+            if pursuit.goal == Goal::Stop {
                 debug!(?outcome, "the database has stopped");
                 return self.update(|view| view.shutdown = Some(Shutdown::Done));
             }

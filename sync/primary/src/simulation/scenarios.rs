@@ -114,3 +114,18 @@ fn a_writer_that_fails_during_a_handover_loses_nothing() {
         world.assert_correct(seed);
     }
 }
+
+/// The leader of the voters reveals that a record is out of date, which may be after the server has begun to follow.
+#[test]
+fn a_standby_whose_voter_takes_a_new_id_gets_a_new_copy() {
+    check(|world, _| {
+        let stale = world.hosts[2].disk.record.clone();
+        world.hand_over(1);
+        world.run(seconds(3));
+        world.lose_record(2);
+        world.hosts[2].disk.record = stale;
+        world.cut.insert((0, 2));
+        world.start(2);
+        world.run(seconds(3));
+    });
+}

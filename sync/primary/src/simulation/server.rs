@@ -15,7 +15,7 @@ use crate::Config;
 use crate::data::directory::Member;
 use crate::data::history::{Lineage, Log};
 use crate::engine::{Contents, Observation};
-use crate::state::view::{Access, Adoption, Goal, Route, Sample, Service, View};
+use crate::state::view::{Access, Adoption, Goal, Pursuit, Route, Sample, Service, View};
 
 pub(super) type World = basic_writer::simulation::World<Node>;
 type Agent = basic_writer::simulation::Agent<Node>;
@@ -26,8 +26,7 @@ const CLIENTS: usize = 3;
 pub(super) struct Node {
     /// The reconciler does not get to drop its pursuit.
     pub(super) is_late: bool,
-    /// The goal that the reconciler pursues, and its term.
-    pursuit: Option<(Goal, Option<Version>)>,
+    pursuit: Option<Pursuit>,
     stage: Stage,
     /// What the relay last learned from the view.
     access: Access,
@@ -191,30 +190,28 @@ impl Tasks<'_> {
     }
 
     fn reconcile(&mut self) {
-        let goal = self.agent.view.goal();
-        let term = self.agent.view.term;
-        let is_current = |(pursued, of): &(Goal, Option<Version>)| {
-            *pursued == goal && (*of == term || goal == Goal::Found)
-        };
         let node = &self.agent.model;
-        if !node.pursuit.as_ref().is_some_and(is_current) && !node.is_late && self.world.chance(0.7)
-        {
-            self.begin(goal, term);
+        let is_outdated = (node.pursuit.as_ref()).is_none_or(|it| self.agent.view.is_outdated(it));
+        if is_outdated && !node.is_late && self.world.chance(0.7) {
+            self.begin(self.agent.view.pursuit());
         }
-        match self.agent.model.pursuit.clone() {
-            Some((Goal::Found, previous)) => self.found(previous),
-            Some((Goal::Follow { source, .. }, _)) => _ = self.follow(&source),
-            Some((Goal::Lead, _)) => _ = self.lead(),
-            Some((Goal::Wait, _)) if self.agent.view.member().is_some() => self.start_server(),
-            _ => self.stop_server(),
+        let Some(pursuit) = self.agent.model.pursuit.clone() else {
+            return;
+        };
+        match pursuit.goal {
+            Goal::Found => self.found(pursuit.term),
+            Goal::Follow { source, .. } => _ = self.follow(&source),
+            Goal::Lead => _ = self.lead(),
+            Goal::Wait if self.agent.view.member().is_some() => self.start_server(),
+            Goal::Wait | Goal::Stop => self.stop_server(),
         }
     }
 
     /// Drops the last pursuit with its connections, which fences the node.
-    fn begin(&mut self, goal: Goal, term: Option<Version>) {
+    fn begin(&mut self, pursuit: Pursuit) {
         let local = &mut self.agent.view.local;
-        local.restamp(|stamp| stamp.fence = term);
-        local.is_copying &= matches!(goal, Goal::Follow { .. });
+        local.restamp(|stamp| stamp.fence = pursuit.term);
+        local.is_copying &= matches!(pursuit.goal, Goal::Follow { .. });
         if local.promoted.is_some() {
             self.stop_server();
         }
@@ -222,7 +219,7 @@ impl Tasks<'_> {
         if let Some(server) = &mut node.server {
             server.is_streaming = false;
         }
-        node.pursuit = Some((goal, term));
+        node.pursuit = Some(pursuit);
         node.stage = Stage::Beginning;
     }
 
@@ -310,7 +307,7 @@ impl Tasks<'_> {
 
     /// Whether the source's agent accepts and carries a connection of the pursuit's term.
     fn is_served(&self, source: usize) -> bool {
-        let term = self.agent.model.pursuit.as_ref().and_then(|it| it.1);
+        let term = self.agent.model.pursuit.as_ref().and_then(|it| it.term);
         let serves = |peer: &Agent| {
             let terms = term.zip(peer.model.access.term);
             peer.model.server.is_some() && terms.is_some_and(|(own, theirs)| own.same_term(&theirs))

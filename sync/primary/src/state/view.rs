@@ -61,6 +61,15 @@ pub(crate) enum Goal {
     Stop,
 }
 
+/// A goal, and the circumstances in which the reconciler began to pursue it.
+#[derive(Clone)]
+pub(crate) struct Pursuit {
+    pub(crate) goal: Goal,
+    pub(crate) term: Option<Version>,
+    /// The voter's id. Under a new one, the data no longer counts and must be replaced.
+    id: u64,
+}
+
 /// The state of this node's server, as set by the reconciler and the probe.
 #[derive(Default)]
 pub(crate) struct Local {
@@ -350,6 +359,20 @@ impl View {
             },
             _ => Goal::Wait,
         }
+    }
+
+    pub(crate) fn pursuit(&self) -> Pursuit {
+        Pursuit {
+            goal: self.goal(),
+            term: self.term,
+            id: self.quorum.node.id,
+        }
+    }
+
+    /// Whether the reconciler must start over. A founder changes the term itself.
+    pub(crate) fn is_outdated(&self, pursuit: &Pursuit) -> bool {
+        let has_moved = self.term != pursuit.term || self.quorum.node.id != pursuit.id;
+        self.goal() != pursuit.goal || has_moved && pursuit.goal != Goal::Found
     }
 
     pub(crate) fn route(&self) -> Route {
