@@ -15,6 +15,7 @@ use crate::Config;
 use crate::data::directory::Member;
 use crate::data::history::{Lineage, Log};
 use crate::engine::{Contents, Observation};
+use crate::state::replacement::{Decision, Obstacle, ServerFacts};
 use crate::state::view::{Access, Adoption, Goal, Pursuit, Route, Sample, Service, View};
 
 pub(super) type World = basic_writer::simulation::World<Node>;
@@ -281,14 +282,26 @@ impl Tasks<'_> {
         }
     }
 
-    /// Continues the source's log if the lineages allow that, and otherwise begins a copy.
+    /// Continues the source's log, or begins a copy.
     fn attach(&mut self, source: &str) -> Option<()> {
-        let lineage = self.agent.view.peers.get(source)?.lineage.clone()?;
-        if let Some(own) = self.agent.view.member().cloned() {
-            assert_eq!(own.lineage.cluster, lineage.cluster, "two were founded");
+        let theirs = self.agent.view.peers.get(source)?;
+        let is_writer = theirs.is_leading();
+        let lineage = theirs.lineage.clone()?;
+        let mut facts = ServerFacts {
+            origin: self.agent.view.origin(&lineage),
+            contents: self.agent.view.local.contents,
+            replace: false,
+            is_rewinding: false,
+            obstacle: None,
+        };
+        if facts.decide() == Decision::Follow {
             self.start_server();
-            let log = self.agent.view.local.current()?.received.as_ref()?;
-            if own.lineage.can_follow(log, &lineage) {
+            let view = &self.agent.view;
+            let log = view.local.current()?.received.as_ref()?;
+            facts.obstacle = Obstacle::find(view.member()?, log, &lineage, is_writer);
+        }
+        match facts.decide() {
+            Decision::Follow => {
                 self.update_member(|member| {
                     member.lineage = lineage;
                     member.led = false;
@@ -296,12 +309,14 @@ impl Tasks<'_> {
                 self.agent.view.local.restamp(|_| {});
                 self.agent.view.local.is_copying = false;
                 self.agent.model.stage = Stage::Streaming(None);
-                return Some(());
             }
+            Decision::Replace(_) => {
+                self.stop_server();
+                self.agent.view.local.is_copying = true;
+                self.agent.model.stage = Stage::Copying(lineage);
+            }
+            decision => panic!("a node of the only cluster decides {decision:?} from {facts:?}"),
         }
-        self.stop_server();
-        self.agent.view.local.is_copying = true;
-        self.agent.model.stage = Stage::Copying(lineage);
         Some(())
     }
 
