@@ -59,7 +59,12 @@ impl Reconcile for Reconciler {
             .server
             .as_ref()
             .is_some_and(|server| server.process.is_stopping());
-        if is_spent || is_stopping || *goal == Goal::Stop {
+        // Whether data that no longer counts is saved depends on its contents, which only a stopped server shows.
+        let is_disowned = {
+            let view = self.primary.view();
+            view.local.member.is_some() && view.member().is_none()
+        };
+        if is_spent || is_stopping || is_disowned || *goal == Goal::Stop {
             self.stop().await;
         }
         if !matches!(goal, Goal::Follow { .. }) {
