@@ -156,7 +156,7 @@ impl Notifier {
         self.known
             .retain(|id| stored.contains_key(id) || self.ledger.0.contains_key(id));
         for id in &self.known {
-            let key = format!("{name}:{id}");
+            let key = key(name, id);
             match (self.ledger.0.get(id), stored.get(id)) {
                 (Some(entry), Some(stored)) if !entry.differs(stored) => {}
                 (Some(entry), _) => records.put(TABLE, &key, entry).await?,
@@ -167,10 +167,29 @@ impl Notifier {
     }
 }
 
+/// An agent without kinds reads only `RECEIVER:ID`. It would never list an id with a suffix, and so would send that
+/// alert's resolution while the problem lasts.
+fn key(name: &str, id: &str) -> String {
+    let separator = if id.contains('-') { '/' } else { ':' };
+    format!("{name}{separator}{id}")
+}
+
 /// The recorded ledger of a receiver.
 fn stored(records: &Records, name: &str) -> Result<BTreeMap<String, Entry>, RecordError> {
     let own = |(key, entry): (String, Entry)| {
-        Some((key.strip_prefix(name)?.strip_prefix(':')?.to_owned(), entry))
+        let id = key.strip_prefix(name)?.strip_prefix([':', '/'])?;
+        Some((id.to_owned(), entry))
     };
     Ok(records.all(TABLE)?.into_iter().filter_map(own).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_agent_without_kinds_does_not_adopt_an_alert_with_a_suffix() {
+        assert_eq!(key("on-call", "0a1b"), "on-call:0a1b");
+        assert!(!key("on-call", "0a1b-database-drift").starts_with("on-call:"));
+    }
 }
