@@ -157,8 +157,11 @@ fn describe(list: &AlertList, output: &mut Output) -> String {
         };
         let node = alert.node.as_deref().unwrap_or("the cluster");
         text += &output.paint(Some(colour), state);
-        text += &line(&format!(": {} on {node} since {}", alert.kind, alert.since));
+        text += &line(&format!(": {} on {node} since {}", alert.name, alert.since));
         text += &line(&format!("  {}", alert.summary));
+        if alert.kind != alert.name {
+            text += &line(&format!("  kind: {}", alert.kind));
+        }
         text += &line(&format!("  next: {}", alert.next));
     }
     text.push('\n');
