@@ -77,16 +77,12 @@ impl Model for Node {
         view
     }
 
-    /// The first server that responds would become the writer.
+    /// The views found the cluster on the node that is ready first.
     fn found(world: &mut World) {
-        for host in &mut world.hosts[1..] {
-            host.store.is_down = true;
-        }
-        assert!(world.run_until(seconds(5), |world| {
-            let agent = world.hosts[0].agent.as_ref();
-            agent.is_some_and(|agent| agent.view.own.position.is_some())
-        }));
-        world.heal();
+        world.expect_writes(RESUMPTION_MAX);
+        world.run(seconds(1));
+        world.hand_over(0);
+        assert!(world.run_until(seconds(5), |world| world.writer() == 0));
     }
 
     fn inform(world: &World, at: usize, agent: &mut Agent) {
@@ -382,9 +378,12 @@ fn a_standby_that_was_left_out_does_not_outrank_a_restarted_writer() {
         world.isolate(2);
         assert!(world.run_until(seconds(5), |world| world.shape().1 == 1));
         assert!(world.run(seconds(1)));
-        (0..2).for_each(|at| world.kill(at));
+        (0..2).for_each(|at| world.hosts[at].store.is_down = true);
         world.cut.clear();
-        (0..2).for_each(|at| world.start(at));
+        world.run(seconds(1));
+        world.take_over(2);
+        assert!(world.run_until(seconds(5), |world| world.writer() == 2));
+        world.heal();
         world.expect_writes(RESUMPTION_MAX);
     });
 }
