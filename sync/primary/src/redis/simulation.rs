@@ -387,3 +387,17 @@ fn a_standby_that_was_left_out_does_not_outrank_a_restarted_writer() {
         world.expect_writes(RESUMPTION_MAX);
     });
 }
+
+/// This is beyond the guarantees, so the checker accepts the loss of the writes that only those two had.
+#[test]
+fn writes_resume_after_the_writer_and_one_standby_restart_together() {
+    check(|world, _| {
+        world.hosts[1].disk.delay = 8 * TICK;
+        world.run(seconds(2));
+        for at in [0, 2] {
+            world.kill(at);
+            world.start(at);
+        }
+        world.run(seconds(8));
+    });
+}
