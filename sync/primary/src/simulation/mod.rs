@@ -28,8 +28,3 @@ pub(crate) fn other_members<M: Model>(world: &World<M>, at: usize) -> BTreeMap<S
     }
     members
 }
-
-/// Whether a connection from `at`, whose step it is, to `source` carries data both ways.
-pub(crate) fn is_connected<M: Model>(world: &World<M>, at: usize, source: usize) -> bool {
-    world.hears(at, source) && !world.cut.contains(&(at, source))
-}

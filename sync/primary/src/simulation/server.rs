@@ -10,7 +10,7 @@ use std::time::Instant;
 use basic_writer::simulation::{Model, index, seconds};
 use basic_writer::{Confirmation, Quorum, Version};
 
-use super::{is_connected, other_members};
+use super::other_members;
 use crate::Config;
 use crate::data::directory::Member;
 use crate::data::history::{Lineage, Log};
@@ -327,7 +327,7 @@ impl Tasks<'_> {
             let terms = term.zip(peer.model.access.term);
             peer.model.server.is_some() && terms.is_some_and(|(own, theirs)| own.same_term(&theirs))
         };
-        is_connected(self.world, self.at, source)
+        self.world.hears(self.at, source)
             && self.world.hosts[source].agent.as_ref().is_some_and(serves)
     }
 
