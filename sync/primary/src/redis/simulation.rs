@@ -11,7 +11,7 @@ use basic_writer::{Quorum, TICK, Version};
 
 use super::position::{Mark, Position, Stored};
 use super::view::{Access, Goal, Local, Observation, View, is_same_term};
-use crate::simulation::{is_connected, other_members};
+use crate::simulation::other_members;
 
 type World = basic_writer::simulation::World<Node>;
 type Agent = basic_writer::simulation::Agent<Node>;
@@ -207,7 +207,7 @@ impl Tasks<'_> {
         let is_due = world.chance(0.6);
         let peer = world.hosts[from].agent.as_ref()?;
         let source = peer.model.server.as_ref().filter(|it| !it.is_replica)?;
-        let is_carried = is_connected(world, at, from)
+        let is_carried = world.hears(at, from)
             && is_same_term(Some(*term), peer.model.access.term)
             && peer.model.access.peers.contains(&world.hosts[at].name);
         if !is_carried {
@@ -399,5 +399,19 @@ fn writes_resume_after_the_writer_and_one_standby_restart_together() {
             world.start(at);
         }
         world.run(seconds(8));
+    });
+}
+
+#[test]
+fn a_successor_that_its_source_does_not_hear_is_replaced() {
+    check(|world, _| {
+        world.hosts[1].disk.delay = 8 * TICK;
+        world.run(seconds(2));
+        world.kill(0);
+        world.hosts[1].disk.delay = seconds(0);
+        world.run(TICK);
+        world.cut.insert((0, 2));
+        world.start(0);
+        world.expect_writes(RESUMPTION_MAX);
     });
 }

@@ -367,6 +367,13 @@ impl View {
         self.peer(self.own.source.as_ref()?)
     }
 
+    /// A node refuses the replica of a peer whose status it lacks. A successor that must collect from such a node
+    /// cannot open, so another should take over.
+    fn is_refused_as_successor(&self) -> bool {
+        let is_named = (self.record()).is_some_and(|record| record.writer == self.quorum.node);
+        is_named && self.source().is_some_and(|source| !source.sees_writer)
+    }
+
     /// Only a source of the current term advances the position, so entering a term fences this node.
     fn advance_position(&mut self) {
         let reached = self.source().zip(self.local.observation.as_ref());
@@ -457,7 +464,7 @@ impl View {
             is_full: local.is_full,
             leaving: self.is_leaving,
             busy: is_leading && now < self.drains_until,
-            waiting: !self.election.waiting_for().is_empty(),
+            waiting: !self.election.waiting_for().is_empty() || self.is_refused_as_successor(),
             sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
             users: local.users.clone(),
             problems: self.local_problems(),
