@@ -9,27 +9,47 @@ use super::{Facts, Finding, Kind, heard, status_command};
 /// How long a removed node may take to notice, leave gracefully and stop.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
-/// At most one finding per member.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
-    let members = facts.members.iter();
-    members.filter_map(|member| {
-        let finding = match member.state {
-            MemberState::Failed if member.directive.failed => called_failed(facts, member),
-            MemberState::Failed => failed(facts, member),
-            MemberState::Suspect => suspect(facts, member),
-            MemberState::Maintenance => maintenance(facts, member),
-            MemberState::Draining if member.directive.drain => drained(facts, member),
-            MemberState::Removed if member.live => removed(facts, member)?,
-            MemberState::Active if member.directive.weight == Some(0) => weightless(facts, member),
-            _ => return None,
-        };
-        let finding = finding.about(&member.id);
-        // A weight override does not change the state, so the state's age does not date it.
-        Some(match member.state {
-            MemberState::Active => finding,
-            _ => finding.since(member.since),
-        })
+    facts.members.iter().flat_map(|member| {
+        let findings = of_state(facts, member)
+            .into_iter()
+            .chain(outlasting(facts, member));
+        findings.map(|finding| finding.about(&member.id))
     })
+}
+
+fn of_state(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
+    let finding = match member.state {
+        MemberState::Failed if member.directive.failed => called_failed(facts, member),
+        MemberState::Failed => failed(facts, member),
+        MemberState::Suspect => suspect(facts, member),
+        MemberState::Maintenance => maintenance(facts, member),
+        MemberState::Draining if member.directive.drain => drained(facts, member),
+        MemberState::Removed if member.live => removed(facts, member)?,
+        _ => return None,
+    };
+    Some(finding.since(member.since))
+}
+
+/// The operator's decisions that the state does not show. Their alerts must not resolve because of another decision.
+fn outlasting(facts: &Facts<'_>, member: &Member) -> Vec<Finding> {
+    let directive = &member.directive;
+    let is_marked_failed = member.state == MemberState::Failed && directive.failed;
+    let is_drained = directive.drain
+        && matches!(
+            member.state,
+            MemberState::Draining | MemberState::Maintenance
+        );
+    let mut findings = Vec::new();
+    if is_marked_failed && directive.drain {
+        findings.push(drained(facts, member));
+    }
+    if directive.weight == Some(0)
+        && (member.state == MemberState::Active || is_drained || is_marked_failed)
+    {
+        findings.push(weightless(facts, member));
+    }
+    findings
 }
 
 fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
@@ -267,6 +287,31 @@ mod tests {
         );
         assert!(found.next.ends_with("weight n2 default"), "{found:?}");
         assert_eq!(found.since, None);
+    }
+
+    #[test]
+    fn one_decision_of_an_operator_does_not_hide_another() {
+        let kinds = |state, decision| {
+            let mut fixture = fixture(state, decision, true, MINUTE);
+            let directive = &mut fixture.member("n2").directive;
+            directive.drain = true;
+            directive.weight = Some(0);
+            let mut kinds = Vec::from_iter(fixture.findings().into_iter().map(|it| it.kind));
+            kinds.sort();
+            kinds
+        };
+        assert_eq!(
+            kinds(MemberState::Draining, "drain"),
+            ["member-drained", "member-weight-zero"]
+        );
+        assert_eq!(
+            kinds(MemberState::Failed, "fail"),
+            [
+                "member-drained",
+                "member-marked-failed",
+                "member-weight-zero"
+            ]
+        );
     }
 
     #[test]
