@@ -202,7 +202,7 @@ mod tests {
         let mut metadata = (*fixture.member("n3").metadata).clone();
         metadata.clock_ahead = true;
         fixture.member("n3").metadata = Arc::new(metadata);
-        let off = fixture.only(Kind::ClockOff);
+        let off = fixture.only(Kind::ClockAhead);
         assert!(
             off.is_error() && off.node.as_deref() == Some("n3"),
             "{off:?}"
