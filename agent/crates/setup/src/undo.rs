@@ -29,7 +29,7 @@ cd / && . "$0"
 echo "the set-up is undone"
 "#;
 
-/// Dropping it undoes the changes, unless [`Undo::commit`] was called.
+/// Dropping this undoes the changes, unless `commit` was called.
 pub struct Undo {
     script: PathBuf,
     /// The newest first.

@@ -23,7 +23,7 @@ use crate::unit::Unit;
 
 /// The exit code of a command that SIGKILL ended.
 pub(super) const KILLED: i32 = 128 + 9;
-/// How long a leased command may run after the last [`RENEW`].
+/// How long a leased command may run after the last renewal.
 #[doc(hidden)]
 pub const LEASE: Duration = Duration::from_secs(3);
 /// What the caller writes to the socket.
