@@ -40,10 +40,6 @@ class Signatures:
             inner = inner | {"kind": literal}
         elif item.kind == "enum":
             inner = inner | {"count": None if item.is_non_exhaustive else len(inner["variants"])}
-        elif item.kind == "trait":
-            members = item.items(inner["items"])
-            required = sorted(each.name for each in members if not each.inner.get("has_body"))
-            inner = inner | {"required": required}
         elif export.block:
             inner = inner | {"bounds": export.block.inner["generics"]}
         own_type = export.block.inner["for"] if export.block else None
@@ -116,6 +112,8 @@ class Comparison:
                 yield f"removed: {name.kind} {name.path}"
             elif before.of(old) != after.of(new):
                 yield f"changed: {name.kind} {name.path}\n  {before.of(old)}\n  {after.of(new)}"
+            elif added := required(new) - required(old):
+                yield f"changed: {name.kind} {name.path} now requires {sorted(added)}"
         implemented = after.implementations()
         for signature, title in before.implementations().items():
             if signature not in implemented:
@@ -144,6 +142,14 @@ class Comparison:
         directory.mkdir(parents=True, exist_ok=True)
         for name, root in self.released.roots.items():
             (directory / f"{name}.json").write_text(json.dumps(root.crate))
+
+
+def required(export: Export) -> set[str]:
+    """What an implementation of a trait must define. A member may gain a default."""
+    item = export.item
+    if item is None or item.kind != "trait":
+        return set()
+    return {each.name for each in item.items(item.inner["items"]) if not each.inner.get("has_body")}
 
 
 def main() -> None:
