@@ -39,6 +39,7 @@ mod http1;
 mod load;
 pub mod metrics;
 mod outliers;
+mod own_responses;
 mod preference;
 pub mod probe;
 mod proxy;
@@ -64,6 +65,8 @@ pub use error::{BindError, StartError};
 pub use error_page::ErrorPage;
 pub use gate::{ChangeFlag, GateFuture, ResponseGate, WriteGate, WritePermit};
 pub use health::EjectionReason;
+#[doc(hidden)]
+pub use own_responses::{JsonSource, OwnResponses};
 pub use preference::{Preference, UnknownPreference};
 pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};
 pub use retry::BudgetConfig;

@@ -617,6 +617,7 @@ export const terms: Record<string, string> = {
   suspect: "疑似故障",
   suspected: "疑似故障",
   switching: "切换中",
+  "task-unmanaged": "任务未由 Agent 管理",
   "tenant-quota": "租户配额",
   "timed-out": "超时",
   "token-expiring": "令牌即将过期",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use basic_agent_config::{HttpsConfig, Settings};
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, Resolver};
 use basic_agent_wiring::readiness;
-use basic_balancer::{ErrorPage, Proxy, ServerTls};
+use basic_balancer::{ErrorPage, OwnResponses, Proxy, ServerTls};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -29,6 +29,7 @@ pub(crate) struct Site {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) maintenance: Arc<MaintenanceMode>,
     pub(crate) error_page: ErrorPage,
+    pub(crate) own_responses: OwnResponses,
 }
 
 impl OpenedSite {
@@ -112,6 +113,7 @@ impl OpenedSite {
             certificates: Certificates::new(core.cluster.identity().id.as_str(), acme, files),
             maintenance,
             error_page,
+            own_responses: proxy.own_responses(),
         }
     }
 }

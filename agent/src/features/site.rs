@@ -1,6 +1,13 @@
-//! Reports on certificates and the maintenance mode, and follows the shared file that replaces the error page.
+//! Reports on certificates and the maintenance mode, and follows the shared file that replaces the error page and the
+//! routes to which the proxy responds itself.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basic_agent_config::Loaded;
+use basic_agent_observe::monitor::Monitor;
 use basic_agent_rollout::files::FileId;
+use basic_balancer::JsonSource;
 
 use super::Context;
 use crate::api::{self, Features};
@@ -17,6 +24,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     features.monitored.push(maintenance.clone());
     let routes = api::https::routes(certificates, maintenance, context.audit.clone());
     features.routes.push(routes);
+    follow_responses(context, tasks);
 
     let id: FileId = ERROR_PAGE.parse().expect("a valid file name");
     context
@@ -35,6 +43,29 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
             follower.report(outcome).await;
         }
     });
+}
+
+fn follow_responses(context: &Context<'_>, tasks: &mut Tasks) {
+    let mut settings = context.reloader.loaded();
+    let monitor = context.monitor.clone();
+    let responses = context.site.own_responses.clone();
+    responses.set(sources(&settings.borrow_and_update(), &monitor));
+    tasks.spawn("own responses", async move {
+        while settings.changed().await.is_ok() {
+            responses.set(sources(&settings.borrow_and_update(), &monitor));
+        }
+        std::future::pending::<()>().await;
+    });
+}
+
+fn sources(loaded: &Loaded, monitor: &Monitor) -> BTreeMap<String, JsonSource> {
+    let mut sources = BTreeMap::new();
+    for (path, &response) in &loaded.application().responses {
+        let monitor = monitor.clone();
+        let source: JsonSource = Arc::new(move || monitor.jobfirst_document(response));
+        sources.insert(path.clone(), source);
+    }
+    sources
 }
 
 fn template(content: &[u8]) -> Result<String, String> {

@@ -17,7 +17,7 @@ use super::Lifecycle;
 use super::access_log::{Account, End, LogContext};
 use super::attempts::{Attempt, AttemptError, Requester, Via, send_with_retries};
 use super::buffer::Buffer;
-use super::problem::{Failure, Problem, RequestInfo};
+use super::problem::{Failure, Problem, RequestInfo, write_document};
 use super::recipient::Recipient;
 use super::request::{Payload, RequestProperties};
 use super::response::{Progress, RelayError, Relayed, ResponseRelay};
@@ -93,6 +93,13 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         self.payload.take(self.buffer)?;
         if self.worker.error_page.is_in_maintenance() {
             return Err(Failure::Maintenance);
+        }
+        if let Some(route) = self.properties.options.route()
+            && self.properties.options.is_safe
+            && let Some(json) = self.worker.own_responses.document(&route.config.path)
+        {
+            let write = |out: &mut Vec<u8>, to: &RequestInfo<'_>| write_document(out, &json, to);
+            return Ok(self.respond(200, account, write).await);
         }
         let worker = self.worker;
         let mut now = Instant::now();
@@ -364,6 +371,18 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             Failure::ClientLeft => return After::Close { lingers: false },
             failure => self.worker.count_failure(failure, &self.properties.options),
         }
+        let problem = Problem::from(failure);
+        let write = |out: &mut Vec<u8>, to: &RequestInfo<'_>| problem.write(out, to);
+        self.respond(problem.status(), account, write).await
+    }
+
+    /// Sends a response of the proxy's own, which `write` produces.
+    async fn respond(
+        &mut self,
+        status: u16,
+        account: &Account,
+        write: impl FnOnce(&mut Vec<u8>, &RequestInfo<'_>),
+    ) -> After {
         let is_whole = self.payload.is_whole();
         let is_serving = self.worker.sweep.lifecycle() == Lifecycle::Serving;
         let closes = self.properties.closes || !is_whole || !is_serving;
@@ -376,9 +395,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             request_id: Some(&self.notes.id),
             page: Some(&self.worker.error_page).filter(|_| self.properties.prefers_html),
         };
-        let problem = Problem::from(failure);
-        problem.write(&mut response, &info);
-        account.status.set(problem.status());
+        write(&mut response, &info);
+        account.status.set(status);
         account.bytes.set(response.len() as u64);
         let limit = self.worker.timeouts().body_idle;
         let mut rest = &response[..];

@@ -70,6 +70,7 @@ use crate::error::{BindError, StartError};
 use crate::error_page::ErrorPage;
 use crate::gate::{ResponseGate, WriteGate};
 use crate::metrics::{ProxyMetrics, RouteCounters};
+use crate::own_responses::OwnResponses;
 use crate::routes::Routes;
 use crate::spans::RequestTracer;
 
@@ -102,6 +103,7 @@ pub struct Proxy {
     response_gate: Option<Arc<dyn ResponseGate>>,
     tracer: Option<Arc<dyn RequestTracer>>,
     error_page: ErrorPage,
+    own_responses: OwnResponses,
 }
 
 impl Proxy {
@@ -126,6 +128,7 @@ impl Proxy {
             response_gate: None,
             tracer: None,
             error_page: ErrorPage::default(),
+            own_responses: OwnResponses::default(),
         })
     }
 
@@ -153,6 +156,12 @@ impl Proxy {
     /// A handle to the page for browsers and the maintenance mode, which stays valid while the proxy runs.
     pub fn error_page(&self) -> ErrorPage {
         self.error_page.clone()
+    }
+
+    /// A handle to the proxy's own responses, which stays valid while the proxy runs.
+    #[doc(hidden)]
+    pub fn own_responses(&self) -> OwnResponses {
+        self.own_responses.clone()
     }
 
     /// The listening address, with the assigned port if port 0 was requested.
@@ -215,6 +224,7 @@ impl Proxy {
                 response_gate: self.response_gate.clone(),
                 tracer: self.tracer.clone(),
                 error_page: self.error_page.clone(),
+                own_responses: self.own_responses.clone(),
                 routes: routes.clone(),
                 timeouts: Arc::clone(&running.timeouts),
                 permits: Arc::clone(&permits),

@@ -281,6 +281,19 @@ impl Problem {
     }
 }
 
+/// Writes a complete successful response with one of the proxy's own documents.
+pub(super) fn write_document(out: &mut Vec<u8>, json: &str, to: &RequestInfo<'_>) {
+    headers::write_status(out, to.is_http10, 200, "OK");
+    out.extend_from_slice(b"Content-Type: application/json\r\nCache-Control: no-store\r\n");
+    headers::write_length(out, json.len() as u64);
+    write_id(out, to);
+    headers::write_connection(out, to.is_http10, to.closes);
+    out.extend_from_slice(b"\r\n");
+    if !to.is_head {
+        out.extend_from_slice(json.as_bytes());
+    }
+}
+
 fn write_id(out: &mut Vec<u8>, to: &RequestInfo<'_>) {
     if let Some(id) = to.request_id {
         out.extend_from_slice(b"X-Request-Id: ");

@@ -41,6 +41,7 @@ use crate::error_page::ErrorPage;
 use crate::gate::{ResponseGate, WriteGate};
 use crate::http1::{Field, HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
+use crate::own_responses::OwnResponses;
 use crate::retry::RetryBudget;
 use crate::routes::Routes;
 use crate::spans::{RequestSpan, RequestTracer, TraceContext};
@@ -62,6 +63,7 @@ pub(super) struct Context {
     pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     pub(super) error_page: ErrorPage,
+    pub(super) own_responses: OwnResponses,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
     pub(super) client_connections: Arc<ClientConnections>,
@@ -91,6 +93,7 @@ pub(super) struct Worker {
     pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     pub(super) error_page: ErrorPage,
+    pub(super) own_responses: OwnResponses,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
     /// Not cryptographic: ids must be unique, but not secret.
@@ -107,6 +110,7 @@ impl Worker {
             response_gate: context.response_gate.clone(),
             tracer: context.tracer.clone(),
             error_page: context.error_page.clone(),
+            own_responses: context.own_responses.clone(),
             metrics: Arc::clone(&context.metrics),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),

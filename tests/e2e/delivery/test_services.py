@@ -71,6 +71,8 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
     second.register("ann").expect(200)
     wait_applied(services, created=1)
     assert "password" not in request(services, "/").text
+    user_id = str(*wait(lambda: third.db.column("SELECT id FROM users") or False))
+    request(services, "/unified-auth/api/v1/auth/user?user_id=" + user_id).expect(200)
     assert "1 keys compared, 0 differ" in third.cli("sync verify --target unified-auth")
 
     def wait_recorded(count):
@@ -85,6 +87,8 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
     first.kill()
     third.db.sql("UPDATE users SET status = 'suspended'")
     wait_applied(services, created=1, updated=1, status_changed=1)
+    request(services, "/unified-auth/api/v1/auth/user?user_id=" + user_id).expect(404)
+    assert "1 keys compared, 0 differ" in wait(third.cli, "sync verify --target unified-auth")
     third.db.sql("UPDATE users SET deleted_at = '2030-01-01'")
     wait_applied(services, created=1, updated=1, status_changed=1, deleted=1)
 

@@ -63,8 +63,8 @@ kinds! {
         VersionsIncompatible, DirectoryUnavailable, DirectoryIndex, DirectoryUnwritable, DirectoryUnreadable,
         DirectoryUnwatched, DirectoryPeer, DirectoryIncomplete;
     DataDiffers:
-        StateNotReplicated, AppExpectsOneCopy, DirectoryConflicts, DirectorySpecial, DirectoryDatabase,
-        DirectoryEmptied, DirectoryRefilled;
+        StateNotReplicated, AppExpectsOneCopy, TaskUnmanaged, DirectoryConflicts, DirectorySpecial,
+        DirectoryDatabase, DirectoryEmptied, DirectoryRefilled;
     ReplicaForeign: ReplicaNotAdmitted;
     ReplicaStale;
     ReplicaFenced: ReplicaIncomplete;

@@ -39,6 +39,9 @@ pub struct ApplicationConfig {
     pub pauses_on_migrations: bool,
     /// The keys of `[proxy]` for ACME.
     pub https: crate::HttpsConfig,
+    /// The routes to which the proxy responds itself, by path. They can be reloaded.
+    #[doc(hidden)]
+    pub responses: BTreeMap<String, crate::RouteResponse>,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.

@@ -19,6 +19,8 @@ pub struct Installation {
     pub configuration: Vec<PathBuf>,
     /// Directories that `[app] ignore` names because they seemed to hold no data. No operator has decided that.
     pub code: Vec<PathBuf>,
+    /// Its programs and their directories. A unit or a crontab line that names one belongs to the app.
+    pub programs: Vec<PathBuf>,
 }
 
 impl Installation {

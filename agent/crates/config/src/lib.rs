@@ -92,6 +92,8 @@ pub use problem::{ConfigErrors, Fault, FileError, Problem};
 pub use redis::{RedisConfig, RedisUrl};
 pub use reload::{LiveConfig, SHARED_SETTINGS};
 pub use render::{default_file, reference};
+#[doc(hidden)]
+pub use route::RouteResponse;
 pub use route::check_path;
 pub use schema::KEYS;
 pub use schema::files::{FileSettings, ReloadSignal};

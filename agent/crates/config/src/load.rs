@@ -258,10 +258,28 @@ impl Reader {
                 redact: self.optional(&schema::log::REDACT).map(|pattern| pattern.0),
             },
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
-            routes: self.tables(&schema::ROUTES, Self::route_settings),
+            routes: self.routes(),
             files: self.tables(&schema::files::FILES, Self::file_settings),
             sinks: self.sinks(self.has_pages),
         }
+    }
+
+    /// Also fills in `application.responses`, because the released `RouteSettings` cannot gain a field.
+    fn routes(&mut self) -> BTreeMap<String, RouteSettings> {
+        let tables = self.tables(&schema::ROUTES, |table| {
+            (
+                table.route_settings(),
+                table.optional(&schema::ROUTE_RESPOND),
+            )
+        });
+        let mut routes = BTreeMap::new();
+        for (path, (settings, response)) in tables {
+            if let Some(response) = response {
+                self.application.responses.insert(path.clone(), response);
+            }
+            routes.insert(path, settings);
+        }
+        routes
     }
 
     fn route_settings(&mut self) -> RouteSettings {

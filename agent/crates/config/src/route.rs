@@ -6,6 +6,16 @@ use super::address::HealthPath;
 use super::problem::Fault;
 use super::value::{Choice, Setting, ValueError};
 
+/// A document with which the proxy responds in the app's stead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+#[doc(hidden)]
+pub enum RouteResponse {
+    /// That of the API's `/api/v1/cluster/status`.
+    ClusterStatus,
+    /// That of the API's `/api/v1/cluster/nodes`.
+    ClusterNodes,
+}
+
 /// Validates a route's path.
 ///
 /// # Errors
@@ -44,4 +54,12 @@ impl Choice for Access {
     const EXPECTED: &'static str = "\"read\" or \"write\"";
     const CHOICES: &'static [(&'static str, Self)] =
         &[("read", Self::Read), ("write", Self::Write)];
+}
+
+impl Choice for RouteResponse {
+    const EXPECTED: &'static str = "\"cluster-status\" or \"cluster-nodes\"";
+    const CHOICES: &'static [(&'static str, Self)] = &[
+        ("cluster-status", Self::ClusterStatus),
+        ("cluster-nodes", Self::ClusterNodes),
+    ];
 }

@@ -79,6 +79,17 @@ pub struct SinkSettings {
     pub verify_interval: Duration,
 }
 
+/// The read-back of the preset `unified-auth`.
+pub(crate) const AUTH_READ_BACK: &str = "/api/v1/auth/user?user_id={{ data.id | default(key) }}";
+
+impl SinkSettings {
+    /// Whether the read-back reports a row as absent unless its `status` is `active`.
+    #[doc(hidden)]
+    pub fn hides_inactive(&self) -> bool {
+        (self.templates.get("read_back")).is_some_and(|path| path.ends_with(AUTH_READ_BACK))
+    }
+}
+
 /// How a row becomes what a receiver sees.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]

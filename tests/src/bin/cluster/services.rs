@@ -171,6 +171,8 @@ async fn user(
     let user = all[name]
         .rows
         .get(&format!("user/{id}"))
+        // The published unified-auth finds only active users.
+        .filter(|user| name != "unified-auth" || user.get("status").is_none_or(|it| it == "active"))
         .ok_or((StatusCode::NOT_FOUND, "User not found"))?;
     Ok(Json(json!({ "status": "success", "data": user })))
 }

@@ -75,10 +75,9 @@ impl Reader {
         // The URL may already be the whole endpoint.
         let paths = preset.filter(|(.., path)| !url.path_and_query().contains(path));
         let (read_back, compared) = match paths.map(|(service, ..)| (service, entity.as_str())) {
-            Some(("unified-auth", "user")) => Some((
-                "/api/v1/auth/user?user_id={{ data.id | default(key) }}",
-                "username,email,role,status",
-            )),
+            Some(("unified-auth", "user")) => {
+                Some((sink::AUTH_READ_BACK, "username,email,role,status"))
+            }
             Some(("user-service", "user")) => Some((
                 "/api/v1/users/{{ data.id | default(key) }}",
                 "username,email,role,status",

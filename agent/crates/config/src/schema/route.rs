@@ -7,7 +7,7 @@ use basic_balancer::{Access, HashKey, Repeat};
 use crate::config::Strategy;
 use crate::family::Family;
 use crate::key::{Initial, Key, KeyId};
-use crate::route;
+use crate::route::{self, RouteResponse};
 
 /// The placeholder for any route's table.
 const TABLE: &str = "routes.\"/PATH\"";
@@ -22,6 +22,7 @@ pub(crate) static ROUTES: Family = Family {
         &ROUTE_REPEAT,
         &ROUTE_ACCESS,
         &ROUTE_RETRY_STALLED,
+        &ROUTE_RESPOND,
     ],
     tables_max: 100,
     check_name: route::check_path,
@@ -88,4 +89,16 @@ pub(crate) static ROUTE_RETRY_STALLED: Key<bool> = Key::new(
     Initial::Default("false"),
     "Send a repeatable request elsewhere, before its timeout, once its app fails probes or stops responding. A slow \
      request may then run on several nodes.",
+);
+
+pub(crate) static ROUTE_RESPOND: Key<RouteResponse> = Key::new(
+    KeyId {
+        table: TABLE,
+        name: "respond",
+    },
+    Initial::Unset {
+        example: "cluster-status",
+    },
+    "The proxy itself responds to reads, in Basic Server's format: cluster-status or cluster-nodes. That shows the \
+     nodes' addresses to every client.",
 );

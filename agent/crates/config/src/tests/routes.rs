@@ -59,7 +59,7 @@ fn an_invalid_route_path_or_rule_is_refused() {
         ),
         (
             "[routes.\"/a\"]\nagain = \"never\"\n",
-            "agent.toml:2:1: [routes.\"/a\"] again: unknown key; [routes.\"/a\"] takes strategy, hash, response_timeout, repeat, access, retry_stalled",
+            "agent.toml:2:1: [routes.\"/a\"] again: unknown key; [routes.\"/a\"] takes strategy, hash, response_timeout, repeat, access, retry_stalled, respond",
         ),
         (
             "[proxy]\ntrusted = [\"10.0.0.0/33\"]\n",
@@ -74,4 +74,16 @@ fn an_invalid_route_path_or_rule_is_refused() {
         given.problems(),
         [format!("environment BASIC_AGENT_ROUTES_A: {only}")]
     );
+}
+
+#[test]
+fn the_proxy_responds_itself_only_where_a_route_says_so() {
+    let file = format!("{ROUTES}[routes.\"/nodes\"]\nrespond = \"cluster-nodes\"\n");
+    let loaded = Given::nothing().file(&file).load().unwrap();
+    let responses = Vec::from_iter(loaded.application().responses.clone());
+    assert_eq!(
+        responses,
+        [("/nodes".to_owned(), RouteResponse::ClusterNodes)]
+    );
+    assert!(loaded.config.routes.contains_key("/nodes"));
 }

@@ -222,7 +222,10 @@ impl Sink {
         let exists = row
             .as_object()
             .is_some_and(|row| !is_soft_deleted(&self.settings.mapping, row));
-        if exists != after.live {
+        let is_inactive = event.data.get("status").is_some_and(|it| it != "active");
+        if !exists && is_inactive && self.settings.hides_inactive() {
+            return Ok(Vec::new());
+        } else if exists != after.live {
             let word = |exists| json!(if exists { "present" } else { "absent" });
             return Ok(vec![difference(None, &word(after.live), &word(exists))]);
         }

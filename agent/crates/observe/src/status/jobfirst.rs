@@ -8,8 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use basic_agent_api_types::jobfirst::{Cluster, Node, NodeConfig, Status};
+use basic_agent_api_types::jobfirst::{
+    Cluster, Node, NodeConfig, NodesResponse, Status, StatusResponse,
+};
 use basic_agent_api_types::{rfc3339, rfc3339_of_ms};
+use basic_agent_config::RouteResponse;
 use basic_agent_control::servers::Server;
 use basic_balancer::EndpointSnapshot;
 use basic_balancer::metrics::ProxyMetrics;
@@ -18,6 +21,21 @@ use basic_membership::{Member, MemberState};
 use crate::monitor::{Monitor, Sources};
 
 impl Monitor {
+    /// The JSON with which the proxy responds to a route.
+    #[doc(hidden)]
+    pub fn jobfirst_document(&self, response: RouteResponse) -> String {
+        let enabled = true;
+        let status = self.jobfirst();
+        let document = match response {
+            RouteResponse::ClusterStatus => serde_json::json!(StatusResponse { enabled, status }),
+            RouteResponse::ClusterNodes => serde_json::json!(NodesResponse {
+                enabled,
+                nodes: status.nodes
+            }),
+        };
+        document.to_string()
+    }
+
     /// The cluster in JobFirst's format.
     pub fn jobfirst(&self) -> Cluster {
         let sources = self.sources();
