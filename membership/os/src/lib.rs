@@ -4,6 +4,7 @@
 //! - `program`: the only way to run another program, and `account`: as whom it runs.
 //! - `process`: a long-lived program whose descendants cannot outlive the agent. `lines` splits its output.
 //! - `unit`: services of systemd. `systemd` reports the agent's own state to it.
+//! - `paths`: file access where another account can put a link. `credentials` gives a thread that account's rights.
 //! - `atomic`: files that are replaced atomically, and the only sync of a directory.
 //! - `saved`: copies of data that the agent has replaced.
 //! - `backoff`: the delay between attempts.
@@ -19,7 +20,10 @@ pub mod atomic;
 pub mod backoff;
 #[cfg(test)]
 mod boundary;
+mod credentials;
 pub mod lines;
+#[doc(hidden)]
+pub mod paths;
 pub mod process;
 #[doc(hidden)]
 pub mod program;

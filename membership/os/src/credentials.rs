@@ -1,0 +1,145 @@
+//! Gives one thread of a root process the ids of another account.
+//!
+//! Linux keeps ids for each thread. Only the C library makes them the same for a whole process.
+
+use std::collections::BTreeMap;
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, panic, thread};
+
+use crate::account::Account;
+
+/// How long an account's groups are remembered. A look-up starts two programs.
+const LIFETIME: Duration = Duration::from_secs(60);
+const REMEMBERED_MAX: usize = 256;
+/// The group of a user number that has no account.
+const NO_GROUP: u32 = 65534;
+
+/// A user with its groups.
+#[derive(Clone, Debug)]
+pub(crate) struct Credentials {
+    user: u32,
+    group: u32,
+    groups: Vec<u32>,
+}
+
+struct Remembered {
+    credentials: Credentials,
+    since: Instant,
+}
+
+impl Credentials {
+    /// Looks up the groups of an account. It blocks.
+    pub(crate) fn find(account: &Account) -> io::Result<Self> {
+        Ok(Self {
+            user: account.user,
+            group: account.group,
+            groups: account.groups()?,
+        })
+    }
+
+    /// Those of a user number, which has no groups unless its account is found. It may block.
+    pub(crate) fn of(user: u32) -> Self {
+        static KNOWN: Mutex<BTreeMap<u32, Remembered>> = Mutex::new(BTreeMap::new());
+        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(it) = known().get(&user).filter(|it| it.since.elapsed() < LIFETIME) {
+            return it.credentials.clone();
+        }
+        let account = Account::find(&user.to_string()).ok().flatten();
+        let found = account.and_then(|account| Self::find(&account).ok());
+        let credentials = found.unwrap_or(Self {
+            user,
+            group: NO_GROUP,
+            groups: Vec::new(),
+        });
+        let mut known = known();
+        if known.len() >= REMEMBERED_MAX {
+            known.clear();
+        }
+        let remembered = Remembered {
+            credentials: credentials.clone(),
+            since: Instant::now(),
+        };
+        known.insert(user, remembered);
+        credentials
+    }
+
+    /// A container may lack the capabilities for it, or the ids.
+    pub(crate) fn can_be_assumed(&self) -> bool {
+        in_thread(|| system::assume(self, false).is_ok())
+    }
+
+    /// Runs `work` with only this account's rights to files. The account cannot signal or trace the thread.
+    ///
+    /// # Panics
+    /// Unless [`Credentials::can_be_assumed`].
+    pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        in_thread(|| {
+            system::assume(self, false).expect("these ids were assumed before");
+            work()
+        })
+    }
+
+    /// Changes this thread's ids for good. A program that the thread then executes has them.
+    pub(crate) fn adopt(&self) -> io::Result<()> {
+        system::assume(self, true)
+    }
+}
+
+fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    static IS_DUMPABLE: LazyLock<bool> = LazyLock::new(system::is_dumpable);
+    let was_dumpable = *IS_DUMPABLE;
+    let outcome = thread::scope(|scope| scope.spawn(work).join());
+    // A change of ids in any thread turns off the whole process's core dumps.
+    if was_dumpable {
+        system::make_dumpable();
+    }
+    outcome.unwrap_or_else(|cause| panic::resume_unwind(cause))
+}
+
+#[cfg(target_os = "linux")]
+mod system {
+    use std::io;
+
+    use rustix::process::{DumpableBehavior, Gid, Uid, dumpable_behavior, set_dumpable_behavior};
+    use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+    use super::Credentials;
+
+    pub(super) fn assume(credentials: &Credentials, is_final: bool) -> io::Result<()> {
+        let groups = credentials.groups.iter().copied().map(Gid::from_raw);
+        set_thread_groups(&Vec::from_iter(groups))?;
+        let group = Gid::from_raw(credentials.group);
+        let real_group = is_final.then_some(group);
+        set_thread_res_gid(real_group, group, real_group)?;
+        let user = Uid::from_raw(credentials.user);
+        let real_user = is_final.then_some(user);
+        Ok(set_thread_res_uid(real_user, user, real_user)?)
+    }
+
+    pub(super) fn is_dumpable() -> bool {
+        matches!(dumpable_behavior(), Ok(DumpableBehavior::Dumpable))
+    }
+
+    pub(super) fn make_dumpable() {
+        let _ = set_dumpable_behavior(DumpableBehavior::Dumpable);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod system {
+    use std::io;
+
+    use super::Credentials;
+
+    pub(super) fn assume(credentials: &Credentials, _: bool) -> io::Result<()> {
+        let message = format!("changing to {credentials:?} needs Linux");
+        Err(io::Error::new(io::ErrorKind::Unsupported, message))
+    }
+
+    pub(super) fn is_dumpable() -> bool {
+        false
+    }
+
+    pub(super) fn make_dumpable() {}
+}
