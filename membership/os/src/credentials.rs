@@ -42,7 +42,10 @@ impl Credentials {
     pub(crate) fn of(user: u32) -> Self {
         static KNOWN: Mutex<BTreeMap<u32, Remembered>> = Mutex::new(BTreeMap::new());
         let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(it) = known().get(&user).filter(|it| it.since.elapsed() < LIFETIME) {
+        if let Some(it) = known()
+            .get(&user)
+            .filter(|it| it.since.elapsed() < LIFETIME)
+        {
             return it.credentials.clone();
         }
         let account = Account::find(&user.to_string()).ok().flatten();

@@ -1,7 +1,7 @@
-//! What the commands that start processes share, and the internal `reap` command.
+//! What the commands that start processes share, and the internal commands `reap` and `run-as`.
 
-use std::io;
-use std::path::Path;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_agent_autopilot::process::{is_executable, reaper};
@@ -59,6 +59,34 @@ impl Reap {
             program,
             reaper::run_with(program, arguments, limit, self.interrupt, self.leased),
         )
+    }
+}
+
+/// Arguments of `run-as`.
+#[derive(Debug, Args)]
+pub(super) struct RunAs {
+    #[arg(long)]
+    user: Option<String>,
+    #[arg(long)]
+    directory: Option<PathBuf>,
+    #[arg(long)]
+    dies_with_parent: bool,
+    #[arg(last = true, required = true)]
+    command: Vec<String>,
+}
+
+impl RunAs {
+    pub(super) fn execute(self) -> ! {
+        let error = basic_os::process::launch::execute(
+            &self.command,
+            self.user.as_deref(),
+            self.directory.as_deref(),
+            self.dies_with_parent,
+        );
+        let program = &self.command[0];
+        let _ = writeln!(io::stderr(), "error: cannot run {program}: {error}");
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        std::process::exit(if is_missing { 127 } else { 126 })
     }
 }
 

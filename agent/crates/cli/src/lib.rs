@@ -100,6 +100,9 @@ enum Command {
     /// Run a command for an agent, and stop all its processes afterwards.
     #[command(hide = true)]
     Reap(launch::Reap),
+    /// Become a command of the app, with its user and variables.
+    #[command(hide = true)]
+    RunAs(launch::RunAs),
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
@@ -248,6 +251,7 @@ impl Cli {
             Command::Run(run) => start(run, environment),
             Command::Dev(dev) => block_on(dev.execute(output)),
             Command::Reap(reap) => reap.execute(),
+            Command::RunAs(run_as) => run_as.execute(),
             Command::Manpages(manpages) => manpages.execute(),
             Command::Jobs(jobs) => jobs.execute(&environment, output),
             Command::Apps(show) => show.execute("/v1/apps", autopilot::apps, &environment, output),

@@ -112,7 +112,10 @@ fn a_link_gives_what_its_owner_has_and_no_more() {
 fn a_link_of_roots_is_followed_but_vouches_for_no_other() {
     let Some(host) = Host::new() else { return };
     let link = host.link("home/of-root", "../closed", 0);
-    assert_eq!(read_to_string(link.join("marker")).unwrap(), "closed/marker");
+    assert_eq!(
+        read_to_string(link.join("marker")).unwrap(),
+        "closed/marker"
+    );
     assert_refused(read(host.link("home/first", "of-root/marker", APP)));
     host.link("home/second", "../closed/marker", APP);
     assert_refused(read(host.link("home/third", "second", 0)));
@@ -202,7 +205,10 @@ fn new_directories_are_like_the_one_above() {
 fn the_apps_fifo_holds_up_no_reader() {
     let Some(host) = Host::new() else { return };
     let path = host.at("home/pipe");
-    crate::program::Program::new("mkfifo").arg(&path).run().unwrap();
+    crate::program::Program::new("mkfifo")
+        .arg(&path)
+        .run()
+        .unwrap();
     host.own("home/pipe", APP, 0o600);
     assert_eq!(read(path).unwrap(), b"");
 }
@@ -228,7 +234,11 @@ fn paths_mean_what_they_mean_to_the_kernel() {
     let others = ["/", "/..", ".", "src/../Cargo.toml", ""].map(PathBuf::from);
     for path in names.map(at).into_iter().chain(others) {
         let ours = canonicalize(&path, Intent::Look).map_err(|it| it.kind());
-        assert_eq!(ours, path.canonicalize().map_err(|it| it.kind()), "{path:?}");
+        assert_eq!(
+            ours,
+            path.canonicalize().map_err(|it| it.kind()),
+            "{path:?}"
+        );
     }
     let (reader, mut writer) = io::pipe().unwrap();
     writer.write_all(b"piped").unwrap();

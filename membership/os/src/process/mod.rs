@@ -5,6 +5,8 @@
 //! It writes the command's pid there, and stops the command when the socket closes, even if the caller was killed.
 //! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
+#[doc(hidden)]
+pub mod launch;
 pub mod reaper;
 mod user;
 
@@ -23,6 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use self::launch::Launch;
 use crate::lines::Lines;
 use crate::program::{Program, is_setting};
 use crate::unit::Unit;
@@ -127,23 +130,28 @@ impl Process {
             .args(unit.iter().flat_map(|unit| ["--unit", unit]))
             .arg("--")
             .inherit(|name| name != "NOTIFY_SOCKET" && !is_setting(name));
-        if let Some((path, arguments)) = words.split_first() {
-            let mut command = Program::new(path);
-            if let Some(User(account)) = &user {
-                command.user(account.user, account.group);
-                reaper.env("HOME", &account.home);
-                reaper.envs([("USER", &account.name), ("LOGNAME", &account.name)]);
+        if unit.is_some() {
+            // The unit has its own variables and directory, and the reaper runs `systemctl` as the agent's user.
+            reaper.args(words);
+        } else if user.is_some() || lease.is_some() {
+            let launch = Launch {
+                words,
+                variables: &variables,
+                user: user.as_ref(),
+                directory: directory.as_deref(),
+                // The reaper may be killed together with the agent. This covers only the command's main process.
+                dies_with_parent: lease.is_some(),
+            };
+            let command = launch.program()?;
+            reaper.args(command.words());
+            reaper.envs(command.variables().iter().cloned());
+        } else {
+            reaper.args(words).envs(variables);
+            if let Some(directory) = directory {
+                reaper.directory(directory);
             }
-            // The reaper may be killed together with the agent. The signal covers only the command's main process.
-            if lease.is_some() && is_executable("setpriv") {
-                command.parent_death_signal("KILL");
-            }
-            reaper.args(command.args(arguments).words());
         }
-        if let Some(directory) = directory {
-            reaper.directory(directory);
-        }
-        let reaper = Command::from(reaper.envs(variables).command())
+        let reaper = Command::from(reaper.command())
             .arg0("basic-agent")
             .stdin(OwnedFd::from(theirs.into_std()?))
             .stdout(writer.try_clone()?)

@@ -115,6 +115,8 @@ impl Program {
     }
 
     /// Runs it as this user, with the user's supplementary groups. Only root can change the user.
+    ///
+    /// The variables already apply to `setpriv`, which is root. For those of the app, use [`crate::process::launch`].
     pub fn user(&mut self, user: u32, group: u32) -> &mut Self {
         if user == rustix::process::geteuid().as_raw() {
             return self;
