@@ -8,6 +8,7 @@
 //! - `atomic`: files that are replaced atomically, and the only sync of a directory.
 //! - `saved`: copies of data that the agent has replaced.
 //! - `backoff`: the delay between attempts.
+//! - `text`: files with keys and secrets, as editors save them.
 //!
 //! It depends on none of our crates, and knows nothing of the cluster or the configuration. The tests in `boundary`
 //! fail if another crate starts a program or syncs a directory by itself.
@@ -30,5 +31,7 @@ pub mod program;
 #[doc(hidden)]
 pub mod saved;
 pub mod systemd;
+#[doc(hidden)]
+pub mod text;
 #[doc(hidden)]
 pub mod unit;

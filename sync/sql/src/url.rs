@@ -77,15 +77,14 @@ impl DatabaseUrl {
         let Some(path) = &self.password_file else {
             return Ok(self.password.clone());
         };
-        let text = std::fs::read_to_string(path).map_err(|error| {
+        let text = basic_os::text::read(path).map_err(|error| {
             Error::new(
                 Code::Authentication,
                 format!("cannot read {}: {error}", path.display()),
             )
         })?;
         Ok(Some(
-            text.trim_start_matches('\u{feff}')
-                .trim_end_matches(['\r', '\n'])
+            text.trim_end_matches(['\r', '\n'])
                 .to_owned(),
         ))
     }

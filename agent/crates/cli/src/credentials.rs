@@ -52,7 +52,7 @@ impl TokenArgs {
         let text = match (token, file) {
             (Some(token), _) => token,
             (None, Some(path)) => File::open(&path)
-                .and_then(|file| io::read_to_string(file.take(TOKEN_BYTES_MAX)))
+                .and_then(|file| basic_os::text::read_from(file.take(TOKEN_BYTES_MAX)))
                 .map_err(|error| unusable(path.display(), error))?,
             (None, None) => return Ok(HeaderMap::new()),
         };

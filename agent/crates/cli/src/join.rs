@@ -100,9 +100,8 @@ impl Join {
     ) -> Result<JoinToken, SetupError> {
         match self.token.as_deref() {
             Some("-") => {
-                let mut text = String::new();
-                let mut input = io::stdin().take(INPUT_MAX);
-                input.read_to_string(&mut text).map_err(SetupError::Input)?;
+                let input = io::stdin().take(INPUT_MAX);
+                let text = basic_os::text::read_from(input).map_err(SetupError::Input)?;
                 Ok(text.parse()?)
             }
             Some(text) => {

@@ -326,8 +326,8 @@ fn read_file(path: &Path) -> Result<Option<PeerSecret>, SecretError> {
     if bytes.len() as u64 > FILE_MAX {
         return Err(SecretError::TooLong { place });
     }
-    match std::str::from_utf8(&bytes) {
-        Ok(text) => PeerSecret::parse(text, &place).map(Some),
+    match basic_os::text::decode(&bytes) {
+        Ok(text) => PeerSecret::parse(&text, &place).map(Some),
         Err(_) => Err(SecretError::NotUnicode { place }),
     }
 }

@@ -13,6 +13,7 @@ use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use basic_os::account::Account;
+use basic_os::text;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -115,7 +116,7 @@ pub fn identity(path: &Path) -> Option<String> {
 
 fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     let settings = loaded.settings();
-    let content = |path: &Option<PathBuf>| path.as_ref().map(fs::read_to_string).transpose();
+    let content = |path: &Option<PathBuf>| path.as_deref().map(text::read).transpose();
     let installation = Installation::read(&settings.node.data_dir)?;
     let files = installation.configuration.iter();
     let server = settings.database.server().map(|it| &it.data_dir);
@@ -134,7 +135,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     // The new node reports a file that it gets no copy of.
     let copy = |item: &mut Item| {
         let path = item.as_str()?;
-        Some((path.to_owned(), fs::read_to_string(path).ok()?))
+        Some((path.to_owned(), copy_of(path.as_ref())?))
     };
     Ok(Choices {
         settings: text,
@@ -149,4 +150,9 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         identities: data.filter_map(|path| identity(path)).collect(),
         installation,
     })
+}
+
+/// A UTF-8 file keeps its bytes, because a byte order mark may be part of a backup key.
+fn copy_of(path: &Path) -> Option<String> {
+    fs::read_to_string(path).or_else(|_| text::read(path)).ok()
 }

@@ -266,10 +266,9 @@ pub(super) fn password(config: &Config) -> Result<Option<String>> {
     let Some(path) = &config.password_file else {
         return Ok(config.password.clone());
     };
-    let text = fs::read_to_string(path).map_err(|error| {
+    let password = basic_os::text::read(path).map_err(|error| {
         let message = format!("cannot read {}: {error}", path.display());
         Error::new(Code::Authentication, message).next("correct [redis] password_file")
     })?;
-    let password = text.trim_start_matches('\u{feff}');
     Ok(Some(password.trim_end_matches(['\r', '\n']).to_owned()))
 }

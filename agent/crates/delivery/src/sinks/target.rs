@@ -269,9 +269,9 @@ fn is_absent(error: &Error) -> bool {
 }
 
 fn read(file: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(file)
+    let text = basic_os::text::read(file)
         .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    match text.trim_start_matches('\u{feff}').trim() {
+    match text.trim() {
         "" => Err(format!("{} is empty", file.display())),
         text => Ok(text.to_owned()),
     }

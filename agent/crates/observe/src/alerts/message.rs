@@ -70,10 +70,11 @@ pub(super) async fn send(
         .header("content-type", "application/json; charset=utf-8")
         .body(body(format, cluster, alerts, now).to_string());
     if let Some(file) = &receiver.secret_file {
-        let secret = tokio::fs::read_to_string(file).await;
+        let secret = tokio::fs::read(file).await;
+        let secret = secret.and_then(|bytes| basic_os::text::decode(&bytes));
         let secret =
             secret.map_err(|error| unsent(format!("cannot read {}: {error}", file.display())))?;
-        let secret = secret.trim_start_matches('\u{feff}').trim();
+        let secret = secret.trim();
         request = match format {
             DingTalk => request.query(&signature(secret, now)),
             _ => request.bearer_auth(secret),

@@ -131,7 +131,9 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, Encrypte
         path: file.to_owned(),
         source,
     };
-    let found = CertificateDer::pem_file_iter(file).map_err(unusable)?;
+    let bytes = std::fs::read(file).map_err(|error| unusable(pem::Error::Io(error)))?;
+    let text = basic_os::text::pem(bytes);
+    let found = CertificateDer::pem_slice_iter(&text);
     let listed: Vec<_> = found.collect::<Result<_, _>>().map_err(unusable)?;
     if listed.is_empty() {
         return Err(unusable(pem::Error::NoItemsFound));

@@ -154,8 +154,10 @@ pub(super) fn grants(url: &DatabaseUrl, owners: &BTreeSet<String>) -> Vec<String
 fn tls(url: &DatabaseUrl) -> Result<MakeRustlsConnect> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(match &url.ca_file {
-        Some(path) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
+        Some(path) => std::fs::read(path)
+            .map(basic_os::text::pem)
+            .map_err(rustls::pki_types::pem::Error::Io)
+            .and_then(|text| CertificateDer::pem_slice_iter(&text).collect())
             .map_err(|error| {
                 Error::new(
                     Code::Connection,
