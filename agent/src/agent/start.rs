@@ -123,7 +123,10 @@ impl Agent {
         let features = features::start(&context, &mut tasks).await?;
         let directories = traffic.directories.clone();
         let redis = traffic.roles.writer.redis().clone();
-        let state = Api::with_stores(parts, monitor, features, directories, Some(redis));
+        let loaded = reloader.loaded().borrow().clone();
+        let local = basic_agent_api::LocalAccess::open(loaded, core.records.clone(), &core.rpc)
+            .map_err(RunError::feature("API"))?;
+        let state = Api::with_stores(parts, monitor, features, directories, Some(redis), Some(local));
         let requests_cut = Arc::clone(state.requests_cut());
         let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);

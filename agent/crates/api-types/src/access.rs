@@ -40,6 +40,49 @@ pub struct AccessIdentity {
     pub tenant: Option<Tenant>,
 }
 
+/// Whether a node's API is closed to the accounts of its host.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct AccessPolicy {
+    /// Whether an ordinary account lacks full access.
+    pub closed: bool,
+    /// What other accounts of the host can do or read.
+    pub warnings: Vec<AccessWarning>,
+}
+
+/// Something that is open to other accounts of a host.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[doc(hidden)]
+pub struct AccessWarning {
+    /// What is open.
+    pub fact: String,
+    /// How to close it.
+    pub next: String,
+}
+
+/// A request to close or open the API of all nodes.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[doc(hidden)]
+pub struct NewAccessPolicy {
+    /// Whether the API goes by the caller's account.
+    pub closed: bool,
+}
+
+/// Which nodes have followed a [`NewAccessPolicy`].
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct AccessPolicyOutcome {
+    /// The nodes whose API is closed.
+    pub closed: Vec<String>,
+    /// The nodes whose API is open.
+    pub open: Vec<String>,
+    /// The nodes that are down, or too old for this request.
+    pub unreachable: Vec<String>,
+}
+
 /// A request for a token.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

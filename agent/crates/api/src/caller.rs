@@ -1,6 +1,5 @@
 //! The extractor for who sent a request, and the collections that they can see.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
@@ -11,17 +10,22 @@ use basic_agent_api_types::access::{Role, TENANT_PREFIX, Tenant};
 use basic_agent_control::access::{Account, Reservation, Token};
 use basic_agent_control::operations::Actor;
 use basic_agent_control::records::{System, is_private};
+use basic_os::account::Names;
 use basic_sync::model::{Collection, Key};
 use basic_sync::protocol::Operation;
 
+use crate::access::Client;
+use crate::access::accounts::owns_agent;
 use crate::problem::Problem;
 
 /// The sender of a request that `access` has already authorized.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    pub(crate) address: IpAddr,
+    pub(crate) client: Client,
+    /// Whether it is on this host, as far as the access rules go.
+    pub(crate) is_local: bool,
     pub(crate) token: Option<Arc<Token>>,
-    /// `None` if the caller needs a token and sent none.
+    /// `None` if the caller sent no token, and has no full access without one.
     pub(crate) role: Option<Role>,
     pub(crate) tenant: Tenant,
     /// The tenant's account, on routes that belong to a tenant.
@@ -44,7 +48,7 @@ impl Caller {
         self.role.unwrap_or(Role::Read).min(highest)
     }
 
-    /// The identity for the audit log. A token's name overrides `by`.
+    /// The identity for the audit log. A token's name overrides `by`, and so does an account that cannot act as another.
     pub(crate) fn actor<T: AsRef<str>>(
         &self,
         by: Option<T>,
@@ -52,7 +56,13 @@ impl Caller {
     ) -> Result<Actor, Problem> {
         let name = self.token.as_ref().map(|token| token.name.as_str());
         let (by, why) = (by.as_ref().map(T::as_ref), why.as_ref().map(T::as_ref));
-        Actor::new(name.or(by), Some(self.address), why)
+        let is_claim_enough = |user: &u32| by.is_some() && owns_agent(*user);
+        let user = self.client.user.filter(|user| name.is_none() && !is_claim_enough(user));
+        let account = user.map(|user| {
+            let name = Names::users().name(user).map(str::to_owned);
+            name.unwrap_or_else(|| format!("uid {user}"))
+        });
+        Actor::new(name.or(account.as_deref()).or(by), Some(self.client.address), why)
             .map_err(|error| Problem::bad_request(error.to_string()))
     }
 
@@ -60,7 +70,7 @@ impl Caller {
     pub(crate) fn require_verified_admin(&self, action: &str) -> Result<(), Problem> {
         match self.token {
             Some(_) if self.role() == Role::Admin => Ok(()),
-            None if self.address.is_loopback() => Ok(()),
+            None if self.is_local => Ok(()),
             _ => Err(Problem::new(
                 StatusCode::FORBIDDEN,
                 format!("{action} needs an admin token or a loopback client"),
@@ -124,7 +134,7 @@ impl Caller {
     }
 
     fn sees_system(&self, name: &str) -> bool {
-        self.tenant.is_default() && self.is_cluster_wide() && !is_private(name)
+        self.role.is_some() && self.tenant.is_default() && self.is_cluster_wide() && !is_private(name)
     }
 
     fn is_cluster_wide(&self) -> bool {

@@ -83,6 +83,8 @@ use basic_agent_peer::{ClientCertificate, Statistics};
 use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 
+#[doc(hidden)]
+pub use access::LocalAccess;
 pub use listeners::Listeners;
 
 /// The parts of the agent that the handlers use.
@@ -184,7 +186,7 @@ impl Api {
 
     /// Creates the API with features.
     pub fn with_features(parts: Parts, monitor: Monitor, features: Features) -> Self {
-        Self::with_stores(parts, monitor, features, None, None)
+        Self::with_stores(parts, monitor, features, None, None, None)
     }
 
     /// Creates the API with features, and with the stores that its backups include besides the database.
@@ -195,8 +197,9 @@ impl Api {
         mut features: Features,
         directories: Option<Directories>,
         redis: Option<RedisNode>,
+        local: Option<Arc<LocalAccess>>,
     ) -> Self {
-        let access = Arc::new(access::Access::new(&parts));
+        let access = Arc::new(access::Access::new(&parts, local));
         features.monitored.push(access.clone());
         features.routes.push(access::routes(access.clone()));
         monitor.include(&features.monitored);

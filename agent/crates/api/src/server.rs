@@ -2,7 +2,6 @@
 //! (`write_timeout.rs`) and a shutdown timeout. Requests that `guard.rs` or `access` reject never reach the routes.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::access::Access;
+use super::access::{Access, Client, socket};
 use super::guard::Guard;
 use super::limits::{ConnectionPermit, Connections, Watches};
 use super::listeners::{self, Accepted};
@@ -51,7 +50,7 @@ pub(super) struct Server {
 
 struct Connection {
     server: Arc<Server>,
-    client: IpAddr,
+    client: Client,
     permit: ConnectionPermit,
     /// The API has TLS, and a client on another host did not use it.
     lacks_tls: bool,
@@ -74,7 +73,12 @@ pub(super) async fn serve(
         tokio::select! {
             (accepted, permit) = accepting => match accepted {
                 Ok((stream, client)) => {
-                    let (server, client) = (Arc::clone(&server), client.ip().to_canonical());
+                    let own = stream.local_addr().ok().filter(|_| server.checks.is_some());
+                    let client = Client {
+                        address: client.ip().to_canonical(),
+                        user: own.and_then(|own| socket::owner_of_client(client, own)),
+                    };
+                    let server = Arc::clone(&server);
                     let connection = Connection { server, client, permit, lacks_tls: false };
                     connections.spawn(connection.accept(stream, closed.clone()));
                 }
@@ -106,9 +110,9 @@ impl Connection {
                 let is_own = || {
                     stream
                         .local_addr()
-                        .is_ok_and(|own| own.ip().to_canonical() == self.client)
+                        .is_ok_and(|own| own.ip().to_canonical() == self.client.address)
                 };
-                self.lacks_tls = tls.is_some() && !self.client.is_loopback() && !is_own();
+                self.lacks_tls = tls.is_some() && !self.client.address.is_loopback() && !is_own();
                 self.serve(stream, closed).await;
             }
             Ok(Err(error)) => debug!(%error, "a TLS handshake with the API failed"),

@@ -1,7 +1,7 @@
-//! `access`: creates, lists and revokes access tokens.
+//! `access`: closes the API to local accounts, and creates, lists and revokes access tokens.
 
 use basic_agent_api_types::access::{
-    AccessIdentity, AccessToken, AccessTokens, NewToken, Role, Tenant,
+    AccessIdentity, AccessPolicyOutcome, AccessToken, AccessTokens, NewToken, Role, Tenant,
 };
 use basic_agent_client::{Client, Target};
 use basic_agent_config::{Environment, Printable};
@@ -29,6 +29,10 @@ pub(super) struct Access {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Close the API of all nodes to their hosts' other accounts, as `[api] auth = "accounts"` does.
+    Close,
+    /// Undo `close`. A node whose own settings close its API stays closed.
+    Open,
     /// Create a token and print it. With --tenant, it is restricted to that tenant.
     Create {
         /// Its name in the audit log.
@@ -60,6 +64,11 @@ impl Access {
         let client = Client::new(self.client.api(environment)?);
         let tokens = Target::new("/v1/access/tokens");
         let response = match &self.action {
+            Action::Close | Action::Open => {
+                let target = attributed(Target::new("/v1/access/policy"), self.why);
+                let body = json!({ "closed": matches!(self.action, Action::Close) });
+                client.put(target, body.to_string().into()).await?
+            }
             Action::Create {
                 name,
                 role,
@@ -83,10 +92,14 @@ impl Access {
             }
             Action::Whoami => client.get(Target::new("/v1/access/self")).await?,
         };
-        if self.format.json {
-            return output.document(&response.body);
+        let is_json = self.format.json;
+        if is_json {
+            output.document(&response.body)?;
         }
         let line = match self.action {
+            Action::Close => return report(&response.json()?, true, is_json, output),
+            Action::Open => return report(&response.json()?, false, is_json, output),
+            _ if is_json => return Ok(()),
             Action::Create { .. } => {
                 output.remark("store this token now; it cannot be shown again");
                 response.json::<AccessToken>()?.token.unwrap_or_default()
@@ -108,6 +121,25 @@ impl Access {
         };
         output.text(&format!("{}\n", Printable::plain(&line)))
     }
+}
+
+/// Fails unless every node has followed.
+fn report(outcome: &AccessPolicyOutcome, is_closing: bool, is_json: bool, output: &mut Output) -> Result<(), CliError> {
+    for (label, nodes) in [
+        ("closed", &outcome.closed),
+        ("open", &outcome.open),
+        ("not confirmed, because it is down or runs an older version", &outcome.unreachable),
+    ] {
+        if !is_json && !nodes.is_empty() {
+            output.text(&format!("{label}: {}\n", Printable::plain(&nodes.join(", "))))?;
+        }
+    }
+    if !is_closing && !outcome.closed.is_empty() {
+        output.remark("a node stays closed while its own [api] auth is accounts or always");
+    }
+    let behind = if is_closing { &outcome.open } else { &outcome.closed };
+    let is_done = behind.is_empty() && outcome.unreachable.is_empty();
+    is_done.then_some(()).ok_or(CliError::Attention)
 }
 
 /// Adds the user's name and the reason, for the audit log.

@@ -48,6 +48,9 @@ pub(super) struct SetupArgs {
     /// Set the node up for the packaged systemd unit, then enable and start that. Needs root.
     #[arg(long, conflicts_with_all = ["config", "data-dir"])]
     pub(super) service: bool,
+    /// Close the API to this host's other accounts; same as --set api.auth=accounts. Joining nodes follow.
+    #[arg(long)]
+    closed: bool,
     /// Do not check the ports, the app, the database and the directories.
     #[arg(long)]
     no_check: bool,
@@ -84,10 +87,10 @@ impl SetupArgs {
             value: url.clone(),
         });
         let command = (!self.command.is_empty()).then(|| command_flag(&self.command));
-        self.settings
-            .flags()
-            .iter()
-            .cloned()
+        let closed = self.closed.then(|| node::flag(basic_agent_config::SET, "api.auth=accounts"));
+        closed
+            .into_iter()
+            .chain(self.settings.flags().iter().cloned())
             .chain(app)
             .chain(command)
             .collect()
@@ -133,7 +136,7 @@ impl SetupArgs {
             origin,
         };
         let (node, chores) = apply::prepare(request, undo, output)?;
-        self.prepared(node, Some(chores))
+        self.prepared(node, Some(chores), output)
     }
 
     /// Checks what the flags name, and plans the service if one is wanted. Changes nothing.
@@ -148,14 +151,18 @@ impl SetupArgs {
         if !self.no_check && (is_strict || has(&["--app-url", "--proxy-listen"])) {
             preflight::check(&node.settings, is_strict, output)?;
         }
-        self.prepared(node, None)
+        self.prepared(node, None, output)
     }
 
-    fn prepared(&self, node: NewNode, chores: Option<Chores>) -> Result<Prepared, CliError> {
+    fn prepared(&self, node: NewNode, chores: Option<Chores>, output: &mut Output) -> Result<Prepared, CliError> {
         let service = self
             .service
             .then(|| Service::plan(&node.settings))
             .transpose()?;
+        let is_root = service.as_ref().map_or(rustix::process::geteuid().is_root(), Service::is_root);
+        for warning in node.loaded.access_warnings(is_root) {
+            output.remark(format_args!("warning: {}; {}", warning.fact, warning.next));
+        }
         Ok(Prepared {
             node,
             service,
@@ -207,7 +214,7 @@ impl Init {
         self.report(&node, &identity, secret, output)?;
         if let Some(service) = service {
             service.install(output)?;
-            Service::start(true, Some(config.api.listen), output)?;
+            Service::start(true, Some(config), output)?;
         }
         Ok(())
     }

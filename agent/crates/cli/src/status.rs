@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::access::AccessPolicy;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
@@ -71,6 +72,13 @@ impl Status {
                 SystemTime::now(),
                 output,
             ))?;
+            // Only an administrator may ask, and an older agent lacks the route.
+            let policy = client.get(Target::new("/v1/access/policy")).await.ok();
+            let policy = policy.and_then(|response| response.json::<AccessPolicy>().ok());
+            for warning in policy.unwrap_or_default().warnings {
+                let line = format!("warning: {}; {}", warning.fact, warning.next);
+                output.text(&format!("{:<12} {}\n", "access", shown(&line)))?;
+            }
         }
 
         if status.findings.iter().any(|finding| finding.is_error()) {

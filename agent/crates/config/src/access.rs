@@ -42,13 +42,32 @@ pub enum Auth {
     Always,
 }
 
-impl Choice for Auth {
-    const EXPECTED: &'static str = "\"auto\", \"remote\" or \"always\"";
+/// `[api] auth`. [`Auth`] is released, so it cannot gain a variant.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
+pub(crate) enum AuthMode {
+    Tokens(Auth),
+    Accounts,
+}
+
+impl Choice for AuthMode {
+    const EXPECTED: &'static str = "\"auto\", \"remote\", \"accounts\" or \"always\"";
     const CHOICES: &'static [(&'static str, Self)] = &[
-        ("auto", Self::Auto),
-        ("remote", Self::Remote),
-        ("always", Self::Always),
+        ("auto", Self::Tokens(Auth::Auto)),
+        ("remote", Self::Tokens(Auth::Remote)),
+        ("accounts", Self::Accounts),
+        ("always", Self::Tokens(Auth::Always)),
     ];
+}
+
+/// The settings of `[api]` for the accounts of this host.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[doc(hidden)]
+pub struct AccountsConfig {
+    /// Whether `auth` is `accounts`. [`AccessConfig::auth`] then is [`Auth::Always`], so that a program that does
+    /// not know this mode admits nobody by mistake.
+    pub is_closed: bool,
+    /// The group whose members have full access.
+    pub admin_group: String,
 }
 
 /// A DNS name. A leading `*.` matches any one label.

@@ -42,6 +42,9 @@ pub struct ApplicationConfig {
     /// The routes to which the proxy responds itself, by path. They can be reloaded.
     #[doc(hidden)]
     pub responses: BTreeMap<String, crate::RouteResponse>,
+    /// The keys of `[api]` for the accounts of this host.
+    #[doc(hidden)]
+    pub accounts: crate::AccountsConfig,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.

@@ -21,6 +21,7 @@ mod conflict;
 mod database;
 pub mod durations;
 mod environment;
+mod exposure;
 mod family;
 mod file;
 mod flag;
@@ -56,6 +57,8 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use access::AccountsConfig;
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl};
 pub use alerts::{AlertFormat, AlertReceiver, AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
@@ -71,6 +74,8 @@ pub use config::{
 pub use conflict::Conflict;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 pub use environment::Environment;
+#[doc(hidden)]
+pub use exposure::{CLOSED_FILE_NAME, STATUS_TOKEN_FILE_NAME};
 pub use flag::FlagValue;
 pub use flag::SET;
 pub use hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use self::reader::Reader;
+use super::access::{AccountsConfig, Auth, AuthMode};
 use super::application::ApplicationConfig;
 use super::autopilot::ScalingConfig;
 use super::check;
@@ -136,6 +137,19 @@ impl Reader {
         labels
     }
 
+    /// Also fills in `application.accounts`.
+    fn auth(&mut self) -> Auth {
+        let mode = self.required(&schema::api::AUTH);
+        self.application.accounts = AccountsConfig {
+            is_closed: mode == AuthMode::Accounts,
+            admin_group: self.required(&schema::api::ADMIN_GROUP).0,
+        };
+        match mode {
+            AuthMode::Tokens(auth) => auth,
+            AuthMode::Accounts => Auth::Always,
+        }
+    }
+
     fn config(&mut self) -> Config {
         Config {
             node: NodeConfig {
@@ -185,7 +199,7 @@ impl Reader {
                 watches_max: self.required(&schema::api::WATCHES_MAX),
             },
             access: crate::AccessConfig {
-                auth: self.required(&schema::api::AUTH),
+                auth: self.auth(),
                 tls_cert: self.optional(&schema::api::TLS_CERT),
                 tls_key: self.optional(&schema::api::TLS_KEY),
                 hosts: self.required(&schema::api::HOSTS),

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use basic_agent_api_types::status::Status;
-use basic_agent_config::HttpUrl;
+use basic_agent_config::{Auth, Config, HttpUrl, STATUS_TOKEN_FILE_NAME};
 use basic_balancer::{HttpVersion, Target};
 use bytes::Bytes;
-use http::header::{CONNECTION, HOST, USER_AGENT};
+use http::header::{AUTHORIZATION, CONNECTION, HOST, USER_AGENT};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use tokio::time::timeout;
@@ -88,10 +88,23 @@ pub async fn get_with(
 
 /// The status of the agent whose API listens there, if one responds.
 pub(crate) async fn status_at(listen: SocketAddr) -> Option<Status> {
+    status_with(listen, HeaderMap::new()).await
+}
+
+/// The status of the agent that has these settings, also if its API needs a token.
+pub(crate) async fn status_of(config: &Config) -> Option<Status> {
+    let token = std::fs::read_to_string(config.node.data_dir.join(STATUS_TOKEN_FILE_NAME)).ok();
+    let token = token.filter(|_| config.access.auth == Auth::Always);
+    let value = token.and_then(|token| format!("Bearer {token}").parse().ok());
+    let headers = value.map(|value| (AUTHORIZATION, value));
+    status_with(config.api.listen, HeaderMap::from_iter(headers)).await
+}
+
+async fn status_with(listen: SocketAddr, headers: HeaderMap) -> Option<Status> {
     let url = HttpUrl::of_listener(listen);
     let address = Target::Tcp(url.host_port().socket_address()?);
     let host = url.host_port().to_string();
-    understood(&get(&address, &host, "/v1/status", API_TIMEOUT).await.ok()?)
+    understood(&get_with(&address, &host, "/v1/status", headers, API_TIMEOUT).await.ok()?)
 }
 
 /// Parses the response as an agent's status, if it is one.

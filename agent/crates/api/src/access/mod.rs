@@ -1,7 +1,10 @@
 //! Authenticates and authorizes every request before it is routed, and applies tenants' limits.
 
+pub(crate) mod accounts;
+mod local;
 pub(crate) mod policy;
 mod routes;
+pub(crate) mod socket;
 
 use std::fmt;
 use std::future::pending;
@@ -17,14 +20,39 @@ use basic_agent_api_types::exact::Finding;
 use basic_agent_config::Auth;
 use basic_agent_control::access::{Tenants, Token, Tokens};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::operations::AuditLog;
 use basic_membership::{AnnouncedState, Cluster};
+use futures_util::future::OptionFuture;
 use futures_util::{StreamExt as _, stream};
 
 use crate::Parts;
 use crate::caller::Caller;
 use crate::problem::Problem;
+use accounts::Class;
+pub use local::LocalAccess;
 use policy::Rule;
 pub(crate) use routes::routes;
+
+/// A request with one of these headers comes from a proxy, whose account says nothing about the client.
+const FORWARDED: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Client {
+    pub(crate) address: IpAddr,
+    /// Its account, if it is on this host.
+    pub(crate) user: Option<u32>,
+}
+
+/// What a request may do without a token.
+#[derive(Clone, Copy, PartialEq)]
+enum Grant {
+    Nothing,
+    /// This request, but nothing that depends on a role.
+    Request,
+    FirstToken,
+    Admin,
+}
 
 /// The API's access control.
 #[derive(Debug)]
@@ -32,6 +60,9 @@ pub(crate) struct Access {
     tokens: Tokens,
     tenants: Tenants,
     cluster: Cluster,
+    audit: AuditLog,
+    /// `None` in an API that a program has built from the released parts.
+    local: Option<Arc<LocalAccess>>,
     auth: Auth,
     insecure: bool,
     unauthorized: AtomicU64,
@@ -39,12 +70,14 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(parts: &Parts) -> Self {
+    pub(crate) fn new(parts: &Parts, local: Option<Arc<LocalAccess>>) -> Self {
         let (records, audit) = (&parts.records, parts.operations.audit());
         Self {
             tokens: Tokens::new(records.clone(), audit.clone()),
             tenants: Tenants::new(parts.replica.clone(), records.clone(), audit.clone()),
             cluster: parts.cluster.clone(),
+            audit: audit.clone(),
+            local,
             auth: parts.config.access.auth,
             insecure: parts.config.peer.insecure,
             unauthorized: AtomicU64::default(),
@@ -54,18 +87,23 @@ impl Access {
 
     /// Loads tokens and limits when first polled, then applies changes. Never returns.
     pub(crate) async fn follow(&self) {
-        tokio::join!(self.tokens.follow(), self.tenants.follow());
+        let local = OptionFuture::from(self.local.as_deref().map(LocalAccess::follow));
+        tokio::join!(self.tokens.follow(), self.tenants.follow(), local);
     }
 
     /// Passes a permitted request to `route`, with a [`Caller`] among its extensions.
     pub(crate) async fn serve<B, F: Future<Output = Response>>(
         self: &Arc<Self>,
-        address: IpAddr,
+        mut client: Client,
         mut request: Request<B>,
         route: impl FnOnce(Request<B>) -> F,
     ) -> Result<Response, Problem> {
         let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-        let caller = self.authorize(address, reads, &request)?;
+        if FORWARDED.iter().any(|name| request.headers().contains_key(*name)) {
+            client.user = None;
+        }
+        let grant = self.grant(client, request.method(), request.uri().path()).await;
+        let caller = self.authorize(client, grant, reads, &request)?;
         let (token, account) = (caller.token.clone(), caller.account.clone());
         if account
             .as_ref()
@@ -104,14 +142,20 @@ impl Access {
 
     fn authorize<B>(
         &self,
-        address: IpAddr,
+        client: Client,
+        mut grant: Grant,
         reads: bool,
         request: &Request<B>,
     ) -> Result<Caller, Problem> {
-        let token = self.authenticate(request.headers())?;
+        let token = if reads && self.has_status_token(request) {
+            grant = Grant::Request;
+            None
+        } else {
+            self.authenticate(request.headers())?
+        };
         let (role, confined) = match &token {
             Some(token) => (Some(token.role), token.tenant.as_ref()),
-            None => (self.trusts(address).then_some(Role::Admin), None),
+            None => ((grant == Grant::Admin).then_some(Role::Admin), None),
         };
         let selected = selected_tenant(request.headers())?;
         let tenant = selected.or_else(|| confined.cloned()).unwrap_or_default();
@@ -119,7 +163,11 @@ impl Access {
         let rule = policy::rule(reads, path);
         match (rule, role, confined) {
             (Rule::Public, ..) => {}
-            (_, None, _) if self.is_bootstrap(address, request) => {}
+            (_, None, _) if grant != Grant::Nothing => {}
+            (_, None, _) if client.user.is_some() && self.accounts().is_some() => {
+                let problem = self.unauthorized("the API is closed to this account");
+                return Err(problem.with_next("run the command with sudo, or pass a token from `sudo basic-agent access create`"));
+            }
             (_, None, _) => return Err(self.unauthorized("this request needs an access token")),
             (Rule::Cluster(_), _, Some(_)) => return Err(self.forbidden("a cluster-wide token")),
             (_, _, Some(own)) if *own != tenant => {
@@ -137,7 +185,8 @@ impl Access {
         }
         let account = matches!(rule, Rule::Tenant(_)).then(|| self.tenants.account(&tenant));
         Ok(Caller {
-            address,
+            client,
+            is_local: client.address.is_loopback() || client.user.is_some() && self.accounts().is_some(),
             token,
             role,
             tenant,
@@ -146,12 +195,8 @@ impl Access {
     }
 
     fn authenticate(&self, headers: &HeaderMap) -> Result<Option<Arc<Token>>, Problem> {
-        let Some(value) = headers.get(header::AUTHORIZATION) else {
+        let Some(secret) = bearer(headers) else {
             return Ok(None);
-        };
-        let secret = match value.to_str().ok().and_then(|text| text.split_once(' ')) {
-            Some((scheme, secret)) if scheme.eq_ignore_ascii_case("bearer") => secret.trim(),
-            _ => "",
         };
         match self.tokens.verify(secret) {
             Some(token) => Ok(Some(token)),
@@ -161,21 +206,48 @@ impl Access {
         }
     }
 
-    fn trusts(&self, address: IpAddr) -> bool {
+    fn has_status_token<B>(&self, request: &Request<B>) -> bool {
+        let given = self.local.as_ref().zip(bearer(request.headers()));
+        request.uri().path() == "/v1/status" && given.is_some_and(|(local, secret)| local.is_status_token(secret))
+    }
+
+    /// The accounts, if the API goes by them.
+    fn accounts(&self) -> Option<&accounts::Accounts> {
+        let local = self.local.as_ref().filter(|it| it.goes_by_accounts())?;
+        Some(&local.accounts)
+    }
+
+    async fn grant(&self, client: Client, method: &Method, path: &str) -> Grant {
+        // The futures of look-ups are boxed to keep the future of every request small.
+        if let Some(accounts) = self.accounts() {
+            let Some(user) = client.user else {
+                return Grant::Nothing;
+            };
+            return match Box::pin(accounts.class_of(user)).await {
+                Class::Admin => Grant::Admin,
+                class if class >= policy::class(method, path) => Grant::Request,
+                _ => Grant::Nothing,
+            };
+        }
+        let is_loopback = client.address.is_loopback();
+        let creates_token = method == Method::POST && path == "/v1/access/tokens";
         match self.auth {
-            Auth::Auto => address.is_loopback() || self.insecure,
-            Auth::Remote => address.is_loopback(),
-            Auth::Always => false,
+            Auth::Auto if is_loopback || self.insecure => Grant::Admin,
+            Auth::Remote if is_loopback => Grant::Admin,
+            Auth::Always if is_loopback && creates_token && Box::pin(self.may_bootstrap(client)).await => Grant::FirstToken,
+            _ => Grant::Nothing,
         }
     }
 
-    /// Whether a local client is creating the first token. A node that is still catching up cannot know that.
-    fn is_bootstrap<B>(&self, address: IpAddr, request: &Request<B>) -> bool {
-        address.is_loopback()
-            && request.method() == Method::POST
-            && request.uri().path() == "/v1/access/tokens"
-            && self.cluster.metadata().announced == AnnouncedState::Active
-            && self.tokens.is_unused()
+    /// Whether a loopback client may create the first token. A node that is still catching up cannot know that it is the first.
+    async fn may_bootstrap(&self, client: Client) -> bool {
+        let is_root = rustix::process::geteuid().is_root();
+        let is_allowed = match (&self.local, client.user) {
+            (Some(local), Some(user)) if is_root => local.accounts.class_of(user).await == Class::Admin,
+            (Some(_), None) if is_root => false,
+            _ => true,
+        };
+        is_allowed && self.cluster.metadata().announced == AnnouncedState::Active && self.tokens.is_unused()
     }
 
     async fn invalidated(&self, token: Option<&Token>) {
@@ -221,6 +293,15 @@ impl Monitored for Access {
         encoder.counters("access_denied", "API requests that were denied", denied)?;
         self.tokens.metrics(encoder)?;
         self.tenants.metrics(encoder)
+    }
+}
+
+/// The secret in the `Authorization` header. It is empty for another scheme.
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::AUTHORIZATION)?;
+    match value.to_str().ok().and_then(|text| text.split_once(' ')) {
+        Some((scheme, secret)) if scheme.eq_ignore_ascii_case("bearer") => Some(secret.trim()),
+        _ => Some(""),
     }
 }
 

@@ -3,7 +3,10 @@
 //! Paths are compared as sent, without decoding, exactly as the router compares them.
 
 use basic_agent_api_types::access::Role::{self, Admin, Read, Write};
+use hyper::Method;
 use serde_json::{Value, json};
+
+use super::accounts::Class;
 
 /// What a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +85,24 @@ const CLUSTER_READS: &[&str] = &[
     "tenants/*",
 ];
 const CLUSTER_WRITES: &[&str] = &["alerts/silences", "alerts/silences/*", "sync/tasks"];
+
+/// The least class of local account that may make a request without a token, when the API goes by accounts.
+pub(super) fn class(method: &Method, path: &str) -> Class {
+    let reads = matches!(*method, Method::GET | Method::HEAD);
+    let Some(rest) = path.strip_prefix("/v1/") else {
+        let is_admin = rule(reads, path) == Rule::Cluster(Admin);
+        return if is_admin { Class::Admin } else { Class::Other };
+    };
+    let segments = Vec::from_iter(rest.split('/'));
+    match (method.as_str(), segments.as_slice()) {
+        (_, ["status" | "safety"] | ["access", "self"] | ["discovery", "prometheus"]) if reads => Class::Other,
+        (_, ["data" | "data:batch" | "watch", ..] | ["sync", "tasks"]) => Class::App,
+        // Root delivers shared files and runs their commands, so the app does not publish any.
+        (_, ["config" | "members", ..] | ["sync", "tasks", _]) if reads => Class::App,
+        ("POST", ["members"] | ["members", _, "fail"]) | ("DELETE", ["members", _]) => Class::App,
+        _ => Class::Admin,
+    }
+}
 
 /// Whether the route handles documents but cannot be confined to a tenant, so that selecting one would mislead.
 pub(super) fn rejects_tenant(path: &str) -> bool {

@@ -7,14 +7,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::access::{
-    AccessIdentity, AccessToken, AccessTokens, NewToken, Role, Tenant, TenantLimits, TenantList,
+    AccessIdentity, AccessPolicy, AccessPolicyOutcome, NewAccessPolicy, AccessToken, AccessTokens, NewToken, Role, Tenant, TenantLimits, TenantList,
     TenantStatus,
 };
 use basic_agent_control::access::{QuotaError, TokenError};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::Access;
+use super::{Access, LocalAccess};
 use crate::caller::Caller;
 use crate::extract::{JsonBody, Named, Params};
 use crate::problem::{Problem, Reply};
@@ -22,6 +22,7 @@ use crate::problem::{Problem, Reply};
 pub(crate) fn routes(access: Arc<Access>) -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(identity))
+        .routes(routes!(policy, set_policy))
         .routes(routes!(tokens, create))
         .routes(routes!(revoke))
         .routes(routes!(tenants))
@@ -38,6 +39,33 @@ async fn identity(caller: Caller) -> Json<AccessIdentity> {
         role: caller.role,
         tenant: token.and_then(|token| token.tenant.clone()),
     })
+}
+
+/// Shows whether this node's API is closed to its host's accounts, and what else they can reach.
+#[utoipa::path(get, path = "/v1/access/policy", responses((status = 200, body = AccessPolicy)))]
+async fn policy(State(access): State<Arc<Access>>) -> Reply<AccessPolicy> {
+    Ok(Json(local(&access)?.policy()))
+}
+
+/// Makes the API of all nodes go by the caller's account, or ends that.
+#[utoipa::path(put, path = "/v1/access/policy", params(Attribution), request_body = NewAccessPolicy, responses((status = 200, body = AccessPolicyOutcome)))]
+async fn set_policy(
+    State(access): State<Arc<Access>>,
+    Params(Attribution { by, why }): Params<Attribution>,
+    caller: Caller,
+    JsonBody(new): JsonBody<NewAccessPolicy>,
+) -> Reply<AccessPolicyOutcome> {
+    caller.require_verified_admin("closing or opening the API")?;
+    let local = local(&access)?;
+    let action = if new.closed { "access-close" } else { "access-open" };
+    let actor = caller.actor(by, why)?;
+    access.audit.note(action, &actor, serde_json::json!(new)).await?;
+    Ok(Json(local.set(new.closed).await?))
+}
+
+fn local(access: &Access) -> Result<&LocalAccess, Problem> {
+    let missing = || Problem::new(StatusCode::NOT_FOUND, "this API does not know its host's accounts");
+    access.local.as_deref().ok_or_else(missing)
 }
 
 /// Lists the tokens, without their secrets.

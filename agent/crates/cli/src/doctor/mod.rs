@@ -103,6 +103,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         configuration::secret(&loaded, &secret),
     ];
     checks.extend(configuration::environment(&loaded));
+    checks.extend(configuration::access(&loaded));
     let directory = loaded.config.node.data_dir.clone();
     let (identity, store, removed) = blocking(move || {
         let identity = data_dir::identity(&directory);

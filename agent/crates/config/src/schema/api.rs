@@ -3,13 +3,15 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::access::{Auth, HostName};
+use crate::access::{AuthMode, HostName};
 use crate::key::{AnyKey, Initial, Key, KeyId};
+use crate::sink::Text;
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
     &LISTEN,
     &WATCHES_MAX,
     &AUTH,
+    &ADMIN_GROUP,
     &TLS_CERT,
     &TLS_KEY,
     &HOSTS,
@@ -34,10 +36,16 @@ pub(crate) static WATCHES_MAX: Key<u16> = Key::new(
 )
 .within(1, u16::MAX);
 
-pub(crate) static AUTH: Key<Auth> = Key::new(
+pub(crate) static AUTH: Key<AuthMode> = Key::new(
     id("auth"),
     Initial::Default("auto"),
-    "Which clients need an access token: auto (those on other hosts, unless --insecure), remote (those on other hosts) or always (all).",
+    "Which clients need an access token: auto (those on other hosts, unless --insecure), remote (those on other hosts), accounts (all but the accounts of this host that may make the request) or always (all).",
+);
+
+pub(crate) static ADMIN_GROUP: Key<Text> = Key::new(
+    id("admin_group"),
+    Initial::Default("sudo"),
+    "With auth = accounts, the group whose members have full access, besides root and the agent's user.",
 );
 
 pub(crate) static TLS_CERT: Key<PathBuf> = Key::new(

@@ -57,7 +57,7 @@ pub(super) fn service(
     let client = Client::new(settings)?;
     let mut fine_at = Instant::now();
     loop {
-        let status = block_on(fetch::status_at(settings.api.listen))?;
+        let status = block_on(fetch::status_of(settings))?;
         let error = status
             .iter()
             .flat_map(|it| &it.findings)

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,7 +13,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::inspect::names;
-use basic_agent_config::Settings;
+use basic_agent_config::{Config, Settings};
 use basic_os::account::Account;
 use basic_os::program::Program;
 use basic_sql::Code;
@@ -189,6 +188,11 @@ impl Service {
         })
     }
 
+    /// Whether the unit runs as root.
+    pub fn is_root(&self) -> bool {
+        self.account.user == 0
+    }
+
     /// Hands the node's files to the unit's user, and enables the unit. The configuration stays root's.
     pub fn install(&self, output: &mut dyn Operator) -> Result<(), Error> {
         let Self {
@@ -225,30 +229,30 @@ impl Service {
         Ok(())
     }
 
-    /// With `waits`, returns only once the node has caught up. With the `api` of a first node, whose account no
+    /// With `waits`, returns only once the node has caught up. With the settings of a `first` node, whose account no
     /// copy will bring, it fails if the database refuses the login.
     pub fn start(
         waits: bool,
-        api: Option<SocketAddr>,
+        first: Option<&Config>,
         output: &mut dyn Operator,
     ) -> Result<(), Error> {
         run(&["systemctl", "restart", "--no-block", UNIT])?;
         if waits {
             output.remark("starting the service; `journalctl -u basic-agent` has its log");
-            wait_started(api)?;
+            wait_started(first)?;
         }
         output.remark("the service is started; check it with `basic-agent status`");
         Ok(())
     }
 }
 
-fn wait_started(api: Option<SocketAddr>) -> Result<(), Error> {
+fn wait_started(first: Option<&Config>) -> Result<(), Error> {
     let property = |name| run(&["systemctl", "show", "--value", "--property", name, UNIT]);
     while !property("Job")?.is_empty() {
         // Before that, the previous agent may still respond.
-        if let Some(api) = api
+        if let Some(config) = first
             && property("SubState")? == "start"
-            && let Some(status) = block_on(fetch::status_at(api))?
+            && let Some(status) = block_on(fetch::status_of(config))?
         {
             let nodes = status.database.into_iter().flat_map(|it| it.nodes);
             let own = nodes.filter(|it| it.node == status.own_id);
