@@ -3,7 +3,8 @@
 #   basic_agent_secret    at least 32 random characters; keep it in Ansible Vault
 #   basic_agent_address   per host: the IPv4 address at which the other nodes reach it
 #   basic_agent_settings  further TOML tables, such as [app], [database] and [proxy];
-#                         [database] gets require_majority = true unless you set it
+#                         [database] gets require_majority = true unless you set it,
+#                         and the API goes by accounts unless you give [api]
 - name: Deploy Basic Agent
   hosts: basic_agent
   become: true
@@ -44,6 +45,11 @@
           seeds = [{% for host in groups.basic_agent %}"{{ hostvars[host].basic_agent_address }}:9400", {% endfor %}]
           secret_file = "/etc/basic-agent/peer.secret"
 
+          {% if "[api]" not in basic_agent_settings | default("") %}
+          [api]
+          auth = "accounts"
+
+          {% endif %}
           {% for line in (basic_agent_settings | default("")).splitlines() %}
           {{ line }}
           {% if line.strip().startswith("[database]") and "require_majority" not in basic_agent_settings %}

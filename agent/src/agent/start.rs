@@ -126,7 +126,14 @@ impl Agent {
         let loaded = reloader.loaded().borrow().clone();
         let local = basic_agent_api::LocalAccess::open(loaded, core.records.clone(), &core.rpc)
             .map_err(RunError::feature("API"))?;
-        let state = Api::with_stores(parts, monitor, features, directories, Some(redis), Some(local));
+        let state = Api::with_stores(
+            parts,
+            monitor,
+            features,
+            directories,
+            Some(redis),
+            Some(local),
+        );
         let requests_cut = Arc::clone(state.requests_cut());
         let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);

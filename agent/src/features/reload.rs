@@ -28,19 +28,29 @@ pub(super) async fn start(context: &Context<'_>, tasks: &mut Tasks, features: &m
         apply(&reloader, &follower, &released.content).await;
     }
     tasks.spawn("cluster-wide settings", async move {
+        let mut reloaded = reloader.loaded();
         loop {
-            let content = follower
-                .next()
-                .await
-                .map(|released| released.content.clone());
-            apply(&reloader, &follower, &content.unwrap_or_default()).await;
+            tokio::select! {
+                released = follower.next() => {
+                    let content = released.map(|released| released.content.clone());
+                    apply(&reloader, &follower, &content.unwrap_or_default()).await;
+                }
+                Ok(()) = reloaded.changed() => report_overrides(&reloader, &follower).await,
+            }
         }
     });
 }
 
 async fn apply(reloader: &Reloader, follower: &Follower, content: &[u8]) {
     let outcome = reloader.set_shared(content.to_vec()).await;
+    report_overrides(reloader, follower).await;
     follower
         .report(outcome.map_err(|error| error.to_string()))
         .await;
+}
+
+async fn report_overrides(reloader: &Reloader, follower: &Follower) {
+    let keys = reloader.ignored().await;
+    let exception = format!("the node's own settings override {}", keys.join(", "));
+    follower.set_exception((!keys.is_empty()).then_some(exception));
 }

@@ -83,10 +83,7 @@ impl DatabaseUrl {
                 format!("cannot read {}: {error}", path.display()),
             )
         })?;
-        Ok(Some(
-            text.trim_end_matches(['\r', '\n'])
-                .to_owned(),
-        ))
+        Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
     }
 
     fn new(dialect: Dialect) -> Self {

@@ -307,7 +307,7 @@ pub struct FileListener {
     pub version: Option<String>,
     /// Its progress.
     pub state: ListenerState,
-    /// Why it failed.
+    /// Why it failed, or why a part of an applied version is not in force.
     pub error: Option<String>,
 }
 

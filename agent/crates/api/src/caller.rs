@@ -57,13 +57,20 @@ impl Caller {
         let name = self.token.as_ref().map(|token| token.name.as_str());
         let (by, why) = (by.as_ref().map(T::as_ref), why.as_ref().map(T::as_ref));
         let is_claim_enough = |user: &u32| by.is_some() && owns_agent(*user);
-        let user = self.client.user.filter(|user| name.is_none() && !is_claim_enough(user));
+        let user = self
+            .client
+            .user
+            .filter(|user| name.is_none() && !is_claim_enough(user));
         let account = user.map(|user| {
             let name = Names::users().name(user).map(str::to_owned);
             name.unwrap_or_else(|| format!("uid {user}"))
         });
-        Actor::new(name.or(account.as_deref()).or(by), Some(self.client.address), why)
-            .map_err(|error| Problem::bad_request(error.to_string()))
+        Actor::new(
+            name.or(account.as_deref()).or(by),
+            Some(self.client.address),
+            why,
+        )
+        .map_err(|error| Problem::bad_request(error.to_string()))
     }
 
     /// Guards the operations that `--insecure` does not open to other hosts.
@@ -134,7 +141,10 @@ impl Caller {
     }
 
     fn sees_system(&self, name: &str) -> bool {
-        self.role.is_some() && self.tenant.is_default() && self.is_cluster_wide() && !is_private(name)
+        self.role.is_some()
+            && self.tenant.is_default()
+            && self.is_cluster_wide()
+            && !is_private(name)
     }
 
     fn is_cluster_wide(&self) -> bool {

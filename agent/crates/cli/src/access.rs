@@ -124,20 +124,35 @@ impl Access {
 }
 
 /// Fails unless every node has followed.
-fn report(outcome: &AccessPolicyOutcome, is_closing: bool, is_json: bool, output: &mut Output) -> Result<(), CliError> {
+fn report(
+    outcome: &AccessPolicyOutcome,
+    is_closing: bool,
+    is_json: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
     for (label, nodes) in [
         ("closed", &outcome.closed),
         ("open", &outcome.open),
-        ("not confirmed, because it is down or runs an older version", &outcome.unreachable),
+        (
+            "not confirmed, because it is down or runs an older version",
+            &outcome.unreachable,
+        ),
     ] {
         if !is_json && !nodes.is_empty() {
-            output.text(&format!("{label}: {}\n", Printable::plain(&nodes.join(", "))))?;
+            output.text(&format!(
+                "{label}: {}\n",
+                Printable::plain(&nodes.join(", "))
+            ))?;
         }
     }
     if !is_closing && !outcome.closed.is_empty() {
         output.remark("a node stays closed while its own [api] auth is accounts or always");
     }
-    let behind = if is_closing { &outcome.open } else { &outcome.closed };
+    let behind = if is_closing {
+        &outcome.open
+    } else {
+        &outcome.closed
+    };
     let is_done = behind.is_empty() && outcome.unreachable.is_empty();
     is_done.then_some(()).ok_or(CliError::Attention)
 }

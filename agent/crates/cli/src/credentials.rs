@@ -1,7 +1,7 @@
 //! The flags and variables for the token, the tenant and the trusted certificates.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::path::PathBuf;
 
 use basic_agent_api_types::access::Tenant;

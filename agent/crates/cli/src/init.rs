@@ -87,7 +87,9 @@ impl SetupArgs {
             value: url.clone(),
         });
         let command = (!self.command.is_empty()).then(|| command_flag(&self.command));
-        let closed = self.closed.then(|| node::flag(basic_agent_config::SET, "api.auth=accounts"));
+        let closed = self
+            .closed
+            .then(|| node::flag(basic_agent_config::SET, "api.auth=accounts"));
         closed
             .into_iter()
             .chain(self.settings.flags().iter().cloned())
@@ -154,12 +156,19 @@ impl SetupArgs {
         self.prepared(node, None, output)
     }
 
-    fn prepared(&self, node: NewNode, chores: Option<Chores>, output: &mut Output) -> Result<Prepared, CliError> {
+    fn prepared(
+        &self,
+        node: NewNode,
+        chores: Option<Chores>,
+        output: &mut Output,
+    ) -> Result<Prepared, CliError> {
         let service = self
             .service
             .then(|| Service::plan(&node.settings))
             .transpose()?;
-        let is_root = service.as_ref().map_or(rustix::process::geteuid().is_root(), Service::is_root);
+        let is_root = service
+            .as_ref()
+            .map_or(rustix::process::geteuid().is_root(), Service::is_root);
         for warning in node.loaded.access_warnings(is_root) {
             output.remark(format_args!("warning: {}; {}", warning.fact, warning.next));
         }

@@ -9,8 +9,8 @@ use std::time::SystemTime;
 use basic_agent_config::{Environment, write_secret};
 use basic_agent_control::keys::JoinToken;
 use basic_agent_setup::join::{
-    Attempt, Outcome, choices_of, contact, kept, place_of_secret, refuse_taken, with_own_address,
-    with_seeds,
+    Attempt, Outcome, choices_of, contact, kept, place_of_secret, refuse_taken, with_access,
+    with_own_address, with_seeds,
 };
 use basic_agent_setup::node::NewNode;
 use basic_agent_setup::plan::Origin;
@@ -60,8 +60,8 @@ impl Join {
             let origin = Origin::Cluster(choices_of(&flags, &token)?.into());
             self.setup.prepare(file, flags, undo, origin, output)?
         } else {
-            self.setup
-                .prepare(file, with_seeds(flags, &token), None, Origin::App, output)?
+            let flags = with_access(with_seeds(flags, &token), &token);
+            self.setup.prepare(file, flags, None, Origin::App, output)?
         };
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());

@@ -14,7 +14,12 @@ pub const CLOSED_FILE_NAME: &str = "api-closed";
 /// With `auth = "always"`, this file in the data directory has a token that reads only this node's status.
 pub const STATUS_TOKEN_FILE_NAME: &str = "status.token";
 
-const SECRET_KEYS: [&str; 4] = ["password_file", "token_file", "secret_file", "environment_file"];
+const SECRET_KEYS: [&str; 4] = [
+    "password_file",
+    "token_file",
+    "secret_file",
+    "environment_file",
+];
 
 impl Loaded {
     /// Whether `access close` was in force when the agent last ran.
@@ -28,14 +33,17 @@ impl Loaded {
     pub fn access_warnings(&self, is_root: bool) -> Vec<AccessWarning> {
         let is_open = self.config.access.auth != Auth::Always && !self.is_closed_by_command();
         let api = (is_root && is_open).then(|| AccessWarning {
-            fact: "every account on this host can administer the agent, which runs as root (api.auth)".to_owned(),
+            fact:
+                "every account on this host can administer the agent, which runs as root (api.auth)"
+                    .to_owned(),
             next: "`sudo basic-agent access close` closes the API on all nodes".to_owned(),
         });
         let files = SECRET_KEYS.into_iter().flat_map(|key| self.texts_of(key));
         let exposed = files.filter(|path| is_world_readable(path.as_ref()));
         let exposed = exposed.map(|path| AccessWarning {
             fact: format!("{path} holds a secret, and is world-readable"),
-            next: "run `chmod o-r` on it; the accounts that need it must own it or be in its group".to_owned(),
+            next: "run `chmod o-r` on it; the accounts that need it must own it or be in its group"
+                .to_owned(),
         });
         api.into_iter().chain(exposed).collect()
     }

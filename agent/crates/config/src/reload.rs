@@ -115,6 +115,19 @@ impl LiveConfig {
             .collect()
     }
 
+    /// The cluster-wide keys and tables whose values are not in force here, because this node has others.
+    #[doc(hidden)]
+    pub fn ignored(&self) -> Vec<String> {
+        let Origins { sources, layer, .. } = &self.running.origins;
+        let fixed = only(layer, |scope| scope == Scope::Startup);
+        let mut overridden = self.overridden();
+        if let Ok(shared) = Config::resolve(sources, fixed.then(self.shared.clone())) {
+            let differing = differences(&shared.origins, &self.running.origins);
+            overridden.retain(|key| differing.contains(key));
+        }
+        overridden
+    }
+
     fn with(&self, shared: Layer, local: Layer) -> Result<Self, ConfigErrors> {
         let Origins { sources, layer, .. } = &self.running.origins;
         let wanted = Config::resolve(sources, shared.clone().then(local.clone()))?.origins;

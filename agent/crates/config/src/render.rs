@@ -75,6 +75,18 @@ pub fn reference() -> String {
 }
 
 impl Loaded {
+    /// Like [`Loaded::to_file`], without the cluster-wide values, which would stop following the cluster.
+    #[doc(hidden)]
+    pub fn to_own_file(&self) -> String {
+        let is_shared = |effective: &Effective| matches!(&effective.origin, Origin::File { path, .. } if path.as_os_str() == crate::SHARED_SETTINGS);
+        let mut own = self.clone();
+        own.origins.keys.retain(|effective| !is_shared(effective));
+        own.origins
+            .named
+            .retain(|_, keys| !keys.iter().any(is_shared));
+        own.to_file()
+    }
+
     /// A configuration file with only the keys that were set. It includes database passwords.
     pub fn to_file(&self) -> String {
         let mut text = comment(

@@ -104,7 +104,11 @@ async fn status_with(listen: SocketAddr, headers: HeaderMap) -> Option<Status> {
     let url = HttpUrl::of_listener(listen);
     let address = Target::Tcp(url.host_port().socket_address()?);
     let host = url.host_port().to_string();
-    understood(&get_with(&address, &host, "/v1/status", headers, API_TIMEOUT).await.ok()?)
+    understood(
+        &get_with(&address, &host, "/v1/status", headers, API_TIMEOUT)
+            .await
+            .ok()?,
+    )
 }
 
 /// Parses the response as an agent's status, if it is one.

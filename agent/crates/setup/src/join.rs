@@ -5,7 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_agent_config::{Config, FlagValue, HostPort, Loaded, PeerSecret, SecretError};
+use basic_agent_config::{Config, FlagValue, HostPort, Loaded, PeerSecret, SET, SecretError};
 use basic_agent_control::keys::JoinToken;
 use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol};
 use basic_agent_wiring::choices::{self, Choices};
@@ -164,6 +164,13 @@ pub fn with_own_address(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<Fla
             .map(|own| node::flag("--advertise", own)),
     );
     flags
+}
+
+/// Makes the API as closed as the cluster's, unless the flags say otherwise. An unreachable cluster adds nothing.
+pub fn with_access(flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
+    let access = choices_of(&flags, token).unwrap_or_default().access();
+    let as_flag = |(key, value)| node::flag(SET, format!("api.{key}={value}"));
+    access.into_iter().map(as_flag).chain(flags).collect()
 }
 
 /// The settings of the first node of the token that gives them.

@@ -242,6 +242,7 @@ fn settings(node: &NewNode, api: SocketAddr, proxy: SocketAddr) -> io::Result<St
         settings[name] = table();
         settings[name]["listen"] = value(address.to_string());
     }
+    settings["api"]["auth"] = value("accounts");
     Ok(settings.to_string())
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded};
+use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use basic_os::account::Account;
@@ -40,12 +40,25 @@ pub struct Choices {
     pub digests: BTreeMap<PathBuf, String>,
     /// The [`identity`] of each replicated directory and database.
     pub identities: Vec<String>,
-    /// The content of the [`named_files`], by their paths in the settings. A joining node gets only those of `[backup]` and `[redis]`.
+    /// The content of the [`named_files`], by their paths in the settings. Those of `[peer]` belong to one host, and so do those of `[api]` for a joining node.
     pub files: BTreeMap<String, String>,
     /// The cluster's keys, as in the data directory. Only a backup has them.
     pub keys: Option<String>,
     /// The name of the owner of each replicated directory, and of the SQLite file's. Only a backup has them.
     pub owners: BTreeMap<PathBuf, String>,
+}
+
+impl Choices {
+    /// The keys of `[api]` that keep it as closed as the member's, with their values.
+    #[doc(hidden)]
+    pub fn access(&self) -> Vec<(&'static str, String)> {
+        let settings = self.settings.parse::<DocumentMut>().unwrap_or_default();
+        let value = |key| Some((key, settings.get("api")?.get(key)?.as_str()?.to_owned()));
+        ["auth", "admin_group"]
+            .into_iter()
+            .filter_map(value)
+            .collect()
+    }
 }
 
 /// Serves this node's choices.
@@ -54,7 +67,7 @@ pub fn serve(rpc: &Rpc, settings: watch::Receiver<Loaded>) {
         let loaded = settings.borrow().clone();
         async move {
             let read =
-                spawn_blocking(move || read(&loaded, |table| matches!(table, "backup" | "redis")))
+                spawn_blocking(move || read(&loaded, |table| !matches!(table, "peer" | "api")))
                     .await;
             let read = read.map_err(io::Error::from).and_then(|read| read);
             read.map_err(|error| error.to_string())
@@ -127,10 +140,17 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         .values()
         .chain(server)
         .chain(redis);
-    let text = loaded.to_file();
     // The parser's message would quote the text.
     let invalid = |_| io::Error::other("the settings cannot be written as a file");
-    let mut tables = text.parse::<DocumentMut>().map_err(invalid)?;
+    let mut tables = loaded
+        .to_own_file()
+        .parse::<DocumentMut>()
+        .map_err(invalid)?;
+    // The new node would be open until it has the cluster's records.
+    if loaded.is_closed_by_command() && loaded.config.access.auth != Auth::Always {
+        tables.entry("api").or_insert(toml_edit::table())["auth"] = toml_edit::value("accounts");
+    }
+    let text = tables.to_string();
     tables.retain(|name, _| has_files(name));
     // The new node reports a file that it gets no copy of.
     let copy = |item: &mut Item| {

@@ -122,6 +122,12 @@ impl Reloader {
         .await?
     }
 
+    /// The cluster-wide keys whose values this node overrides with others.
+    #[doc(hidden)]
+    pub async fn ignored(&self) -> Vec<String> {
+        self.live.lock().await.ignored()
+    }
+
     /// Validates cluster-wide settings before they are stored. This blocks.
     pub fn check_shared(&self, content: &[u8]) -> Result<(), ConfigErrors> {
         self.startup.check_shared(content)

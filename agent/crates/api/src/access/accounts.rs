@@ -82,7 +82,10 @@ fn look_up(loaded: &Loaded, user: u32) -> Class {
 }
 
 fn group_id(name: &str) -> Option<u32> {
-    let entry = Program::new("getent").args(["group", "--", name]).run().ok()?;
+    let entry = Program::new("getent")
+        .args(["group", "--", name])
+        .run()
+        .ok()?;
     entry.split(':').nth(2)?.parse().ok()
 }
 
@@ -90,7 +93,10 @@ fn group_id(name: &str) -> Option<u32> {
 fn serves_app(loaded: &Loaded, user: u32) -> bool {
     let app = loaded.config.app.url.host_port();
     let addresses = app.and_then(|app| (app.host(), app.port()).to_socket_addrs().ok());
-    let mut local = addresses.into_iter().flatten().filter(|it| it.ip().is_loopback());
+    let mut local = addresses
+        .into_iter()
+        .flatten()
+        .filter(|it| it.ip().is_loopback());
     local.any(|address| socket::owner_of_listener(address) == Some(user))
 }
 
@@ -101,6 +107,10 @@ fn runs_unit(loaded: &Loaded, user: u32) -> bool {
         None => (*unit).to_owned(),
     });
     let mut show = Program::new("systemctl");
-    show.args(["show", "--value", "--property", "UID", "--"]).args(services);
-    !units.is_empty() && show.run().is_ok_and(|users| users.lines().any(|it| it.parse() == Ok(user)))
+    show.args(["show", "--value", "--property", "UID", "--"])
+        .args(services);
+    !units.is_empty()
+        && show
+            .run()
+            .is_ok_and(|users| users.lines().any(|it| it.parse() == Ok(user)))
 }

@@ -72,13 +72,17 @@ impl LocalAccess {
     pub(super) fn is_status_token(&self, secret: &str) -> bool {
         // The comparison of hashes takes constant time.
         let hash = |text: &str| blake3::hash(text.as_bytes());
-        self.status_token.as_deref().is_some_and(|own| hash(own) == hash(secret))
+        self.status_token
+            .as_deref()
+            .is_some_and(|own| hash(own) == hash(secret))
     }
 
     pub(super) fn policy(&self) -> AccessPolicy {
         AccessPolicy {
             closed: self.is_closed(),
-            warnings: self.loaded.access_warnings(rustix::process::geteuid().is_root()),
+            warnings: self
+                .loaded
+                .access_warnings(rustix::process::geteuid().is_root()),
         }
     }
 
@@ -97,7 +101,11 @@ impl LocalAccess {
                 };
                 nodes.push(node.to_string());
             }
-            let behind = if is_closed { &outcome.open } else { &outcome.closed };
+            let behind = if is_closed {
+                &outcome.open
+            } else {
+                &outcome.closed
+            };
             if behind.is_empty() || began.elapsed() > FOLLOW_TIMEOUT {
                 return Ok(outcome);
             }
@@ -138,8 +146,14 @@ impl LocalAccess {
             return true;
         }
         let path = self.loaded.config.node.data_dir.join(CLOSED_FILE_NAME);
-        let written = if is_closed { atomic::replace(&path, b"") } else { fs::remove_file(&path) };
-        written.inspect_err(|error| warn!(%error, "cannot update {}", path.display())).is_ok()
+        let written = if is_closed {
+            atomic::replace(&path, b"")
+        } else {
+            fs::remove_file(&path)
+        };
+        written
+            .inspect_err(|error| warn!(%error, "cannot update {}", path.display()))
+            .is_ok()
     }
 }
 

@@ -99,10 +99,15 @@ impl Access {
         route: impl FnOnce(Request<B>) -> F,
     ) -> Result<Response, Problem> {
         let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-        if FORWARDED.iter().any(|name| request.headers().contains_key(*name)) {
+        if FORWARDED
+            .iter()
+            .any(|name| request.headers().contains_key(*name))
+        {
             client.user = None;
         }
-        let grant = self.grant(client, request.method(), request.uri().path()).await;
+        let grant = self
+            .grant(client, request.method(), request.uri().path())
+            .await;
         let caller = self.authorize(client, grant, reads, &request)?;
         let (token, account) = (caller.token.clone(), caller.account.clone());
         if account
@@ -186,7 +191,8 @@ impl Access {
         let account = matches!(rule, Rule::Tenant(_)).then(|| self.tenants.account(&tenant));
         Ok(Caller {
             client,
-            is_local: client.address.is_loopback() || client.user.is_some() && self.accounts().is_some(),
+            is_local: client.address.is_loopback()
+                || client.user.is_some() && self.accounts().is_some(),
             token,
             role,
             tenant,
@@ -208,7 +214,8 @@ impl Access {
 
     fn has_status_token<B>(&self, request: &Request<B>) -> bool {
         let given = self.local.as_ref().zip(bearer(request.headers()));
-        request.uri().path() == "/v1/status" && given.is_some_and(|(local, secret)| local.is_status_token(secret))
+        request.uri().path() == "/v1/status"
+            && given.is_some_and(|(local, secret)| local.is_status_token(secret))
     }
 
     /// The accounts, if the API goes by them.
@@ -234,7 +241,11 @@ impl Access {
         match self.auth {
             Auth::Auto if is_loopback || self.insecure => Grant::Admin,
             Auth::Remote if is_loopback => Grant::Admin,
-            Auth::Always if is_loopback && creates_token && Box::pin(self.may_bootstrap(client)).await => Grant::FirstToken,
+            Auth::Always
+                if is_loopback && creates_token && Box::pin(self.may_bootstrap(client)).await =>
+            {
+                Grant::FirstToken
+            }
             _ => Grant::Nothing,
         }
     }
@@ -243,11 +254,15 @@ impl Access {
     async fn may_bootstrap(&self, client: Client) -> bool {
         let is_root = rustix::process::geteuid().is_root();
         let is_allowed = match (&self.local, client.user) {
-            (Some(local), Some(user)) if is_root => local.accounts.class_of(user).await == Class::Admin,
+            (Some(local), Some(user)) if is_root => {
+                local.accounts.class_of(user).await == Class::Admin
+            }
             (Some(_), None) if is_root => false,
             _ => true,
         };
-        is_allowed && self.cluster.metadata().announced == AnnouncedState::Active && self.tokens.is_unused()
+        is_allowed
+            && self.cluster.metadata().announced == AnnouncedState::Active
+            && self.tokens.is_unused()
     }
 
     async fn invalidated(&self, token: Option<&Token>) {

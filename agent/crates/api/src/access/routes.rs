@@ -7,8 +7,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::access::{
-    AccessIdentity, AccessPolicy, AccessPolicyOutcome, NewAccessPolicy, AccessToken, AccessTokens, NewToken, Role, Tenant, TenantLimits, TenantList,
-    TenantStatus,
+    AccessIdentity, AccessPolicy, AccessPolicyOutcome, AccessToken, AccessTokens, NewAccessPolicy,
+    NewToken, Role, Tenant, TenantLimits, TenantList, TenantStatus,
 };
 use basic_agent_control::access::{QuotaError, TokenError};
 use utoipa_axum::router::OpenApiRouter;
@@ -57,14 +57,26 @@ async fn set_policy(
 ) -> Reply<AccessPolicyOutcome> {
     caller.require_verified_admin("closing or opening the API")?;
     let local = local(&access)?;
-    let action = if new.closed { "access-close" } else { "access-open" };
+    let action = if new.closed {
+        "access-close"
+    } else {
+        "access-open"
+    };
     let actor = caller.actor(by, why)?;
-    access.audit.note(action, &actor, serde_json::json!(new)).await?;
+    access
+        .audit
+        .note(action, &actor, serde_json::json!(new))
+        .await?;
     Ok(Json(local.set(new.closed).await?))
 }
 
 fn local(access: &Access) -> Result<&LocalAccess, Problem> {
-    let missing = || Problem::new(StatusCode::NOT_FOUND, "this API does not know its host's accounts");
+    let missing = || {
+        Problem::new(
+            StatusCode::NOT_FOUND,
+            "this API does not know its host's accounts",
+        )
+    };
     access.local.as_deref().ok_or_else(missing)
 }
 

@@ -11,7 +11,11 @@ use super::*;
 
 fn operations(body: &Bytes) -> Result<Vec<Operation>, Problem> {
     let caller = Caller {
-        address: [127, 0, 0, 1].into(),
+        client: crate::access::Client {
+            address: [127, 0, 0, 1].into(),
+            user: None,
+        },
+        is_local: true,
         token: None,
         role: None,
         tenant: "default".parse().unwrap(),

@@ -45,7 +45,12 @@ pub(super) fn environment(loaded: &Loaded) -> Option<Check> {
 /// Warns of what other accounts of the host can reach. The agent runs as the owner of its data directory.
 pub(super) fn access(loaded: &Loaded) -> impl Iterator<Item = Check> {
     let own = rustix::process::geteuid().as_raw();
-    let user = loaded.config.node.data_dir.metadata().map_or(own, |it| it.uid());
+    let user = loaded
+        .config
+        .node
+        .data_dir
+        .metadata()
+        .map_or(own, |it| it.uid());
     let warnings = loaded.access_warnings(user == 0).into_iter();
     warnings.map(|warning| Check::warning("access", warning.fact, warning.next))
 }

@@ -354,12 +354,21 @@ impl Change {
                 || (applied + failed >= total && began.elapsed() > 5 * POLL_INTERVAL)
                 || began.elapsed() >= self.wait
             {
+                let partly = all
+                    .listeners
+                    .iter()
+                    .filter(|each| each.state == ListenerState::Applied && each.error.is_some())
+                    .count();
                 if total + all.unreachable.len() > 0 {
                     output.remark(format!(
-                        "{}applied by {applied} of {total} after {:.1?}",
+                        "{}applied by {} of {total} after {:.1?}",
                         render::listeners(all, output),
+                        applied.saturating_sub(partly),
                         began.elapsed()
                     ));
+                }
+                if partly > 0 {
+                    output.remark("warning: to end an override, remove the key from that node's own file, and run `basic-agent reload` there");
                 }
                 return (applied == total).then_some(()).ok_or(CliError::Attention);
             }

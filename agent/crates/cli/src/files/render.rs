@@ -1,7 +1,7 @@
 //! Shared files as text for people.
 
 use basic_agent_api_types::files::{
-    FileDiff, FileHistory, FileListeners, FileStatus, FileVersion, ReleaseState,
+    FileDiff, FileHistory, FileListeners, FileStatus, FileVersion, ListenerState, ReleaseState,
 };
 use basic_agent_config::Printable;
 
@@ -52,9 +52,11 @@ pub(super) fn history(history: FileHistory, output: &Output) -> String {
 pub(super) fn listeners(all: FileListeners, output: &Output) -> String {
     let mut table = Table::new(&["NODE", "KIND", "LISTENER", "VERSION", "STATE"]);
     for each in all.listeners {
-        let state = each
-            .error
-            .map_or(word(each.state), |error| format!("failed: {error}"));
+        let state = match (each.state, each.error) {
+            (ListenerState::Applied, Some(exception)) => format!("not in force: {exception}"),
+            (_, Some(error)) => format!("failed: {error}"),
+            (state, None) => word(state),
+        };
         table.row(
             [
                 each.node,

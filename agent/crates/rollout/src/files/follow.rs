@@ -41,6 +41,8 @@ struct Progress {
     /// The version of the last report, and its error.
     reported: Option<String>,
     error: Option<String>,
+    /// Why a part of the applied version is not in force.
+    exception: Option<String>,
 }
 
 /// A subscription to a file. It is listed as a listener until it is dropped.
@@ -85,6 +87,14 @@ impl Follower {
                 .await;
         }
         self.record(error, !unproven);
+    }
+
+    /// Says why a part of the file is not in force here. That is no failure, so it aborts nothing.
+    #[doc(hidden)]
+    pub fn set_exception(&self, exception: Option<String>) {
+        if let Some(mut topic) = self.files.0.topics.get_mut(&self.id) {
+            topic.listeners[self.slot].exception = exception;
+        }
     }
 
     /// Reports that the last version was applied.
@@ -134,7 +144,7 @@ impl Topic {
         self.listeners.iter().map(move |(_, progress)| {
             let (state, error) = match (&self.unreadable, &progress.error) {
                 (None, _) if progress.reported != version => (ListenerState::Pending, None),
-                (None, None) => (ListenerState::Applied, None),
+                (None, None) => (ListenerState::Applied, progress.exception.clone()),
                 (Some(error), _) | (_, Some(error)) => (ListenerState::Failed, Some(error.clone())),
             };
             FileListener {
@@ -184,6 +194,7 @@ impl Files {
             passed: 0,
             reported: None,
             error: None,
+            exception: None,
         });
         let mut released = topic.released.subscribe();
         released.mark_changed();

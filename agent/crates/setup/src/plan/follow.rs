@@ -23,7 +23,8 @@ use super::observe::Observed;
 use super::server::{LocalServer, PASSWORD_FILE};
 use super::{Error, Request, Result, not_inspected, redis, refuse, units};
 
-const SHARED_TABLES: [&str; 6] = ["app", "database", "redis", "proxy", "routes", "jobs"];
+/// A joining node takes every other table.
+const OWN_TABLES: [&str; 3] = ["node", "peer", "api"];
 const OWN_KEYS: [(&str, &str); 2] = [("app", "advertise"), ("app", "weight")];
 const LAUNCH_KEYS: [&str; 4] = ["unit", "command", "working_dir", "environment_file"];
 const AS_CLUSTER: &str = "as in the cluster";
@@ -86,9 +87,12 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
     // A directory for backups may be that host's own, and an older agent does not send the key.
     let shares_backups = plan.get("backup", "url").is_some() && !choices.files.is_empty();
     plan.settings.retain(|name, item| {
-        let is_shared = SHARED_TABLES.contains(&name) || name == "backup" && shares_backups;
+        let is_shared = !OWN_TABLES.contains(&name) && (name != "backup" || shares_backups);
         item.is_table() && (is_shared || is_recovery)
     });
+    for (key, value) in choices.access() {
+        plan.set("api", key, value);
+    }
     if is_recovery {
         if plan.get("peer", "tls_cert").is_some() {
             plan.note("the lost node had a certificate of its own for other nodes; give a new one with --set peer.tls_cert, tls_key and tls_ca");
