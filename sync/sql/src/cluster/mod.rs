@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod bootstrap;
+mod exposure;
 mod fencing;
 mod hold;
 mod keyless;
@@ -15,6 +16,7 @@ mod report;
 mod schedule;
 #[cfg(test)]
 mod simulation;
+mod sharing;
 mod stray;
 mod table_reader;
 #[cfg(test)]

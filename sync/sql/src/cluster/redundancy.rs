@@ -27,6 +27,8 @@ pub struct Failover {
     pub witnesses: Vec<String>,
     /// The nodes without which this one can neither choose a writer nor become one safely.
     pub waiting_for: Vec<String>,
+    /// The writer may have commits that no standby has, as during a migration with topology `per-node`.
+    pub has_unreplicated_commits: bool,
 }
 
 impl Failover {
@@ -42,6 +44,7 @@ impl Failover {
             voters: quorum.voters.iter().map(name).collect(),
             witnesses: quorum.witnesses.iter().cloned().collect(),
             waiting_for: waiting_for.iter().cloned().collect(),
+            has_unreplicated_commits: false,
         }
     }
 
@@ -116,7 +119,12 @@ impl Database {
         let Some((record, quorum)) = view.record().zip(view.fencing.quorum.as_ref()) else {
             return Failover::default();
         };
-        Failover::new(record, quorum, view.fencing.election.waiting_for())
+        let writer = view.status(&record.writer.name);
+        Failover {
+            has_unreplicated_commits: writer
+                .is_some_and(|it| it.is_exposed || it.has_unreplicated_rows()),
+            ..Failover::new(record, quorum, view.fencing.election.waiting_for())
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use basic_writer::{Quorum, Record, Reports, Store};
 use serde::{Deserialize, Serialize};
 
+use super::exposure::Exposure;
 use super::fencing::{Fencing, Vote};
 use super::keyless::Multisets;
 use super::writer::{Claim, Election};
@@ -99,6 +100,9 @@ pub(super) struct Status {
     pub(super) claim: Option<Claim>,
     /// It is the writer and has completed the handover.
     pub(super) open: bool,
+    /// It is the fenced writer, and may have older commits that no standby has.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_exposed: bool,
     pub(super) needs_majority: bool,
     /// Its part in the writer record. Agents of older versions have none.
     pub(super) vote: Option<Vote>,
@@ -157,6 +161,7 @@ pub(super) struct View {
     pub(super) peers: BTreeMap<String, Status>,
     pub(super) election: Election,
     pub(super) fencing: Fencing,
+    pub(super) exposure: Exposure,
     pub(super) isolation: Option<Isolation>,
     /// It was the writer when its agent stopped, and has not drained its outbox since. Nobody has
     /// acknowledged what is in there, while a successor may have acknowledged rival rows.
@@ -267,6 +272,7 @@ impl Store for View {
             self.elect(now);
         }
         self.update_lags(now);
+        self.update_exposure(now);
         self.fencing.election.proposal().cloned()
     }
 }
@@ -284,6 +290,7 @@ impl View {
             peers,
             election,
             fencing: Fencing::default(),
+            exposure: Exposure::default(),
             isolation: None,
             was_writer: false,
             owes_ids: false,

@@ -16,6 +16,7 @@ use super::bootstrap::Course;
 use super::keyless::Multisets;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
 use super::schedule::Schedule;
+use super::sharing::{Mark, Sharing};
 use super::stray::StrayWrites;
 use super::view::State;
 use crate::codec;
@@ -26,6 +27,8 @@ use crate::vector::Vector;
 
 /// The problems that a status carries.
 const PROBLEMS_MAX: usize = 50;
+/// After this many write requests, an app is expected to have created its tables.
+const WRITES_MIN: u64 = 3;
 
 pub(super) type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 /// Returns the named peer's delta from a vector.
@@ -44,6 +47,7 @@ pub(super) struct Worker {
     pull_failures: BTreeMap<String, Failure>,
     ids: Ids,
     strays: StrayWrites,
+    sharing: Sharing,
     pub(super) journal: Journal,
     schedule: Schedule,
     started: Instant,
@@ -82,6 +86,7 @@ impl Worker {
             pull_failures: BTreeMap::new(),
             ids: Ids::default(),
             strays: StrayWrites::default(),
+            sharing: Sharing::default(),
             schedule: Schedule::new(now),
             started: now,
             sink_tables: None,
@@ -424,6 +429,7 @@ impl Worker {
             return self.uninstall().map(|_| None);
         }
         if self.captures_shared() {
+            self.sharing = Sharing::default();
             if self.replica()?.head.lineage.is_none() {
                 // Another node may have installed since this one connected.
                 self.session = None;
@@ -438,13 +444,58 @@ impl Worker {
             }
         } else if let Some(began) = self.schedule.upkeep.start(self.now()) {
             self.replica()?.read_catalog()?;
+            self.check_sharing()?;
             self.schedule.upkeep.finish(began, self.now());
+        }
+        if let Some(problem) = self.sharing.problem(self.now()) {
+            return Err(problem);
         }
         Ok(Some(Event::Replicated {
             caught_up: true,
             apply_fails: false,
             is_writer: false,
         }))
+    }
+
+    /// Looks in this node's database for the position of the node that captures. With topology `primary`, the relay
+    /// leads to one database.
+    fn check_sharing(&mut self) -> Result<()> {
+        let view = self.database.view();
+        let capturing = (view.peers.iter()).find(|(_, peer)| peer.state != State::Unavailable);
+        let capturing = capturing
+            .filter(|(_, peer)| peer.is_ready() && peer.lineage.is_some())
+            .filter(|_| self.database.primary().is_none())
+            .map(|(node, peer)| (node.clone(), Mark::of(peer)));
+        drop(view);
+        let Some((node, theirs)) = capturing else {
+            self.sharing = Sharing::default();
+            return Ok(());
+        };
+        let head = self.replica()?.read_head()?;
+        let own = Mark {
+            lineage: head.lineage,
+            vector: head.vector,
+        };
+        let now = self.now();
+        self.sharing.compare(&node, theirs, &own, now);
+        Ok(())
+    }
+
+    /// Reports a database without tables beside an app that writes, probably to another one.
+    fn unused_problem(&self) -> Option<Error> {
+        let shared = &self.database.0;
+        let is_unused = self.stage == Stage::Ready
+            && !shared.config.shared
+            && shared.capture_requests.load(SeqCst) >= WRITES_MIN
+            && self.session.as_ref()?.replica.catalog.tables.is_empty();
+        is_unused.then(|| {
+            let message = format!(
+                "the app has served writes, but {} has no tables, so nothing is replicated",
+                shared.config.url
+            );
+            Error::new(Code::Advice, message)
+                .next("if the app keeps its data in another database, name that one in [database] url")
+        })
     }
 
     fn advance(&mut self, event: Event) {
@@ -484,6 +535,7 @@ impl Worker {
         problems.extend(self.strays.problem(now));
         problems.extend(self.strays.keyless_problem(now));
         problems.extend(self.journal.problems());
+        problems.extend(self.unused_problem());
         if let Some(Session {
             replica,
             size,

@@ -247,6 +247,14 @@ impl Replica {
         Ok(replica)
     }
 
+    /// The head that the database has now. In a shared database, another agent writes it.
+    pub(crate) fn read_head(&mut self) -> Result<Head> {
+        match self.db.is_installed()? {
+            true => Ok(Head::read(&mut *self.db, self.dialect)?.head),
+            false => Ok(Head::default()),
+        }
+    }
+
     /// Makes sure that no other agent replicates this database, and that this one may apply.
     pub(crate) fn claim(&mut self) -> Result<()> {
         if !self.db.lock()? {

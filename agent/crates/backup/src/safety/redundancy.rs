@@ -30,6 +30,9 @@ pub(super) fn judge(status: &DatabaseStatus, live: &Live) -> (Redundancy, usize)
             if failover.standbys.is_empty() || !holders.all(|node| ready.contains(node)) {
                 return (Redundancy::None, 0);
             }
+            if failover.has_unreplicated_commits {
+                return (Redundancy::Asynchronous, 1);
+            }
             let voters = failover
                 .voters
                 .iter()

@@ -186,6 +186,10 @@ impl Worker {
             self.publish();
             self.database.update(|view| view.captured = ticket);
         }
+        if self.database.view().exposure.wants_capture(now) {
+            self.database
+                .update(|view| view.exposure.note_capture(now, view.own.vector.clone()));
+        }
         Ok(())
     }
 
