@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -50,6 +51,12 @@ pub async fn examine(config: Config) -> Result<Plan> {
             .push(Error::new(Code::Advice, message).next(next));
     }
     plan.problems.extend(engine.directory().staging().err());
+    let absent = (config.listen.iter()).filter(|it| UdpSocket::bind((it.ip(), 0)).is_err());
+    plan.problems.extend(engine::advice(
+        &Vec::from_iter(absent.map(ToString::to_string)),
+        "this host does not have these addresses of [database] listen",
+        "correct them, unless they appear later, as a floating address does",
+    ));
     if engine.is_in_use() {
         let url = config.endpoint();
         match engine.connect_to(url.host, url.port).await {

@@ -39,6 +39,7 @@ mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -55,6 +56,8 @@ pub use backup::continuous::{Replayed, replay};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
 pub use backup::rebuild::Rebuild;
 pub use engine::log_stream::LogCursor;
+#[doc(hidden)]
+pub use engine::logins;
 pub use pages::Permit;
 pub use process::server::{Launch, Launcher};
 
@@ -80,6 +83,10 @@ pub struct Config {
     pub command: Vec<String>,
     /// A Unix socket on which the relay also listens.
     pub socket: Option<PathBuf>,
+    /// Further addresses on which the relay listens.
+    pub listen: Vec<SocketAddr>,
+    /// Every node's app has its own connections to the writer's server.
+    pub has_app_on_all_nodes: bool,
     /// The bytes of log that are kept for an absent standby.
     pub log_max: u64,
     /// The app's directories by name, if the SQLite files in them are to be replicated.
@@ -100,6 +107,8 @@ impl Config {
             url: url.unwrap_or_else(|| "sqlite:none".parse().expect("it is a valid URL")),
             command: Vec::new(),
             socket: None,
+            listen: Vec::new(),
+            has_app_on_all_nodes: false,
             log_max: 1 << 30,
             directories: BTreeMap::new(),
             directory,
@@ -109,6 +118,10 @@ impl Config {
 
     fn has_server(&self) -> bool {
         self.url.endpoint().is_some()
+    }
+
+    fn admits_other_hosts(&self) -> bool {
+        self.listen.iter().any(|it| !it.ip().is_loopback())
     }
 
     fn sqlite_file(&self) -> Option<PathBuf> {
@@ -144,6 +157,8 @@ struct Shared {
     serving: watch::Sender<Option<BTreeSet<String>>>,
     /// Counts what this node's server has sent to clients.
     traffic: AtomicU64,
+    /// Counts the first write requests that this node's proxy has held for the SQLite files.
+    writes: AtomicU64,
     threads: Threads,
     confirmations: cancellation::Confirmations,
     remote_clients: Semaphore,
@@ -177,6 +192,7 @@ impl Primary {
             access,
             serving,
             traffic: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
             threads: Threads::new("database-relay", transport::thread_count()),
             confirmations: cancellation::Confirmations::default(),
             remote_clients: Semaphore::new(transport::REMOTE_CLIENTS_MAX),

@@ -82,8 +82,12 @@ impl Primary {
             );
             return write(&mut stream, &Err::<(), _>(refusal)).await;
         };
-        if matches!(purpose, Purpose::Client) {
-            return self.serve_remote_client(current, stream).await;
+        match purpose {
+            Purpose::Client => return self.serve_remote_client(current, None, stream).await,
+            Purpose::OutsideClient(address) => {
+                return (self.serve_remote_client(current, Some(address), stream)).await;
+            }
+            _ => {}
         }
         write(&mut stream, &Ok::<(), Error>(())).await?;
         let serving = async {

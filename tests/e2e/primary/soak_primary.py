@@ -962,8 +962,9 @@ def test_a_server_that_crashes_in_a_loop(managed, engine):
 
 
 def test_more_connections_than_the_server_allows(managed):
+    """The agents triple the limit."""
     for host in managed:
-        host.settings["database"]["command"].append("--max-connections=25")
+        host.settings["database"]["command"].append("--max-connections=9")
     managed.start(*ITEMS)
     writer, standby, _ = managed.roles()
     first_term, sessions = term(writer), []

@@ -3,16 +3,21 @@
 use std::collections::VecDeque;
 use std::io::{self, Write as _};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use basic_agent_observe::logs;
 use basic_primary::{Launch, Launcher};
+use rustix::process::{Signal, kill_process_group};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::process::{Options, Process};
 
 /// A server that takes longer to write its pages is killed, and recovers from its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// A server that has not finished starting has little to write, and may hang instead of stopping.
+const STARTING_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: [&str; 6] = [
     "FATAL",
     "PANIC",
@@ -75,9 +80,24 @@ async fn run(launch: Launch, source: &'static str, is_failure: fn(&str) -> bool)
     };
     let code = tokio::select! {
         code = process.wait() => code,
-        () = launch.stop.cancelled() => process.end().await,
+        () = launch.stop.cancelled() => match launch.is_starting.load(Relaxed) {
+            true => end_starting(&mut process).await,
+            false => process.end().await,
+        },
     };
     let mut lines = Vec::from(last_lines.borrow().clone());
     lines.push("see the agent's output and the server's own log".to_owned());
     (code, lines.join(" | "))
+}
+
+async fn end_starting(process: &mut Process) -> i32 {
+    let pid = process.pid().await;
+    if let Ok(code) = timeout(STARTING_STOP_TIMEOUT, process.end()).await {
+        return code;
+    }
+    tracing::warn!("killing the database server, which was still starting and does not stop");
+    if let Some(pid) = pid {
+        let _ = kill_process_group(pid, Signal::KILL);
+    }
+    process.wait().await
 }

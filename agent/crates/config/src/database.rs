@@ -1,6 +1,7 @@
 //! The `[database]` settings and their value types.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +62,8 @@ pub struct PrimaryConfig {
     pub command: CommandLine,
     /// A Unix socket that also leads to the writer.
     pub socket: Option<PathBuf>,
+    /// Further addresses that lead to the writer.
+    pub listen: Vec<SocketAddr>,
     /// The bytes of log that are kept for an absent standby.
     pub log_max: u64,
 }

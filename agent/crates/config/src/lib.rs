@@ -31,6 +31,7 @@ mod installation;
 mod key;
 mod label;
 mod layer;
+mod listen;
 mod load;
 mod log_filter;
 mod log_store;

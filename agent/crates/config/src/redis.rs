@@ -1,7 +1,7 @@
 //! The `[redis]` settings.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
@@ -26,6 +26,8 @@ pub struct RedisConfig {
     pub command: CommandLine,
     /// A Unix socket that also leads to the writer.
     pub socket: Option<PathBuf>,
+    /// Further addresses that lead to the writer.
+    pub listen: Vec<SocketAddr>,
 }
 
 /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`. `Debug` and `Display` hide its password.

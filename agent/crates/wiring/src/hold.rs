@@ -101,6 +101,9 @@ impl ResponseGate for Holds {
         sent: Instant,
         is_write: bool,
     ) -> Option<GateFuture<'a, Result<bool, String>>> {
+        if is_write && let Some(pages) = &self.pages {
+            pages.count_write();
+        }
         if *served_by == self.own && self.is_released(sent, is_write) {
             return None;
         }

@@ -33,6 +33,7 @@ pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
         own.data_dir = server.data_dir;
         own.command = server.command.words().to_vec();
         own.socket = server.socket;
+        own.listen = server.listen;
         own.log_max = server.log_max;
     }
     Some(own)
@@ -52,6 +53,7 @@ fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config
         }
         _ => return None,
     };
+    own.has_app_on_all_nodes = settings.run_on != RunOn::Writer;
     if settings.replicates_sqlite_files() {
         own.directories.clone_from(&settings.directories.paths);
     }

@@ -220,6 +220,7 @@ pub fn settings(own: &RedisConfig, node: &str) -> redis::Config {
     (settings.host, settings.port) = (own.url.host, own.url.port);
     (settings.user, settings.password) = (own.url.user, own.url.password);
     (settings.password_file, settings.socket) = (own.password_file, own.socket);
+    settings.listen = own.listen;
     settings.data_dir = own.data_dir;
     settings
 }

@@ -2,15 +2,19 @@
 //!
 //! - `postgres`, `mysql`, `settings`: the implementations of [`Engine`] and [`Session`].
 //! - `connection`: the agent's own session.
+//! - `logins`, `hba`, `connection_limit`: what relaying changes for the server's clients.
 //! - `script`, `log_stream`, `accounts`: the formats in which an engine writes and reads backups.
 //! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
 
 pub(crate) mod accounts;
 pub(crate) mod confirmed_log;
 pub(crate) mod connection;
+pub(crate) mod connection_limit;
 mod file_events;
 pub(crate) mod guard;
+mod hba;
 pub(crate) mod log_stream;
+pub mod logins;
 mod mysql;
 mod postgres;
 pub(crate) mod script;
@@ -19,6 +23,7 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -29,6 +34,7 @@ use serde::{Deserialize, Serialize};
 use crate::data::directory::Directory;
 use crate::data::history::{Lineage, Log};
 use crate::engine::confirmed_log::FilePosition;
+use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::log_stream::{Files, LogCursor, Sink};
 use crate::engine::script::{Definitions, Replacement};
 use crate::process::server::{Launch, Launcher};
@@ -71,6 +77,8 @@ pub(crate) struct Start<'a> {
     pub(crate) upstream: u16,
     /// If false, the server starts as it was left, which may be writable.
     pub(crate) as_standby: bool,
+    /// For how many nodes' apps the server allows connections.
+    pub(crate) apps: u64,
 }
 
 /// The server from which a copy is made.
@@ -118,6 +126,7 @@ pub(crate) struct Maintenance {
     pub(crate) oldest: Log,
     /// The server accepts no more connections from apps.
     pub(crate) is_saturated: bool,
+    pub(crate) connection_limit: ConnectionLimit,
     /// A setting may keep PostgreSQL's warnings from its standard error.
     pub(crate) hides_warnings: bool,
     /// See [`Lineage::events`].
@@ -277,6 +286,11 @@ pub(crate) trait Session: Send + Sync {
     async fn reload(&self) -> Result<()> {
         Ok(())
     }
+    /// The loopback address from which the relay connects for a client on another host. Fails with
+    /// [`Code::Privilege`] if there is none that gives the client only the logins of its own address.
+    async fn stand_in(&self, _client: IpAddr) -> Result<Ipv4Addr> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
     /// Identifies the clients' open transactions.
     async fn transactions(&self) -> Result<BTreeSet<String>>;
     /// Ends all writing. Returns false if only stopping the server does that.
@@ -318,12 +332,6 @@ pub(crate) async fn open(config: &Arc<Config>) -> Result<Arc<dyn Engine>> {
 pub(crate) fn advice(names: &[String], message: &str, next: &str) -> Option<Error> {
     let message = format!("{message}: {}", names.join(", "));
     (!names.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
-}
-
-fn socket_advice(config: &Config, accounts: &[String]) -> Option<Error> {
-    let message = "[database] socket leads to the server over TCP, where peer authentication does not work, so these accounts cannot log in";
-    let next = "give each account that is in use a password, and put it in the app's settings";
-    advice(accounts, message, next).filter(|_| config.socket.is_some())
 }
 
 /// Explains a failure to log in as an administrator.

@@ -385,12 +385,12 @@ fn save_as(path: &Path, saved: PathBuf) -> io::Result<Option<PathBuf>> {
 
 /// The saved copies of these databases.
 pub(super) fn saved_copies(paths: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
-    let mut copies = saved::copies(paths);
+    let mut copies = saved::copies(paths.into_iter().map(|path| resolved(&path)));
     copies.retain(|path| saved::is_copy(path));
     copies
 }
 
-fn resolved(path: &Path) -> PathBuf {
+pub(super) fn resolved(path: &Path) -> PathBuf {
     (path.canonicalize().or_else(|_| std::path::absolute(path))).unwrap_or_else(|_| path.to_owned())
 }
 

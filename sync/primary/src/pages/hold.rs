@@ -6,6 +6,7 @@
 //! Another node's proxy usually learns that from the writer together with the response. Failing that, it raises a
 //! ticket in its status, which the writer returns in its own status once a later capture is durable.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
@@ -19,6 +20,9 @@ use crate::{Primary, Result};
 
 /// How long a response waits for a standby, or for the vote that drops it.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// After this many write requests, an app is expected to have created its database.
+const WRITES_MIN: u64 = 3;
 
 /// Counts one request as in flight until the permit is dropped.
 #[derive(Debug)]
@@ -101,6 +105,18 @@ impl Primary {
                 return;
             }
         }
+    }
+
+    /// Notes that the app has responded to a write request.
+    #[doc(hidden)]
+    pub fn count_write(&self) {
+        if !self.has_served_writes() {
+            self.0.writes.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(super) fn has_served_writes(&self) -> bool {
+        self.0.writes.load(Relaxed) >= WRITES_MIN
     }
 
     /// Whether responses must be held for SQLite files.

@@ -136,6 +136,7 @@ impl Reconciler {
                     "a database file is missing or was replaced, so this node's data is no longer part of the cluster"
                 );
                 state.member.iter_mut().for_each(Member::disown);
+                state.is_overwritten = state.files.get_key_value(MAIN).is_some_and(is_lost);
             }
             if let Some(member) = &mut state.member {
                 if !member.led && config.has_files() {
@@ -196,18 +197,40 @@ impl Reconciler {
         Ok(())
     }
 
+    /// A copy that only reads, for work beside this one's.
+    fn observer(&self) -> Self {
+        Self {
+            primary: self.primary.clone(),
+            store: self.store.clone(),
+            state: self.state.clone(),
+        }
+    }
+
+    /// Never returns.
+    async fn keep_up(&self) {
+        loop {
+            self.maintenance();
+            sleep(maintenance_interval(self.store.names().len())).await;
+        }
+    }
+
     fn maintenance(&self) {
         let names = self.store.names();
-        let saved = copy::saved_copies(names.iter().filter_map(|name| self.store.path(name).ok()));
-        let parent =
-            |path: std::path::PathBuf| Directory::unchecked(path.parent()?).is_full().then_some(());
-        let is_full = self
-            .primary
-            .0
-            .config
-            .sqlite_file()
-            .and_then(parent)
-            .is_some();
+        let mut saved =
+            copy::saved_copies(names.iter().filter_map(|name| self.store.path(name).ok()));
+        let config = &self.primary.0.config;
+        let main = config.sqlite_file().map(|path| copy::resolved(&path));
+        let parent = main.as_deref().and_then(Path::parent);
+        let is_full = parent.is_some_and(|parent| Directory::unchecked(parent).is_full());
+        let undone = self.state.as_ref().and_then(|state| state.undone.as_ref());
+        let undone = undone.filter(|copy| saved.contains(copy));
+        saved.retain(|copy| Some(copy) != undone);
+        let is_unused =
+            names.is_empty() && self.member().is_some() && self.primary.has_served_writes();
+        let notices = main.iter().flat_map(|path| {
+            let undone = undone.map(|copy| undone_overwrite(path, copy, &config.node));
+            undone.into_iter().chain(is_unused.then(|| unused(path)))
+        });
         let warnings = self.store.rejections().into_iter().map(|message| {
             Error::new(Code::Advice, message)
                 .next("repair or delete the file, or add it to [app] ignore")
@@ -216,7 +239,7 @@ impl Reconciler {
             let local = &mut view.local;
             local.saved = saved;
             local.is_full = is_full;
-            local.warnings = warnings.collect();
+            local.warnings = warnings.chain(notices).collect();
         });
     }
 
@@ -233,7 +256,11 @@ impl Reconciler {
         let found = self.primary.view().found_files.clone();
         let captured = blocking(move || store.capture(&found)).await;
         if captured.is_err() && self.store.has_lost_file() {
-            self.remember(|state| state.member.iter_mut().for_each(Member::disown))?;
+            let is_overwritten = self.store.has_lost_main();
+            self.remember(|state| {
+                state.member.iter_mut().for_each(Member::disown);
+                state.is_overwritten = is_overwritten;
+            })?;
         }
         captured
     }
@@ -256,7 +283,11 @@ impl Reconciler {
         .await?;
         self.capture().await?;
         let member = self.primary.found_record().await?;
-        self.remember(|state| (state.member, state.is_saved) = (Some(member), false))?;
+        self.remember(|state| {
+            state.member = Some(member);
+            state.is_saved = false;
+            state.is_overwritten = false;
+        })?;
         self.primary
             .update(|view| (view.local.failure, view.adoption) = (None, None));
         Ok(())
@@ -287,17 +318,11 @@ impl Reconciler {
             view.local.failure = None;
             view.election.prepared(version);
         });
-        let observer = Self::new(primary.clone(), self.store.clone());
-        let keeping_up = async {
-            loop {
-                sleep(maintenance_interval(observer.store.names().len())).await;
-                observer.maintenance();
-            }
-        };
+        let observer = self.observer();
         tokio::select! {
             error = self.keep_capturing() => return Err(error),
             () = observer.drain() => {}
-            () = keeping_up => {}
+            () = observer.keep_up() => {}
         }
         let tickets = primary.view().tickets();
         let captured = self.capture().await?;
@@ -416,6 +441,7 @@ impl Reconciler {
         let receiving = bridged(stream, move |socket| {
             transfer::receive(&store, generation, socket, || applied.send_replace(()))
         });
+        let observer = self.observer();
         let noting = async {
             let mut due = None;
             let mut observed = None;
@@ -440,6 +466,7 @@ impl Reconciler {
         let ended = tokio::select! {
             ended = receiving => ended,
             failed = noting => return failed,
+            () = observer.keep_up() => return Ok(()),
         };
         self.observe(false);
         match ended {
@@ -485,16 +512,26 @@ impl Reconciler {
         let mut names = std::collections::BTreeSet::from_iter(self.store.names().to_vec());
         names.extend(path.map(|_| MAIN.to_owned()));
         let store = self.store.clone();
-        blocking(move || {
+        let saved_main = blocking(move || {
             let _access = store.close();
+            let mut saved_main = None;
             for name in names.iter().filter(|name| has_tables || *name != MAIN) {
-                copy::save(&store.path(name)?).map_err(store.about(name))?;
+                let saved = copy::save(&store.path(name)?).map_err(store.about(name))?;
+                if name == MAIN {
+                    saved_main = saved;
+                }
             }
             store.set(0, names);
-            store.forget_digests()
+            store.forget_digests().map(|()| saved_main)
         })
         .await?;
-        self.remember(|state| (state.member, state.is_saved) = (None, true))
+        self.remember(|state| {
+            state.member = None;
+            state.is_saved = true;
+            if std::mem::take(&mut state.is_overwritten) {
+                state.undone = saved_main.map(|path| path.display().to_string());
+            }
+        })
     }
 
     /// Whether the sequence numbers are unreliable: this node's may be older than its files, and a writer that has
@@ -564,6 +601,26 @@ pub(super) fn contents(path: &Path) -> io::Result<Contents> {
     } else {
         Contents::Empty
     })
+}
+
+fn undone_overwrite(path: &Path, copy: &str, node: &str) -> Error {
+    let path = path.display();
+    let message = format!(
+        "a program replaced or overwrote {path}, which is not replicated, so that was undone; the program's file is saved as {copy}"
+    );
+    let next = format!(
+        "to make it the cluster's data in place of all commits since, take a backup, run `basic-agent database writer {node}`, and on {node} run `sqlite3 {path} \".restore {copy}\"`; then delete the saved file. An app must restore with SQLite's backup API"
+    );
+    Error::new(Code::Advice, message).next(next)
+}
+
+fn unused(path: &Path) -> Error {
+    let message = format!(
+        "the app has served writes, but {} has no tables, so nothing is replicated",
+        path.display()
+    );
+    Error::new(Code::Advice, message)
+        .next("if the app keeps its data in another file, name that one in [database] url")
 }
 
 fn directory(config: &Config) -> Result<Directory> {

@@ -35,6 +35,10 @@ pub(super) struct Remembered {
     pub(super) is_saved: bool,
     /// The settings had a URL, although the app may not have created its file yet.
     pub(super) has_url: bool,
+    /// The URL's file was overwritten or replaced on this node, and the cluster's has not taken its place yet.
+    pub(super) is_overwritten: bool,
+    /// The saved copy of that file.
+    pub(super) undone: Option<String>,
 }
 
 pub(crate) struct Store {
@@ -192,6 +196,10 @@ impl Store {
 
     pub(super) fn has_lost_file(&self) -> bool {
         self.state.lock().lost.is_some()
+    }
+
+    pub(super) fn has_lost_main(&self) -> bool {
+        self.state.lock().lost.as_deref() == Some(MAIN)
     }
 
     /// Notes that a file is missing although the app has not deleted it.

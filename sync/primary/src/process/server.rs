@@ -2,6 +2,8 @@
 
 use std::ffi::OsStr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use basic_sql::{Code, Error};
 use futures_util::future::BoxFuture;
@@ -23,6 +25,9 @@ pub struct Launch {
     pub interrupt: bool,
     /// Cancelling this token stops the server.
     pub stop: CancellationToken,
+    /// While this is true, a request to stop may hang the server, as it does MariaDB during its start.
+    #[doc(hidden)]
+    pub is_starting: Arc<AtomicBool>,
 }
 
 /// Runs a server so that it cannot outlive the agent. Returns once all of its processes are gone,
@@ -33,6 +38,7 @@ pub type Launcher = Arc<dyn Fn(Launch) -> BoxFuture<'static, (i32, String)> + Se
 #[derive(Clone)]
 pub(crate) struct Process {
     stop: Arc<DropGuard>,
+    is_starting: Arc<AtomicBool>,
     exit: watch::Receiver<Option<(i32, String)>>,
 }
 
@@ -48,6 +54,7 @@ impl Launch {
                 .collect(),
             interrupt,
             stop: CancellationToken::new(),
+            is_starting: Arc::default(),
         }
     }
 }
@@ -55,11 +62,21 @@ impl Launch {
 impl Process {
     pub(crate) fn start(launcher: &Launcher, launch: Launch) -> Self {
         let stop = launch.stop.clone();
+        let is_starting = launch.is_starting.clone();
         let (exited, exit) = watch::channel(None);
         let running = launcher(launch);
         tokio::spawn(async move { exited.send_replace(Some(running.await)) });
         let stop = Arc::new(stop.drop_guard());
-        Self { stop, exit }
+        Self {
+            stop,
+            is_starting,
+            exit,
+        }
+    }
+
+    /// Notes that the server has responded, so that it gets the full time to stop.
+    pub(crate) fn note_started(&self) {
+        self.is_starting.store(false, Relaxed);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

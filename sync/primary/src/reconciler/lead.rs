@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use basic_sql::Error;
+use basic_sql::{Code, Error};
 use basic_writer::{Confirmation, Record};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
@@ -29,6 +29,8 @@ const QUIET_MAX: Duration = Duration::from_millis(360);
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
+/// A promotion that takes longer is reported.
+const PROMOTION_NOTICE: Duration = Duration::from_secs(3);
 const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Reconciler {
@@ -110,9 +112,8 @@ impl Reconciler {
                     .zip(view.local.current()?.received.clone())
             })
             .await;
-        connection
-            .with(|session| async move { session.secure().await })
-            .await?;
+        let securing = connection.with(|session| async move { session.secure().await });
+        (self.explain_delay("applying the log that it has received", securing)).await?;
         // A founder's first standbys begin their copies as soon as it leads.
         if (primary.view().local.current()).is_some_and(|seen| seen.writable) {
             self.create_standby_role(server, connection).await?;
@@ -145,9 +146,11 @@ impl Reconciler {
         primary.update(|view| view.local.promoted = view.term);
         let start = &start;
         let lineage = &lineage;
-        connection
-            .with(|session| async move { session.promote(start, lineage).await })
-            .await?;
+        let promoting =
+            connection.with(|session| async move { session.promote(start, lineage).await });
+        let step =
+            "ending its replication, and rolling back a transaction that arrived only in part";
+        self.explain_delay(step, promoting).await?;
         self.create_standby_role(server, connection).await?;
         if lineage.epochs.len() == 1 {
             connection
@@ -167,6 +170,22 @@ impl Reconciler {
             view.election.prepared(version);
         });
         Ok(())
+    }
+
+    /// Reports a step of the promotion while it takes long.
+    async fn explain_delay<T>(&self, step: &str, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        if let Ok(outcome) = timeout(PROMOTION_NOTICE, &mut work).await {
+            return outcome;
+        }
+        let message = format!("writes wait for this node's server, which is still {step}");
+        let next = "wait, because that takes longer after a large transaction; otherwise look for a lock on that server";
+        let notice = Error::new(Code::Busy, message).next(next);
+        self.primary
+            .update(|view| view.local.interruption = Some(notice));
+        let outcome = work.await;
+        self.primary.update(|view| view.local.interruption = None);
+        outcome
     }
 
     /// PostgreSQL's role is in the log, so only a writable server can create it. Then the standbys learn of it.

@@ -13,6 +13,7 @@ mod process;
 use std::future::pending;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
@@ -22,7 +23,7 @@ use tracing::{debug, info, warn};
 
 use crate::data::directory::{Directory, Member};
 use crate::engine::connection::ReconnectingSession;
-use crate::engine::{self, Engine, Session, Start};
+use crate::engine::{self, Engine, Session, Start, connection_limit};
 use crate::process::server::Process;
 use crate::reconciler::control_loop::Reconcile;
 use crate::state::view::{Goal, View};
@@ -208,14 +209,17 @@ impl Reconciler {
                 let port = listen().await?.1;
                 let node = self.primary.view().quorum.node.clone();
                 let upstream = self.upstream.local_addr()?.port();
+                let nodes = self.primary.view().expected().count() + 1;
                 let launch = engine
                     .launch(&Start {
                         node: &node,
                         port,
                         upstream,
                         as_standby,
+                        apps: connection_limit::apps(&self.primary.0.config, nodes),
                     })
                     .await?;
+                launch.is_starting.store(engine.has_relay_log(), Relaxed);
                 info!(
                     engine = engine.version(),
                     port, "starting the database server"
@@ -260,7 +264,10 @@ impl Reconciler {
                         .update(|view| view.local.interruption = Some(error));
                 }
                 Err(error) if error.code == Code::Connection => {}
-                outcome => return self.recover_log(server, &*outcome?).await,
+                outcome => {
+                    server.process.note_started();
+                    return self.recover_log(server, &*outcome?).await;
+                }
             }
             sleep((began.elapsed() / 10).clamp(Duration::from_millis(20), MAINTENANCE_INTERVAL))
                 .await;
@@ -359,6 +366,7 @@ impl Reconciler {
             let has_new_events = self.primary.update(|view| {
                 view.local.oldest = maintenance.oldest;
                 view.local.is_saturated = maintenance.is_saturated;
+                view.local.connection_limit = maintenance.connection_limit;
                 let differs = |member: &Member| member.lineage.events != maintenance.events;
                 view.own.is_leading() && view.local.member.as_ref().is_some_and(differs)
             });

@@ -15,6 +15,7 @@
 
 mod checks;
 mod client;
+mod outside;
 mod peers;
 mod position;
 mod reconciler;
@@ -62,6 +63,8 @@ pub struct Config {
     pub port: u16,
     /// A Unix socket on which the relay also listens.
     pub socket: Option<PathBuf>,
+    /// Further addresses on which the relay listens.
+    pub listen: Vec<std::net::SocketAddr>,
     /// An ACL user that may run every command, if not the default one.
     pub user: Option<String>,
     /// The password of that user.
@@ -91,6 +94,7 @@ struct Shared {
     observations: AtomicU64,
     observation_wanted: Arc<Notify>,
     remote_clients: Semaphore,
+    admission: outside::Admission,
 }
 
 impl Redis {
@@ -125,6 +129,7 @@ impl Redis {
             observations: AtomicU64::new(0),
             observation_wanted,
             remote_clients: Semaphore::new(REMOTE_CLIENTS_MAX),
+            admission: outside::Admission::default(),
         }))
     }
 

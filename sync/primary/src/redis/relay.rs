@@ -25,8 +25,14 @@ impl Relay for Redis {
 
     async fn listen(&self) -> Result<Listeners> {
         let config = &self.0.config;
-        let next = "stop and mask the system's Redis service, because the agent runs the server itself; or correct [redis] url or socket";
-        let outcome = listen(&config.host, config.port, config.socket.as_deref()).await;
+        let next = "stop and mask the system's Redis service, because the agent runs the server itself; or correct [redis] url, listen or socket";
+        let outcome = listen(
+            &config.host,
+            config.port,
+            &config.listen,
+            config.socket.as_deref(),
+        )
+        .await;
         outcome.map_err(|error| error.next(next))
     }
 
@@ -47,6 +53,14 @@ impl Relay for Redis {
             Some(writer) => (self.open(&writer, &Request::Client(term)).await).map(Server::Remote),
         };
         Ok(server.ok().map(|server| Upstream { term, server }))
+    }
+
+    async fn connect_outside(&self, _: std::net::IpAddr) -> Result<Option<Upstream<Self::Local>>> {
+        match self.0.admission.check(&self.0.config).await {
+            Ok(()) => self.connect().await,
+            Err(error) if error.code == basic_sql::Code::Privilege => Err(error),
+            Err(_) => Ok(None),
+        }
     }
 
     fn no_writer(&self) -> Error {

@@ -4,6 +4,7 @@
 //! A connection belongs to one term of the writer record, and ends with that term.
 
 use std::io;
+use std::net::IpAddr;
 
 use basic_sql::{Error, Stream};
 use basic_writer::Version;
@@ -34,6 +35,11 @@ pub(crate) trait Relay: Clone + Send + Sync + 'static {
     }
     /// Waits out a handover or a failover, and connects to the writer. `None` asks for another attempt.
     fn connect(&self) -> impl Future<Output = Result<Option<Upstream<Self::Local>>>> + Send;
+    /// Like [`Relay::connect`], for a client on another host. It must gain nothing that the server reserves for local clients.
+    fn connect_outside(
+        &self,
+        client: IpAddr,
+    ) -> impl Future<Output = Result<Option<Upstream<Self::Local>>>> + Send;
     /// Why no writer was reached in time.
     fn no_writer(&self) -> Error;
     /// Sends the error in the server's protocol.
@@ -109,9 +115,14 @@ pub(crate) async fn run<R: Relay>(relay: &R) {
 }
 
 async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
+    let outside = client.outside;
     let reaching = async {
         loop {
-            match relay.connect().await? {
+            let upstream = match outside {
+                Some(address) => relay.connect_outside(address).await?,
+                None => relay.connect().await?,
+            };
+            match upstream {
                 Some(upstream) => return Ok(upstream),
                 // The writer has just failed or closed.
                 None => sleep(TICK / 2).await,

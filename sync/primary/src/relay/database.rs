@@ -1,6 +1,7 @@
 //! The relay at the database's URL.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use basic_sql::{Code, Error, Stream};
@@ -18,7 +19,7 @@ use super::transport::{
     BIND_INTERVAL, BUFFER_BYTES, Listeners, REMOTE_CLIENTS_MAX, ROUTE_TIMEOUT, listen,
 };
 use crate::engine::guard::Guard;
-use crate::relay::peers::{Purpose, connect_local};
+use crate::relay::peers::{Purpose, connect_local, connect_local_from};
 use crate::state::view::{Access, Route};
 use crate::{Primary, Result};
 
@@ -27,8 +28,9 @@ impl Relay for Primary {
     type Local = TcpStream;
 
     async fn listen(&self) -> Result<Listeners> {
-        let url = self.0.config.endpoint();
-        listen(url.host, url.port, self.0.config.socket.as_deref()).await
+        let config = &self.0.config;
+        let url = config.endpoint();
+        listen(url.host, url.port, &config.listen, config.socket.as_deref()).await
     }
 
     fn set_listening(&self, outcome: Result<()>) -> Option<Result<()>> {
@@ -40,17 +42,11 @@ impl Relay for Primary {
     }
 
     async fn connect(&self) -> Result<Option<Upstream<TcpStream>>> {
-        let (writer, term) = self.route(|access| &access.database_route).await?;
-        let server = if writer == self.0.config.node {
-            self.admit_client(term).await.map(Server::Local)
-        } else {
-            let remote = self.open_in(term, &writer, Purpose::Client).await;
-            remote.map(Server::Remote)
-        };
-        match server {
-            Err(error) if error.code != Code::Busy => Ok(None),
-            server => server.map(|server| Some(Upstream { term, server })),
-        }
+        self.connect_client(None).await
+    }
+
+    async fn connect_outside(&self, client: IpAddr) -> Result<Option<Upstream<TcpStream>>> {
+        self.connect_client(Some(client)).await
     }
 
     fn no_writer(&self) -> Error {
@@ -146,6 +142,22 @@ impl Primary {
             .map(drop)
     }
 
+    /// `outside` is the address of a client on another host.
+    async fn connect_client(&self, outside: Option<IpAddr>) -> Result<Option<Upstream<TcpStream>>> {
+        let (writer, term) = self.route(|access| &access.database_route).await?;
+        let server = if writer == self.0.config.node {
+            self.admit_client(term, outside).await.map(Server::Local)
+        } else {
+            let purpose = outside.map_or(Purpose::Client, Purpose::OutsideClient);
+            let remote = self.open_in(term, &writer, purpose).await;
+            remote.map(Server::Remote)
+        };
+        match server {
+            Err(error) if !matches!(error.code, Code::Busy | Code::Privilege) => Ok(None),
+            server => server.map(|server| Some(Upstream { term, server })),
+        }
+    }
+
     /// The open writer, and its term.
     async fn route(&self, of: fn(&Access) -> &Route) -> Result<(String, Option<Version>)> {
         let mut access = self.0.access.subscribe();
@@ -162,11 +174,12 @@ impl Primary {
     pub(crate) async fn serve_remote_client(
         &self,
         term: Option<Version>,
+        outside: Option<IpAddr>,
         mut client: Box<dyn Stream>,
     ) -> io::Result<()> {
         let place = self.0.remote_clients.try_acquire();
         let server = match place {
-            Ok(_) => self.admit_client(term).await,
+            Ok(_) => self.admit_client(term, outside).await,
             Err(_) => Err(Error::new(
                 Code::Busy,
                 format!("the writer already has {REMOTE_CLIENTS_MAX} connections from other nodes"),
@@ -178,7 +191,11 @@ impl Primary {
     }
 
     /// Connects to this node's server, if it is the open writer in `term`.
-    async fn admit_client(&self, term: Option<Version>) -> Result<TcpStream> {
+    async fn admit_client(
+        &self,
+        term: Option<Version>,
+        outside: Option<IpAddr>,
+    ) -> Result<TcpStream> {
         let closed = || Error::new(Code::NoWriter, "this node is not the writer");
         let mut access = self.0.access.subscribe();
         tokio::select! {
@@ -191,7 +208,13 @@ impl Primary {
             let is_open = matches!(access.database_route, Route::Open(_)) && access.term == term;
             access.serving.filter(|_| is_open).ok_or_else(closed)?.1
         };
-        connect_local(port).await.map_err(|_| closed())
+        let Some(client) = outside else {
+            return connect_local(port).await.map_err(|_| closed());
+        };
+        let guard = self.guard().ok_or_else(closed)?;
+        let asking = (guard.asking).with(|it| async move { it.stand_in(client).await });
+        let source = asking.await?;
+        connect_local_from(source, port).await.map_err(|_| closed())
     }
 
     /// Forwards a client's requests to this node's server, until they end.

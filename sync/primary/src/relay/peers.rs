@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -37,6 +37,8 @@ pub(crate) enum Purpose {
     Watch,
     /// The bytes of a connection to the server follow, for an app, ...
     Client,
+    /// ... for a client at that address, which an older agent refuses, ...
+    OutsideClient(IpAddr),
     /// ... for a standby, ...
     Replicate,
     /// ... or for a program that copies it.
@@ -163,6 +165,15 @@ async fn on_own_task(
 
 pub(crate) async fn connect_local(port: u16) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// The server takes the loopback address `source` for the client's.
+pub(crate) async fn connect_local_from(source: Ipv4Addr, port: u16) -> io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((source, 0).into())?;
+    let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -13,19 +13,21 @@ use std::time::Duration;
 use basic_sql::{Code, Error, Stream};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use rustix::io::Errno;
+use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::runtime::Handle;
 
 use crate::Result;
+pub(crate) use crate::engine::connection_limit::REMOTE_CLIENTS_MAX;
 
 /// Connections to one relay. Further ones wait in the kernel's backlog.
 pub(crate) const CLIENTS_MAX: usize = 4096;
-/// Other nodes' connections to this node's server. The limit leaves capacity on the peer port.
-pub(crate) const REMOTE_CLIENTS_MAX: usize = 800;
 /// How long a new connection or a write request waits for a writer.
 pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const BIND_INTERVAL: Duration = Duration::from_secs(1);
+const BACKLOG: i32 = 1024;
 pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 
 pub(crate) type Listeners = SelectAll<Accepted>;
@@ -34,22 +36,47 @@ type Accepted = BoxStream<'static, io::Result<Client>>;
 pub(crate) struct Client {
     pub(crate) stream: Box<dyn Stream>,
     pub(crate) is_on_socket: bool,
+    /// The client's address, unless that is a loopback address.
+    pub(crate) outside: Option<IpAddr>,
 }
 
-/// Listens on a loopback address, or on both for a name, and on a Unix socket.
-pub(crate) async fn listen(host: &str, port: u16, socket: Option<&Path>) -> Result<Listeners> {
+/// Listens on a loopback address, or on both for a name, on the `further` addresses, and on a Unix socket.
+pub(crate) async fn listen(
+    host: &str,
+    port: u16,
+    further: &[SocketAddr],
+    socket: Option<&Path>,
+) -> Result<Listeners> {
     let mut listeners = SelectAll::new();
     let failed = |address: String, error: io::Error| {
         let next = match error.kind() {
             io::ErrorKind::AddrInUse => {
                 "stop and disable the system's database service; the agent runs the server itself"
             }
-            _ => "correct [database] url or socket",
+            _ => "correct [database] url, listen or socket",
         };
         Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(next)
     };
     let both: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let mut bound = Vec::new();
+    let mut further = further.to_vec();
+    further.sort_by_key(|address| !address.ip().is_unspecified());
+    for address in further {
+        if bound.iter().any(|other| covers(*other, address)) {
+            continue;
+        }
+        match bind_further(address) {
+            Ok(listener) => listeners.push(accept_tcp(listener)),
+            // The host has no IPv6.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => continue,
+            Err(error) => return Err(failed(address.to_string(), error)),
+        }
+        bound.push(address);
+    }
     for address in host.parse().map_or(both.to_vec(), |address| vec![address]) {
+        if bound.iter().any(|it| covers(*it, (address, port).into())) {
+            continue;
+        }
         match TcpListener::bind((address, port)).await {
             Ok(listener) => listeners.push(accept_tcp(listener)),
             // The host has no IPv6.
@@ -117,13 +144,37 @@ async fn forward_requests(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite 
     std::future::pending::<()>().await;
 }
 
+/// Whether a listener at `bound` gets the connections to `address`.
+fn covers(bound: SocketAddr, address: SocketAddr) -> bool {
+    let is_same_family = bound.is_ipv4() == address.is_ipv4();
+    bound.port() == address.port()
+        && (bound.ip() == address.ip() || is_same_family && bound.ip().is_unspecified())
+}
+
+/// The address need not exist yet: a bridge may come up after the agent, and a floating address moves.
+fn bind_further(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    // The option applies to both families.
+    #[cfg(target_os = "linux")]
+    socket.set_freebind_v4(true)?;
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
 fn accept_tcp(listener: TcpListener) -> Accepted {
     let accept = move |context: &mut std::task::Context<'_>| {
         listener.poll_accept(context).map(|accepted| {
-            Some(accepted.and_then(|(client, _)| {
+            Some(accepted.and_then(|(client, peer)| {
                 client.set_nodelay(true).map(|()| Client {
                     stream: Box::new(client),
                     is_on_socket: false,
+                    outside: Some(peer.ip().to_canonical()).filter(|ip| !ip.is_loopback()),
                 })
             }))
         })
@@ -154,6 +205,7 @@ async fn accept_unix(path: &Path) -> io::Result<Accepted> {
             Some(accepted.map(|(client, _)| Client {
                 stream: Box::new(client),
                 is_on_socket: true,
+                outside: None,
             }))
         })
     };

@@ -67,6 +67,10 @@ impl View {
                 .next(next),
             );
         }
+        if self.own.is_leading() {
+            let nodes = self.expected().count() + 1;
+            problems.extend(local.connection_limit.problem(&self.config, nodes));
+        }
         if local.is_outdated && local.port.is_some() {
             let message =
                 "the database server's package was upgraded, but the old version still runs";

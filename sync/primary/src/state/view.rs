@@ -12,6 +12,7 @@ use basic_writer::{
 use crate::Config;
 use crate::data::directory::Member;
 use crate::data::history::{Log, Position};
+use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::guard::Guard;
 use crate::engine::{Contents, Engine, Observation};
 use crate::state::backlog::Backlog;
@@ -97,6 +98,7 @@ pub(crate) struct Local {
     /// The running server's program has been replaced.
     pub(crate) is_outdated: bool,
     pub(crate) is_saturated: bool,
+    pub(crate) connection_limit: ConnectionLimit,
     /// The last observation of the server timed out.
     pub(crate) is_silent: bool,
     pub(crate) oldest: Log,

@@ -31,7 +31,10 @@ struct Capture {
 
 impl Exposure {
     pub(super) fn wants_capture(&self, now: Instant) -> bool {
-        self.replicated.is_some() && self.last_report.is_none_or(|at| now >= at + CAPTURE_INTERVAL)
+        self.replicated.is_some()
+            && self
+                .last_report
+                .is_none_or(|at| now >= at + CAPTURE_INTERVAL)
     }
 
     pub(super) fn note_capture(&mut self, began: Instant, vector: Vector) {

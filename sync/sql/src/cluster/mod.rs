@@ -14,9 +14,9 @@ mod primary;
 mod redundancy;
 mod report;
 mod schedule;
+mod sharing;
 #[cfg(test)]
 mod simulation;
-mod sharing;
 mod stray;
 mod table_reader;
 #[cfg(test)]

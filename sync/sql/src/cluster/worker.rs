@@ -493,8 +493,9 @@ impl Worker {
                 "the app has served writes, but {} has no tables, so nothing is replicated",
                 shared.config.url
             );
-            Error::new(Code::Advice, message)
-                .next("if the app keeps its data in another database, name that one in [database] url")
+            Error::new(Code::Advice, message).next(
+                "if the app keeps its data in another database, name that one in [database] url",
+            )
         })
     }
 

@@ -37,6 +37,17 @@ impl Reader {
         let data_dir = self.optional(&keys::DATA_DIR);
         let command = self.required(&keys::COMMAND);
         let socket = self.optional(&keys::SOCKET);
+        let listen = self.required(&keys::LISTEN).0;
+        let has_server = (config.url.iter()).any(|url| url.parsed().endpoint().is_some());
+        if let Some(address) = listen.first()
+            && !(topology == TopologyName::Primary && has_server)
+        {
+            self.refuse(
+                keys::LISTEN.id(),
+                address.to_string(),
+                "used unless [database] topology is \"primary\", with a database server",
+            );
+        }
         let log_max = self.required(&keys::LOG_MAX).as_u64();
         match (topology, &mut config.url, data_dir) {
             (TopologyName::Primary, Some(url), _) if url.parsed().endpoint().is_none() => {
@@ -54,6 +65,7 @@ self.application.run_on = RunOn::Writer;
                     data_dir,
                     command,
                     socket,
+                    listen,
                     log_max,
                 }));
             }
@@ -93,7 +105,7 @@ self.application.run_on = RunOn::Writer;
     }
 }
 
-/// The server sees every relayed client as local, so other hosts must not reach the relay.
+/// The agent logs in at this address itself, as a local client. Other hosts use `[database] listen`.
 fn is_local_server(url: &DatabaseUrl) -> bool {
     url.parsed().endpoint().is_some_and(|endpoint| {
         endpoint.host == "localhost"

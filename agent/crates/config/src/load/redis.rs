@@ -14,6 +14,7 @@ impl Reader {
         let data_dir = self.optional(&keys::DATA_DIR);
         let command = self.required(&keys::COMMAND);
         let socket = self.optional(&keys::SOCKET);
+        let listen = self.required(&keys::LISTEN).0;
         let is_sentinel = |word: &&String| *word == "--sentinel" || word.ends_with("-sentinel");
         let is_replicated = |path: &Path| {
             let mut directories = self.application.directories.values();
@@ -25,7 +26,11 @@ impl Reader {
         };
         let sentinel = command.words().iter().find(is_sentinel).cloned();
         let (key, value, expected) = match (url, data_dir, sentinel) {
-            (None, None, _) => return None,
+            (None, None, _) => (
+                keys::LISTEN.id(),
+                listen.first()?.to_string(),
+                "used without [redis] url",
+            ),
             (None, Some(path), _) => (
                 keys::DATA_DIR.id(),
                 path.display().to_string(),
@@ -58,6 +63,7 @@ impl Reader {
                     data_dir,
                     command,
                     socket,
+                    listen,
                 });
             }
         };

@@ -8,6 +8,7 @@ use bytesize::ByteSize;
 use crate::database::{DatabaseUrl, Migrations, TablePatterns, TopologyName, Writes};
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
+use crate::listen::ListenAddresses;
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
     &URL,
@@ -24,6 +25,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &DATA_DIR,
     &COMMAND,
     &SOCKET,
+    &LISTEN,
     &LOG_MAX,
 ];
 
@@ -131,6 +133,12 @@ pub(crate) static SOCKET: Key<PathBuf> = Key::new(
         example: "/run/mysqld/mysqld.sock",
     },
     "Topology primary: a Unix socket that also leads to the writer's server, for an app that connects that way.",
+);
+
+pub(crate) static LISTEN: Key<ListenAddresses> = Key::new(
+    id("listen"),
+    Initial::Default(""),
+    "Topology primary: further addresses that lead to the writer's server, for clients on other hosts, such as [\"10.0.0.1:5432\"].",
 );
 
 pub(crate) static LOG_MAX: Key<ByteSize> = Key::new(

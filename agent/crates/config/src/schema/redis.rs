@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
+use crate::listen::ListenAddresses;
 use crate::redis::RedisUrl;
 
-pub(super) static KEYS: &[&dyn AnyKey] = &[&URL, &PASSWORD_FILE, &DATA_DIR, &COMMAND, &SOCKET];
+pub(super) static KEYS: &[&dyn AnyKey] =
+    &[&URL, &PASSWORD_FILE, &DATA_DIR, &COMMAND, &SOCKET, &LISTEN];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {
@@ -43,6 +45,12 @@ pub(crate) static COMMAND: Key<CommandLine> = Key::new(
     id("command"),
     Initial::Default(""),
     "The server with its configuration file and options, to which the agent appends its own. If empty, the installed server.",
+);
+
+pub(crate) static LISTEN: Key<ListenAddresses> = Key::new(
+    id("listen"),
+    Initial::Default(""),
+    "Further addresses that lead to the writer's server, for clients on other hosts, such as [\"10.0.0.1:6379\"].",
 );
 
 pub(crate) static SOCKET: Key<PathBuf> = Key::new(

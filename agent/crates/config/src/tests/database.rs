@@ -70,3 +70,23 @@ fn diagnostics_hide_the_password() {
         assert!(!problems.contains("XYZ"), "{problems}");
     }
 }
+
+#[test]
+fn only_a_relay_has_further_addresses() {
+    let given = |rest: &str| {
+        Given::nothing().file(format!("[database]\nurl = 'mysql://u@127.0.0.1/d'\n{rest}"))
+    };
+    let primary = "topology = 'primary'\ndata_dir = '/d'";
+    let config = given(&format!("{primary}\nlisten = ['*:3306']")).config();
+    let listen = &config.database.primary().unwrap().listen;
+    assert_eq!(listen, &[std::net::SocketAddr::from(([0; 4], 3306))]);
+    for rest in [
+        "listen = ['10.0.0.1:3306']",
+        "[redis]\nlisten = ['10.0.0.1:6379']",
+        &format!("{primary}\nlisten = ['10.0.0.1']"),
+        &format!("{primary}\nlisten = ['10.0.0.1:0']"),
+    ] {
+        let problems = given(rest).problems().concat();
+        assert!(problems.contains("10.0.0.1"), "{problems}");
+    }
+}

@@ -71,6 +71,7 @@ auto_adopt = true
 data_dir = "/var/lib/postgresql/15/main"
 command = ["postgres"]
 socket = "/run/postgresql/.s.PGSQL.5432"
+listen = ["10.0.0.1:5432"]
 log_max = "2GiB"
 [api]
 listen = "127.0.0.1:6"
@@ -284,7 +285,7 @@ fn keys_variables_and_flags_are_each_unique() {
 fn every_key_of_the_schema_takes_effect_when_set() {
     // A unit excludes a command, and an environment file hides its arguments from `show`.
     let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]\n\
-        [redis]\nurl = 'redis://localhost'\npassword_file = 'p'\ndata_dir = 'r'\ncommand = ['valkey-server']\nsocket = 's'";
+        [redis]\nurl = 'redis://localhost'\npassword_file = 'p'\ndata_dir = 'r'\ncommand = ['valkey-server']\nlisten = ['10.0.0.1:6379']\nsocket = 's'";
     let offsite = "[backup]\nurl = 's3://b/p'\nendpoint = 'http://127.0.0.1:1'\nregion = 'r'\n\
         credentials_file = 'c'\nkey_file = 'k'\nretention = '1h'\ncontinuous = false\ndrill_interval = '1day'";
     let files =

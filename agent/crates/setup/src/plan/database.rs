@@ -201,6 +201,7 @@ fn decide_server(
             server.check_socket_login(observed.and_then(|it| it.account.as_ref()))?;
         }
         server.take_over(plan)?;
+        server.note_changed_logins(plan)?;
     } else if topology == "per-node" {
         // Scripts and drivers assume consecutive ids, and the fenced writer makes the stride needless.
         plan.set("database", "id_stride", false);

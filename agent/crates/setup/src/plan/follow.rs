@@ -42,6 +42,12 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     }
     copy_settings(&mut plan, choices, request.recovery().is_some())?;
     copy_files(&mut plan, choices)?;
+    // A relay keeps the addresses of this host's own server.
+    for table in ["database", "redis"] {
+        if let Some(table) = plan.settings.get_mut(table).and_then(Item::as_table_mut) {
+            table.remove("listen");
+        }
+    }
     let client = request.client(plan.get("app", "url"))?;
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
     let observed = match Observed::of(&client, unit.as_deref()) {
@@ -349,7 +355,7 @@ fn follow_database(
         return Ok(());
     }
     // The account comes with the copy, or with the server that a recovery creates.
-    let server = LocalServer::of(&used)?;
+    let mut server = LocalServer::of(&used)?;
     if let Ok(Some(password)) = url.password() {
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password)?;
     }

@@ -14,6 +14,7 @@ mod directories;
 mod follow;
 mod health;
 pub(crate) mod launch;
+mod listen;
 mod observe;
 mod recipe;
 mod redis;

@@ -15,7 +15,7 @@ use toml_edit::Array;
 
 use super::decisions::Plan;
 use super::observe::Observed;
-use super::{Error, Request, Result, launch, refuse, units};
+use super::{Error, Request, Result, launch, listen, refuse, units};
 use crate::block_on;
 use crate::node::{flag, quoted};
 use crate::undo::Undo;
@@ -29,6 +29,7 @@ const VERSION_MIN: u32 = 7;
 pub(crate) struct LocalRedis {
     /// The server's address, with the login that it accepts.
     access: redis::Config,
+    server: Server,
     unit: String,
     command: Vec<String>,
     data_dir: PathBuf,
@@ -89,10 +90,6 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         if let Address::Unix(path) = address {
             plan.set_path("redis", "socket", path)?;
         }
-    }
-    let is_open = |it: &Address| matches!(it, Address::Ip(at) if !at.ip().is_loopback());
-    if servers.iter().flat_map(|it| &it.addresses).any(is_open) {
-        plan.note("Redis will accept connections only from this host");
     }
     local.take_over(plan, why).map(|()| false)
 }
@@ -217,6 +214,7 @@ impl LocalRedis {
         call(&access, &["CONFIG", "GET", "dir"])?;
         Ok(Self {
             access,
+            server: server.clone(),
             unit,
             command,
             data_dir,
@@ -231,6 +229,8 @@ impl LocalRedis {
             format!("{host}:{port}, in {}", self.data_dir.display()),
             why,
         );
+        let relay = SocketAddr::new(host.parse().unwrap_or([127, 0, 0, 1].into()), port);
+        listen::keep(plan, "redis", &self.server, relay);
         plan.set_path("redis", "data_dir", &self.data_dir)?;
         plan.set("redis", "command", Array::from_iter(&self.command));
         plan.server_units.extend(units::with_sockets(&self.unit));
@@ -277,7 +277,7 @@ fn url_of(server: &Server, used: &[Address]) -> Result<String, String> {
     };
     if let Some(other) = used.iter().filter_map(ip).find(|it| !it.ip().is_loopback()) {
         return Err(format!(
-            "the app reaches it at {other}, and the agent relays only on loopback"
+            "the app reaches it at {other}, so on every node it would depend on this host"
         ));
     }
     let address = used.iter().chain(&server.addresses).find_map(ip);

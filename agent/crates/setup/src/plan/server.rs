@@ -9,6 +9,7 @@ use crate::inspect::roots::Account;
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::Address;
 use basic_os::process::is_executable;
+use basic_primary::logins::{self, Transport};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 
@@ -16,7 +17,7 @@ use super::account::{NewAccount, run};
 use super::configuration::Configuration;
 use super::database::Used;
 use super::decisions::Plan;
-use super::{Error, Result, launch, refuse, units};
+use super::{Error, Result, launch, listen, refuse, units};
 
 /// The name of `[database] password_file` in the data directory.
 pub(super) const PASSWORD_FILE: &str = "database.password";
@@ -148,12 +149,90 @@ impl LocalServer {
         }
     }
 
+    /// The address at which the relay listens in any case.
+    fn relay(&self) -> SocketAddr {
+        let port = self.port().unwrap_or(self.server.service.usual_port());
+        SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    /// The agent's server always has a TCP port on 127.0.0.1, which would bring unused rules for that address to life.
+    fn check_closed_logins(&mut self) -> Result<()> {
+        let is_open = self.server.is_at(&Address::Ip(self.relay()));
+        // Without a login, the running agent reports them.
+        if is_open || self.client().is_err() {
+            return Ok(());
+        }
+        let mut opened = self.query(&logins::passwordless(self.is_postgres(), Transport::Tcp))?;
+        if self.socket().is_some_and(is_open_to_all) {
+            let before =
+                self.query(&logins::passwordless(self.is_postgres(), Transport::Socket))?;
+            opened.retain(|account| !before.contains(account));
+        }
+        if opened.is_empty() {
+            return Ok(());
+        }
+        let what = format!(
+            "the database server has no TCP port on 127.0.0.1, but trusts that address. The agent needs such a port, where every local user could then log in without a password as {}",
+            opened.join(", ")
+        );
+        let next = match self.is_postgres() {
+            true => {
+                "replace trust by scram-sha-256 in the host lines of pg_hba.conf, and reload the server; the app then needs its password"
+            }
+            false => "give those accounts a password, or drop them",
+        };
+        Err(refuse(what, next))
+    }
+
+    /// Names the logins that do not work through the relay as they do now.
+    pub(super) fn note_changed_logins(&mut self, plan: &mut Plan) -> Result<()> {
+        // Without a login, the running agent reports them.
+        if self.client().is_err() {
+            return Ok(());
+        }
+        if self.socket().is_some() {
+            let mut accounts = self.query(&logins::socket_only(self.is_postgres()))?;
+            if self.is_postgres() {
+                let peers = self.query(&logins::postgres_peers())?;
+                accounts.extend(peers.into_iter().filter(|it| Account::find(it).is_some()));
+            }
+            accounts.sort();
+            accounts.dedup();
+            if !accounts.is_empty() {
+                plan.note(format!(
+                    "the database's socket will lead to the server over TCP, so these accounts need a password that is valid from 127.0.0.1: {}. `basic-agent database shell` logs in as an administrator",
+                    accounts.join(", ")
+                ));
+            }
+        }
+        let is_outside = |it: &Address| matches!(it, Address::Ip(at) if !at.ip().is_loopback() && at.port() == self.relay().port());
+        if !self.server.addresses.iter().any(is_outside) {
+            return Ok(());
+        }
+        let advice = if self.is_postgres() {
+            // The client's output is trimmed, which must not change the numbers of the lines.
+            let lines =
+                self.query("SELECT '#' || chr(10) || pg_read_file(current_setting('hba_file'))")?;
+            logins::hba_advice(&lines.get(1..).unwrap_or_default().join("\n"))
+        } else {
+            logins::host_bound_advice(&self.query(&logins::mysql_host_bound())?)
+        };
+        if let Some(advice) = advice {
+            plan.note(format!(
+                "after the set-up, {advice}. To keep them, {}",
+                advice.next
+            ));
+        }
+        Ok(())
+    }
+
     /// Plans for the agent to run this server.
-    pub(super) fn take_over(&self, plan: &mut Plan) -> Result<()> {
+    pub(super) fn take_over(&mut self, plan: &mut Plan) -> Result<()> {
+        self.check_closed_logins()?;
         let process = &self.server.process;
         if matches!(self.used, Address::Ip(address) if !address.ip().is_loopback()) {
             let what = format!(
-                "the app reaches its database at {}, and the agent relays only on loopback",
+                "the app reaches its database at {}, so on every node it would depend on this host",
                 self.used
             );
             return Err(refuse(
@@ -175,11 +254,7 @@ impl LocalServer {
             plan.set_path("database", "socket", socket)?;
             plan.found("socket", socket.display(), "the server listens there");
         }
-        let is_open =
-            |it: &Address| matches!(it, Address::Ip(address) if !address.ip().is_loopback());
-        if self.server.addresses.iter().any(is_open) {
-            plan.note("the database will accept connections only from this host");
-        }
+        listen::keep(plan, "database", &self.server, self.relay());
         if process.name == "mariadbd" && !is_executable("mariadb-backup") {
             plan.note("install mariadb-backup on every host; without it, copies are slow and some tables are refused");
         }
@@ -354,6 +429,12 @@ impl LocalServer {
             .map(|login| words(&[&[&client], login, &options]))
             .collect()
     }
+}
+
+/// Whether every local user can connect to a socket.
+fn is_open_to_all(socket: &Path) -> bool {
+    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
+    allows(socket, 0o002) && socket.ancestors().skip(1).all(|it| allows(it, 0o001))
 }
 
 fn without_own_options(words: Vec<String>, is_postgres: bool) -> Vec<String> {

@@ -26,7 +26,8 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use super::settings::{self, Product};
 use super::{
-    Cancellation, Contents, Engine, PID_FILE, Session, Source, Start, not_a_data_directory,
+    Cancellation, Contents, Engine, PID_FILE, Session, Source, Start, connection_limit,
+    not_a_data_directory,
 };
 use crate::data::directory::Directory;
 use crate::engine::log_stream::{Files, LogCursor, Sink};
@@ -79,6 +80,10 @@ pub(super) struct Mysql {
     is_mariadb: bool,
     /// Whether the server's own settings turn the event scheduler on.
     runs_events: bool,
+    /// The limit in the server's own settings.
+    max_connections: u64,
+    /// With its own settings, the server would have no TCP port on 127.0.0.1.
+    is_closed: bool,
     /// Those of [`LOCATIONS`] that name a place outside the data directory.
     outside: Vec<String>,
 }
@@ -109,6 +114,8 @@ impl Mysql {
             version,
             is_mariadb,
             runs_events: false,
+            max_connections: 0,
+            is_closed: false,
             outside: Vec::new(),
         };
         // Printing the settings may create files.
@@ -117,9 +124,19 @@ impl Mysql {
             .server(&this.program)
             .option("datadir", scratch.path().join("none").display());
         let help = help.args(["--verbose", "--help"]).run().await?;
-        this.runs_events = help
-            .lines()
-            .any(|line| line.split_whitespace().eq(["event-scheduler", "ON"]));
+        let setting = |name: &str| {
+            let mut lines = help.lines();
+            let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            value.unwrap_or_default().trim()
+        };
+        this.runs_events = setting("event-scheduler") == "ON";
+        this.max_connections = setting("max-connections").parse().unwrap_or(0);
+        let is_elsewhere = |address: &str| {
+            (address.parse::<std::net::IpAddr>())
+                .is_ok_and(|ip| !ip.is_loopback() && !ip.is_unspecified())
+        };
+        this.is_closed = setting("skip-networking") == "TRUE"
+            || setting("bind-address").split(',').all(is_elsewhere);
         let is_outside = |path: &str| {
             let place = this.directory.join(path);
             let place = place.canonicalize().unwrap_or(place);
@@ -340,7 +357,11 @@ impl Engine for Mysql {
         if self.is_mariadb && self.directory.join(TEMPORARY_FILE).exists() {
             crash::mark_log_in_use(&self.directory)?;
         }
+        let raised = connection_limit::needed(self.max_connections, start.apps);
         let server = (self.server_in(&self.directory, start.node))
+            .args((raised > self.max_connections).then(|| format!("--max-connections={raised}")))
+            // All other hosts share one address, so one host's failed connections would block them all.
+            .option("max-connect-errors", u32::MAX)
             .option("port", start.port)
             .option(
                 "max-binlog-size",

@@ -1,6 +1,7 @@
 //! The agent's statements on a running MariaDB or MySQL server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,8 +16,10 @@ use super::{Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
 use crate::Result;
 use crate::data::history::{Lineage, Log};
 use crate::engine::confirmed_log::FilePosition;
+use crate::engine::connection_limit::{self, ConnectionLimit};
+use crate::engine::logins::{self, Transport};
 use crate::engine::settings::{self, Rule};
-use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
+use crate::engine::{Maintenance, Observation, Session, advice, login_failed};
 
 /// A file with the GTIDs of a new copy, until the server has been told.
 pub(super) const COPY_POSITION: &str = "basic-agent-position";
@@ -193,6 +196,25 @@ impl Connection {
         Ok(found.map(|(option, names)| settings::refusal(option, &names)))
     }
 
+    async fn login_warnings(&self) -> Result<Vec<Error>> {
+        let config = &self.engine.config;
+        let socket_only = self.column(&logins::socket_only(false)).await?;
+        let open = (self.column(&logins::passwordless(false, Transport::Tcp))).await?;
+        let host_bound = self.column(&logins::mysql_host_bound()).await?;
+        let limited =
+            "SELECT 'max_user_connections' FROM DUAL WHERE @@global.max_user_connections > 0";
+        let mut limited = self.column(limited).await?;
+        let accounts = "SELECT DISTINCT user FROM mysql.user WHERE max_user_connections > 0 ORDER BY 1 LIMIT 20";
+        limited.extend(self.column(accounts).await?);
+        let warnings = [
+            logins::socket_advice(config, &socket_only),
+            logins::passwordless_advice(config, &open, self.engine.is_closed),
+            logins::host_bound_advice(&host_bound).filter(|_| config.admits_other_hosts()),
+            connection_limit::own_limits(config, &limited),
+        ];
+        Ok(warnings.into_iter().flatten().collect())
+    }
+
     async fn trim_log(&self) -> Result<()> {
         let (mut size, files) = (0, self.table("SHOW BINARY LOGS").await?);
         let first_kept = files.iter().skip(1).rev().find(|[_, bytes]| {
@@ -365,6 +387,14 @@ impl Session for Connection {
         }
     }
 
+    async fn stand_in(&self, client: IpAddr) -> Result<Ipv4Addr> {
+        if self.column(&logins::mysql_gained(client)).await?.is_empty() {
+            return Ok(logins::MYSQL_STAND_IN);
+        }
+        let message = "clients on other hosts are refused, because an account for a pattern such as '127.%' would admit them; limit it to 127.0.0.1";
+        Err(Error::new(Code::Privilege, message))
+    }
+
     async fn transactions(&self) -> Result<BTreeSet<String>> {
         // The second half finds long statements that InnoDB does not know of, such as ALTER TABLE.
         let sql = "SELECT CONCAT(trx_mysql_thread_id, ' ', trx_id, ' ', trx_started) FROM information_schema.innodb_trx \
@@ -402,7 +432,12 @@ impl Session for Connection {
             )
         };
         let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist WHERE host LIKE '%:%'";
+        let effective = self.column("SELECT @@max_connections").await?.concat();
         Ok(Maintenance {
+            connection_limit: ConnectionLimit {
+                own: self.engine.max_connections,
+                effective: effective.parse().unwrap_or(0),
+            },
             is_saturated: self.column(saturated).await? == ["1"],
             events: events.map(state).collect(),
             oldest,
@@ -435,11 +470,10 @@ impl Session for Connection {
             "the writes of these sessions do not reach the standbys, because they have sql_log_bin = 0",
             "once they have ended, run `basic-agent database verify`",
         );
-        let peers = "SELECT user FROM mysql.user WHERE plugin IN ('unix_socket', 'auth_socket')";
-        let peers = socket_advice(&self.engine.config, &self.column(peers).await?);
-        Ok([memory, events, filters, unlogged, peers]
+        Ok([memory, events, filters, unlogged]
             .into_iter()
             .flatten()
+            .chain(self.login_warnings().await?)
             .collect())
     }
 

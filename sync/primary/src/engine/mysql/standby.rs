@@ -28,6 +28,8 @@ const FILTERS: [&str; 7] = [
 /// The source no longer has, or never had, the transaction after which this standby would resume.
 const LOG_MISSING: [&str; 2] = ["1236", "13114"];
 const BUSY: &str = "applying_transaction <> ''";
+/// The error of a MySQL coordinator that was killed.
+const KILLED: &str = "1756";
 const ACCESS_DENIED: &str = "1045";
 /// The response to `SHOW RELAYLOG EVENTS` ends with it at an event that a power cut has torn.
 const UNREADABLE_EVENT: u16 = 1220;
@@ -64,9 +66,10 @@ impl ReplicaStatus {
                 &self.field(&["Gtid_IO_Pos", "Retrieved_Gtid_Set"]),
             );
         }
+        let was_killed = sql_error == KILLED && receiving == "No";
         seen.broken = if LOG_MISSING.contains(&io_error.as_str()) {
             Some("the other server no longer has the log that this one needs".to_owned())
-        } else if self.0.is_some() && !self.is_applying() && sql_error != "0" {
+        } else if self.0.is_some() && !self.is_applying() && sql_error != "0" && !was_killed {
             // The message may quote a row.
             Some(format!("applying the log failed with error {sql_error}"))
         } else {
@@ -141,19 +144,28 @@ impl Connection {
         self.run("RESET REPLICA ALL").await
     }
 
-    /// MySQL would wait a minute for the rest of a transaction that has arrived only in part.
-    /// So the workers that meet `condition` are killed.
+    /// `STOP REPLICA` makes MySQL's coordinator wait a minute for the rest of a transaction that has arrived only in part,
+    /// and a kill no longer ends that wait. So if a worker meets `condition`, the applier is killed, and has ended, first.
     async fn stop_threads(&self, condition: &str) -> Result<()> {
         if !self.engine.is_mariadb {
             self.run("STOP REPLICA IO_THREAD").await?;
-            let workers = format!(
-                "SELECT processlist_id FROM performance_schema.threads \
-                JOIN performance_schema.replication_applier_status_by_worker USING (thread_id) \
-                WHERE {condition}"
-            );
-            for worker in self.column(&workers).await? {
-                // The worker may have ended meanwhile.
-                let _ = self.run(&format!("KILL {worker}")).await;
+            let threads = |table: &str, condition: &str| {
+                format!(
+                    "SELECT processlist_id FROM performance_schema.threads \
+                    JOIN performance_schema.replication_applier_status_by_{table} USING (thread_id) \
+                    WHERE {condition}"
+                )
+            };
+            let mut victims = self.column(&threads("worker", condition)).await?;
+            if !victims.is_empty() {
+                victims.extend(self.column(&threads("coordinator", "TRUE")).await?);
+            }
+            for thread in &victims {
+                // The thread may have ended meanwhile.
+                let _ = self.run(&format!("KILL {thread}")).await;
+            }
+            while !victims.is_empty() && self.replica_status().await?.is_applying() {
+                sleep(POLL_INTERVAL).await;
             }
         }
         self.run("STOP REPLICA").await

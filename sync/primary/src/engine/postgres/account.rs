@@ -1,6 +1,7 @@
 //! The role with which standbys, copies and rewinds log in, and the rules that admit it.
 //!
-//! `pg_hba.conf` is the user's, so the server reads a generated file: the agent's rules, and then those.
+//! `pg_hba.conf` is the user's, so the server reads a generated file: the agent's rules, those for clients on
+//! other hosts, and then the user's.
 
 use std::fs;
 use std::io::{Read as _, Seek as _};
@@ -14,6 +15,7 @@ use super::session::{column, connect};
 use super::{Postgres, identifier};
 use crate::Result;
 use crate::engine::STANDBY_ACCOUNT;
+use crate::engine::hba::OutsideRules;
 use crate::process::tool::{self, Tool};
 
 pub(super) const RULES_FILE: &str = "basic-agent-hba.conf";
@@ -31,8 +33,9 @@ pub(super) struct Account {
     pub(super) password: String,
     /// The role's row, as this agent has left it.
     row: Vec<String>,
-    /// The user's rules and their last change, if the server reads a copy of them.
+    /// The user's rules, and their last change before they were read.
     copied: Option<(PathBuf, Changed)>,
+    pub(super) outside: OutsideRules,
 }
 
 /// A file's ctime, in seconds and nanoseconds.
@@ -100,14 +103,6 @@ impl Postgres {
             self.rewind_database()
         )
         .into_bytes();
-        if self
-            .major
-            .parse()
-            .is_ok_and(|major: u32| major >= INCLUDE_SINCE)
-        {
-            rules.extend([b"include ", &quoted(theirs)[..], b"\n"].concat());
-            return self.directory.write(RULES_FILE, &rules);
-        }
         let changed = last_change(theirs).unwrap_or_default();
         // `cat` runs as the server's user, who could otherwise link to a file that only the agent may read.
         let cat = Tool::new(&tool::find(&["cat"], None)?, self.directory.owner);
@@ -121,9 +116,18 @@ impl Postgres {
         let mut text = Vec::new();
         copy.rewind()?;
         copy.read_to_end(&mut text)?;
-        rules.extend(relocate(&text, theirs.parent().unwrap_or(theirs)));
+        let outside = OutsideRules::parse(&String::from_utf8_lossy(&text));
+        let directory = theirs.parent().unwrap_or(theirs);
+        rules.extend(relocate(outside.render().as_bytes(), directory));
+        if (self.major.parse()).is_ok_and(|major: u32| major >= INCLUDE_SINCE) {
+            rules.extend([b"include ", &quoted(theirs)[..], b"\n"].concat());
+        } else {
+            rules.extend(relocate(&text, directory));
+        }
         self.directory.write(RULES_FILE, &rules)?;
-        self.account.lock().copied = Some((theirs.to_owned(), changed));
+        let mut account = self.account.lock();
+        account.copied = Some((theirs.to_owned(), changed));
+        account.outside = outside;
         Ok(())
     }
 

@@ -27,7 +27,7 @@ use self::account::{Account, RULES_FILE};
 use self::unopened::{Unopened, is_starting};
 use super::settings::{self, Product};
 use super::{
-    Cancellation, Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start,
+    Cancellation, Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start, connection_limit,
     not_a_data_directory,
 };
 use crate::data::directory::Directory;
@@ -68,6 +68,15 @@ pub(super) struct Postgres {
     /// Clients connect to a socket in `directory` instead of the relay.
     is_scratch: bool,
     account: Arc<Mutex<Account>>,
+    own: Arc<Mutex<OwnSettings>>,
+}
+
+/// What the server's own settings said at its launch, where the agent overrides them.
+#[derive(Default)]
+struct OwnSettings {
+    max_connections: u64,
+    /// The server would have no TCP port on 127.0.0.1.
+    is_closed: bool,
 }
 
 impl Postgres {
@@ -112,6 +121,7 @@ impl Postgres {
             version,
             is_scratch: false,
             account: Arc::default(),
+            own: Arc::default(),
         })
     }
 
@@ -344,11 +354,25 @@ impl Engine for Postgres {
             self.signature(start.node)
         );
         let path = self.directory.path.display().to_string();
-        let tool = Tool::new(&self.program, self.directory.owner)
+        let plain = Tool::new(&self.program, self.directory.owner)
             .args(self.config.command.iter().skip(1))
             .args(["-D", &path])
             .option("config_file", self.directory.join(SETTINGS_FILE).display())
-            .option("data_directory", &path)
+            .option("data_directory", &path);
+        let (rules, addresses, limit) = tokio::try_join!(
+            own_setting(&plain, "hba_file"),
+            own_setting(&plain, "listen_addresses"),
+            own_setting(&plain, "max_connections"),
+        )?;
+        let limit = limit.parse().unwrap_or(0);
+        let is_loopback = |it: &str| ["localhost", "*", "0.0.0.0", LOOPBACK].contains(&it.trim());
+        *self.own.lock() = OwnSettings {
+            max_connections: limit,
+            is_closed: !addresses.split(',').any(is_loopback),
+        };
+        let raised = connection_limit::needed(limit, start.apps);
+        let tool = plain
+            .args((raised > limit).then(|| format!("--max_connections={raised}")))
             .option("listen_addresses", "127.0.0.1")
             .option("port", start.port)
             .option("unix_socket_directories", "")
@@ -356,11 +380,7 @@ impl Engine for Postgres {
             .option("primary_conninfo", upstream)
             .option("wal_keep_size", log_max)
             .args(settings::options(self.product()));
-        let next = "correct the server's settings, or let the data directory's owner read them";
-        let rules = tool.clone().args(["-C", "hba_file"]).run().await;
-        let rules = rules.map_err(|error| error.next(next))?;
-        self.write_rules(Path::new(rules.trim_end_matches('\n')))
-            .await?;
+        self.write_rules(Path::new(&rules)).await?;
         let tool = tool.option("hba_file", self.directory.join(RULES_FILE).display());
         let limits = match start.as_standby {
             true => self.raised_limits(&tool).await?,
@@ -486,6 +506,14 @@ impl Engine for Postgres {
         let length = u32::try_from(fields.len() + 4).unwrap_or(u32::MAX);
         [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()
     }
+}
+
+/// The value that a server with these options would have.
+async fn own_setting(server: &Tool, name: &str) -> Result<String> {
+    let next = "correct the server's settings, or let the data directory's owner read them";
+    let value = server.clone().args(["-C", name]).run().await;
+    let value = value.map_err(|error| error.next(next))?;
+    Ok(value.trim_end_matches('\n').to_owned())
 }
 
 /// Debian's server of that version, or else its newest, or else the one in `PATH`.

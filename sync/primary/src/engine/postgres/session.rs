@@ -1,6 +1,7 @@
 //! The agent's statements on a running PostgreSQL server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -11,8 +12,10 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
 use super::{Postgres, identifier, standby_name, write_standbys};
 use crate::data::history::{Lineage, Log};
+use crate::engine::connection_limit::{self, ConnectionLimit};
+use crate::engine::logins::{self, Transport};
 use crate::engine::settings::{self, Rule};
-use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
+use crate::engine::{Maintenance, Observation, Session, advice, login_failed};
 use crate::{Config, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -90,6 +93,24 @@ impl Connection {
         connect(&self.engine.config, &self.host, self.port, name)
             .await
             .map(Some)
+    }
+
+    async fn login_warnings(&self) -> Result<Vec<Error>> {
+        let config = &self.engine.config;
+        let socket_only = self.column(&logins::socket_only(true)).await?;
+        let open = (self.column(&logins::passwordless(true, Transport::Tcp))).await?;
+        let limited = "SELECT rolname FROM pg_roles WHERE rolconnlimit > 0 \
+            UNION ALL SELECT datname FROM pg_database WHERE datconnlimit > 0 ORDER BY 1 LIMIT 20";
+        let limited = self.column(limited).await?;
+        let is_closed = self.engine.own.lock().is_closed;
+        let lost = logins::lost_rules_advice(&self.engine.account.lock().outside);
+        let warnings = [
+            logins::socket_advice(config, &socket_only),
+            logins::passwordless_advice(config, &open, is_closed),
+            lost.filter(|_| config.admits_other_hosts()),
+            connection_limit::own_limits(config, &limited),
+        ];
+        Ok(warnings.into_iter().flatten().collect())
     }
 
     async fn app_column(&self, sql: &str) -> Result<Vec<String>> {
@@ -204,6 +225,12 @@ impl Session for Connection {
         self.column("SELECT pg_reload_conf()").await.map(drop)
     }
 
+    async fn stand_in(&self, client: IpAddr) -> Result<Ipv4Addr> {
+        let stand_in = self.engine.account.lock().outside.stand_in(client);
+        let message = || format!("pg_hba.conf has no rule that admits {client}");
+        stand_in.ok_or_else(|| Error::new(Code::Privilege, message()))
+    }
+
     async fn transactions(&self) -> Result<BTreeSet<String>> {
         let sql = "SELECT pid || ' ' || xact_start FROM pg_stat_activity \
             WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND application_name <> 'basic-agent'";
@@ -226,7 +253,13 @@ impl Session for Connection {
             tracing::warn!(%error, "cannot restore the account of the standbys");
         }
         let oldest = self.column(OLDEST).await?.concat();
+        let effective = self.column("SHOW max_connections").await?.concat();
+        let connection_limit = ConnectionLimit {
+            own: self.engine.own.lock().max_connections,
+            effective: effective.parse().unwrap_or(0),
+        };
         Ok(Maintenance {
+            connection_limit,
             oldest: Log::at(oldest.parse().unwrap_or(0)),
             is_saturated: self.column(SATURATED).await? == ["t"],
             hides_warnings: !self.column(SILENCERS).await?.is_empty(),
@@ -249,9 +282,6 @@ impl Session for Connection {
             "a node that has a copy of these tablespaces cannot get a new one by itself",
             "move their tables to the default tablespace, or empty a node's tablespace directories when it needs a copy",
         );
-        let peers = "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL AND oid >= 16384 \
-            AND NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE type = 'host' AND auth_method = 'trust')";
-        let peers = socket_advice(&self.engine.config, &self.column(peers).await?);
         let local = "SELECT concat_ws(' in ', nullif(setrole, 0)::regrole, (SELECT datname FROM pg_database WHERE oid = setdatabase)) \
             FROM pg_db_role_setting WHERE array_to_string(setconfig, ',') ~* 'synchronous_commit=(off|false|no|0|local|remote_write)'";
         let local = advice(
@@ -271,9 +301,10 @@ impl Session for Connection {
             "keep stderr in log_destination, and log_min_messages at warning or below, without a value for a role or database",
         )
         .map(|advice| Error { code: Code::Hint, ..advice });
-        Ok([unlogged, tablespaces, peers, local, slots, silencers]
+        Ok([unlogged, tablespaces, local, slots, silencers]
             .into_iter()
             .flatten()
+            .chain(self.login_warnings().await?)
             .collect())
     }
 
