@@ -15,7 +15,7 @@
 //! | `relay` | The connections of clients and standbys |
 //! | `reconciler` | Observes the server, and brings it to the goal that `state` sets |
 //! | `pages` | The same for SQLite, which has no server |
-//! | `backup` | Dumps, continuous backups, and trial restores |
+//! | `backup` | Dumps, continuous backups, their replay, and rollbacks |
 //! | `admin` | Operators' commands |
 //! | `serve` | Responds to other agents |
 //! | `simulation` | Tests `state` in the simulator of `basic-writer` |
@@ -52,9 +52,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
 
 pub use admin::{examine, shell, uninstall};
-pub use backup::continuous::{Replayed, replay};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
-pub use backup::rebuild::Rebuild;
+pub use backup::released::{Rebuild, Replayed, replay};
+#[doc(hidden)]
+pub use backup::replay::Replay;
 pub use engine::log_stream::LogCursor;
 #[doc(hidden)]
 pub use engine::logins;

@@ -57,6 +57,54 @@ pub enum RollbackStage {
     },
 }
 
+/// A request to roll the database server back to a data directory that `restore --at` has replayed on the agent's host.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ServerRollback {
+    /// The id of the replay.
+    pub replay: String,
+    /// The moment that it has reached, for the audit log.
+    pub moment: Option<String>,
+    /// Only check that this agent can use the replay.
+    #[serde(default)]
+    pub dry_run: bool,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
+/// A site that applies another one's continuous backup. Times are in RFC 3339 format.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct StandbySite {
+    /// The directory or the URL of the backups.
+    pub place: String,
+    /// This site has all that the other had acknowledged before this time, by the other's clock.
+    pub moment: Option<String>,
+    /// How long ago that was.
+    pub lag_ms: Option<u64>,
+    /// Whether the last look at the storage has found nothing newer.
+    pub has_all_stored: bool,
+    /// Whether a base copy is being downloaded or replayed.
+    pub is_copying: bool,
+    /// Why the last attempt has failed.
+    pub error: Option<String>,
+    /// What the backup lacks, in words.
+    pub omitted: Vec<String>,
+}
+
+/// A request to make a standby site the cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Promotion {
+    /// Go on although the other site still stores its log, or the storage cannot be read.
+    #[serde(default)]
+    pub force: bool,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
 /// The result of restoring a snapshot of Redis.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]

@@ -101,7 +101,26 @@ pub struct NodeConfig {
 /// The label that `[node] witness` sets, by which other nodes know a witness.
 pub const WITNESS_LABEL: &str = "basic-agent.witness";
 
+/// The label of an agent that follows another site's continuous backup, and has no app and no database yet.
+#[doc(hidden)]
+pub const STANDBY_SITE_LABEL: &str = "basic-agent.standby-site";
+/// The label of a node that has a cluster's data, and must not act in its name.
+#[doc(hidden)]
+pub const REHEARSAL_LABEL: &str = "basic-agent.rehearsal";
+
 impl NodeConfig {
+    /// Whether the node has [`STANDBY_SITE_LABEL`].
+    #[doc(hidden)]
+    pub fn is_standby_site(&self) -> bool {
+        self.labels.contains_key(STANDBY_SITE_LABEL)
+    }
+
+    /// Whether the node has [`REHEARSAL_LABEL`].
+    #[doc(hidden)]
+    pub fn is_rehearsal(&self) -> bool {
+        self.labels.contains_key(REHEARSAL_LABEL)
+    }
+
     /// Whether the node only votes, without an app or a database.
     pub fn is_witness(&self) -> bool {
         self.labels.contains_key(WITNESS_LABEL)

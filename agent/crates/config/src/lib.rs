@@ -72,6 +72,8 @@ pub use config::{
     GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
     ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
 };
+#[doc(hidden)]
+pub use config::{REHEARSAL_LABEL, STANDBY_SITE_LABEL};
 pub use conflict::Conflict;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 pub use environment::Environment;

@@ -1,33 +1,22 @@
-//! Writes the stream of a continuous backup on the writer, and replays one.
+//! Writes the stream of a continuous backup on the writer.
 
-use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::io::{self, Write};
 use std::time::Duration;
 
 use basic_sql::{Code, Error};
 use tokio::time::timeout;
 
-use crate::data::directory::Directory;
-use crate::engine::log_stream::{LogCursor, unpack};
-use crate::engine::{self, script};
+use crate::engine::log_stream::{LogCursor, Sink};
 use crate::state::status::Role;
 use crate::state::view::View;
-use crate::{Config, Primary, Result, pages};
+use crate::{Primary, Result, pages};
 
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The database as it was at the end of a stream.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Replayed {
-    /// What a restore of the database takes: an SQL script, or SQLite's file.
-    pub database: Option<PathBuf>,
-    /// Copies of the SQLite files in the app's directories, by a directory's name, a slash and a path.
-    pub sqlite_files: BTreeMap<String, PathBuf>,
-    /// What the replayed database lacks, in words.
-    pub omitted: Vec<String>,
+/// Counts the bytes that pass.
+struct Counted<'a> {
+    to: Sink<'a>,
+    bytes: u64,
 }
 
 impl Primary {
@@ -69,6 +58,7 @@ impl Primary {
         if since.is_some_and(|it| it.engine != version || !lineage.includes(it.epoch, &it.log)) {
             return Ok(None);
         }
+        let to = &mut Counted { to, bytes: 0 };
         let cursor = match &server {
             Some((engine, port)) => engine.write_log(*port, since, is_same_writer, to).await?,
             None if self.0.config.has_server() => return Err(deposed()),
@@ -85,7 +75,13 @@ impl Primary {
         if current(&self.view()) != began {
             return Err(deposed());
         }
+        let bytes = match since {
+            // SQLite's pages overwrite each other.
+            Some(since) if server.is_none() => since.bytes,
+            _ => since.map_or(0, |since| since.bytes) + to.bytes,
+        };
         Ok(Some(LogCursor {
+            bytes,
             engine: version.to_owned(),
             epoch,
             is_live: true,
@@ -94,53 +90,14 @@ impl Primary {
     }
 }
 
-/// Replays a stream of [`Primary::write_log`] that ends at `end`, in the empty directory `scratch`. A server's log is
-/// replayed by a second server there, whose user must be able to reach that directory. The call does blocking IO.
-///
-/// # Errors
-/// If the stream is corrupt or of another engine than `config`, or the replay fails.
-pub async fn replay(
-    config: Option<Config>,
-    stream: impl Read,
-    end: &LogCursor,
-    scratch: &Path,
-) -> Result<Replayed> {
-    let mut replayed = Replayed::default();
-    let mut directory = Directory::open(scratch)?.child("database");
-    if end.engine.is_empty() {
-        directory.create()?;
-        replayed.sqlite_files = unpack(stream, &directory, None)?;
-        replayed.database = replayed.sqlite_files.remove("");
-        return Ok(replayed);
+impl Write for Counted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = self.to.write(bytes)?;
+        self.bytes += length as u64;
+        Ok(length)
     }
-    let config = config.filter(Config::has_server);
-    let config = Arc::new(config.ok_or_else(|| other_version(end))?);
-    let engine = engine::open(&config).await?;
-    require_version(&*engine, end)?;
-    directory.owner = engine.directory().owner;
-    directory.create()?;
-    let files = unpack(stream, &directory, None)?;
-    let dumped = tempfile::tempfile_in(scratch)?;
-    let data = directory.child("data");
-    let (definitions, mut others) = engine.replay(&files, end, &data, &dumped).await?;
-    others.remove(config.endpoint().name);
-    replayed.omitted = others.iter().map(script::other_database).collect();
-    directory.delete()?;
-    let path = scratch.join("database.sql");
-    script::write_script(&config, &definitions, dumped, &path)?;
-    replayed.database = Some(path);
-    Ok(replayed)
-}
 
-pub(crate) fn require_version(engine: &dyn engine::Engine, end: &LogCursor) -> Result<()> {
-    if engine.version() == end.engine {
-        Ok(())
-    } else {
-        Err(other_version(end))
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
     }
-}
-
-fn other_version(end: &LogCursor) -> Error {
-    let message = format!("the backup needs the [database] settings of {}", end.engine);
-    Error::new(Code::Invalid, message).next("install that version, and pass its --config")
 }

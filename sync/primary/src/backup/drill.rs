@@ -13,7 +13,8 @@ use tokio::time::sleep;
 use crate::data::directory::Directory;
 use crate::engine::accounts::Restoration;
 use crate::engine::script::{self, Replacement, SavedCopy};
-use crate::engine::{self, Engine, LOOPBACK, PID_FILE};
+use crate::engine::{self, Engine, LOOPBACK, PID_FILE, Session};
+use crate::process::scratch::ScratchServer;
 use crate::{Config, Launcher, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,8 +66,9 @@ pub async fn check_dump(
     });
     let engine = engine::open(&config).await?;
     drop(listener);
-    let server = engine.scratch_server(&node);
-    let checked = server.serve(restore(&*engine, &config, script)).await?;
+    let mut server = ScratchServer::start(&engine.scratch_server(&node))?;
+    let checked = server.during(restore(&*engine, &config, script)).await?;
+    drop(server);
     directory.delete().map(|()| checked)
 }
 
@@ -128,6 +130,12 @@ async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Resu
     let mut omitted = engine.replace(replacement).await?;
     let session = engine.connect_to(url.host, url.port).await?;
     omitted.extend(accounts.finish(&*session).await);
+    let checked = read_tables(engine, &*session).await?;
+    Ok(Checked { omitted, ..checked })
+}
+
+/// Reads every row of the URL's database.
+pub(super) async fn read_tables(engine: &dyn Engine, session: &dyn Session) -> Result<Checked> {
     let checksums = session.checksums().await?;
     // MySQL returns NULL for a table that it cannot read.
     if let Some((table, _)) = checksums.iter().find(|(_, sum)| sum.is_empty()) {
@@ -137,6 +145,6 @@ async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Resu
     Ok(Checked {
         engine: engine.version().to_owned(),
         tables: checksums.len(),
-        omitted,
+        omitted: Vec::new(),
     })
 }

@@ -22,9 +22,10 @@ impl Primary {
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
         file.write_all(preamble(&self.0.config, &engine.definitions().await?)?.as_bytes())?;
-        engine.dump(file).await?;
+        let mut omitted = engine.dump(file).await?;
         file.write_all(TRAILER.as_bytes())?;
-        Ok(others.iter().map(other_database).collect())
+        omitted.extend(others.iter().map(other_database));
+        Ok(omitted)
     }
 
     pub(crate) async fn load(&self, script: File, delete_newer: bool) -> Result<Restored> {

@@ -1,11 +1,16 @@
 //! Backups and restores of the database. Their formats are in `engine`.
 //!
 //! - `dump`: a backup as an SQL script.
-//! - `continuous`: the base copies and the log of a continuous backup.
-//! - `rebuild`: a lost server's directory from a continuous backup.
-//! - `drill`: the trial restore of a backup.
+//! - `continuous`: writes the base copies and the log of a continuous backup.
+//! - `replay`, `workspace`: turn those into a database again, for every kind of restore.
+//! - `rollback`: hands such a database to the running cluster.
+//! - `drill`: the trial restore of a dump.
+//! - `released`: the released forms of `replay`.
 
-pub(crate) mod continuous;
+mod continuous;
 pub(crate) mod drill;
 mod dump;
-pub(crate) mod rebuild;
+pub(crate) mod released;
+pub(crate) mod replay;
+mod rollback;
+mod workspace;

@@ -302,6 +302,24 @@ impl Directory {
             .map_err(failed(&self.path))
     }
 
+    /// Swaps this directory's contents with a sibling's, atomically if the file system can.
+    pub(crate) fn exchange(&self, other: &Self) -> Result<()> {
+        let by_renames = |_| {
+            let aside = other.sibling(".exchanged").path;
+            fs::rename(&self.path, &aside)?;
+            if let Err(error) = fs::rename(&other.path, &self.path) {
+                return fs::rename(&aside, &self.path).and(Err(error));
+            }
+            fs::rename(&aside, &other.path)
+        };
+        let here = rustix::fs::CWD;
+        let flags = rustix::fs::RenameFlags::EXCHANGE;
+        rustix::fs::renameat_with(here, &self.path, here, &other.path, flags)
+            .or_else(by_renames)
+            .and_then(|()| atomic::sync_parent(&self.path))
+            .map_err(failed(&self.path))
+    }
+
     /// Where [`Previous::Unacknowledged`] is saved.
     pub(crate) fn diverged(&self) -> Self {
         self.sibling(".diverged")
@@ -365,7 +383,8 @@ impl Directory {
         })
     }
 
-    fn sibling(&self, suffix: &str) -> Self {
+    /// The directory whose name is this one's with a suffix.
+    pub(crate) fn sibling(&self, suffix: &str) -> Self {
         let mut path = self.path.clone().into_os_string();
         path.push(suffix);
         Self {

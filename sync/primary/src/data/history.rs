@@ -46,6 +46,9 @@ pub(crate) struct Lineage {
     /// PostgreSQL server that may not have that account yet.
     #[serde(default)]
     pub(crate) password: String,
+    /// The epochs that rollbacks have ended. Their writers have saved their data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rolled_back: Vec<u64>,
 }
 
 /// How much a database holds.
@@ -155,6 +158,23 @@ impl Lineage {
             ..last
         });
         self.epochs = last.into_iter().collect();
+    }
+
+    /// The history of an earlier state of this database, which no other database can follow.
+    pub(crate) fn after_rollback(&self) -> Self {
+        let ended = self.last_epoch().into_iter();
+        let ended = ended.chain(self.rolled_back.iter().copied());
+        Self {
+            cluster: self.cluster,
+            rolled_back: ended.take(EPOCHS_MAX).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether a rollback of `source` has saved all that this database has.
+    pub(crate) fn is_rolled_back_by(&self, source: &Self) -> bool {
+        self.last_epoch()
+            .is_some_and(|last| source.rolled_back.contains(&last))
     }
 
     /// Notes that this database becomes the writer's.

@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_sql::{Code, Error};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 
@@ -23,7 +22,6 @@ use crate::process::tool::{self, Tool};
 /// The file of a server's base copy.
 pub(crate) const BASE: &str = "base";
 const CHUNK_BYTES: usize = 1 << 20;
-const LINE_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) type Sink<'a> = &'a mut (dyn Write + Send);
 
@@ -46,6 +44,9 @@ pub struct LogCursor {
     /// GTIDs that the stream has for certain. The stream may have later ones too, up to `log`.
     #[serde(default)]
     pub(crate) gtids: String,
+    /// The space that a replay needs at least. Earlier releases did not record it.
+    #[serde(default)]
+    pub(crate) bytes: u64,
     /// When PostgreSQL's position was read.
     #[serde(default)]
     pub(crate) read_at: Option<SystemTime>,
@@ -136,77 +137,6 @@ pub(crate) async fn write_base(program: &Tool, to: Sink<'_>) -> Result<()> {
     tokio::try_join!(copying, running.finish()).map(drop)
 }
 
-/// Unpacks a base copy that is a tar archive into the new directory `data`.
-pub(crate) async fn untar(base: File, data: &Directory) -> Result<()> {
-    data.create()?;
-    let unpacking = tar(data)?.args(["-xf", "-"]).spawn(base, Stdio::null())?;
-    unpacking.finish().await.map(drop)
-}
-
 pub(crate) fn tar(directory: &Directory) -> Result<Tool> {
     Ok(Tool::new(&tool::find(&["tar"], None)?, directory.owner).in_directory(&directory.path))
-}
-
-/// The stream's base copy.
-pub(crate) fn base(files: &Files) -> Result<File> {
-    let missing = || Error::new(Code::Invalid, "the backup has no base copy");
-    let path = files.get(BASE).ok_or_else(missing)?;
-    let file = File::open(path)?;
-    // The file's space is free again once the caller has unpacked and closed it.
-    std::fs::remove_file(path)?;
-    Ok(file)
-}
-
-/// Unpacks a stream. The files get numbers as names, so that no name in the stream leads outside `directory`.
-/// The base copy goes to `base`, if that is given.
-pub(crate) fn unpack(
-    stream: impl Read,
-    directory: &Directory,
-    mut base: Option<&mut io::PipeWriter>,
-) -> io::Result<Files> {
-    use std::os::unix::fs::{PermissionsExt as _, fchown};
-    let mut stream = BufReader::new(stream);
-    let mut files = Files::new();
-    let mut count = 0;
-    let mut open = |files: &mut Files, name: String| {
-        let path = files.entry(name).or_insert_with(|| {
-            count += 1;
-            directory.join(&count.to_string())
-        });
-        let file = (File::options().write(true).create(true).truncate(false)).open(path)?;
-        let owner = directory.owner;
-        fchown(&file, Some(owner.user), None).map(|()| file)
-    };
-    loop {
-        let mut line = Vec::new();
-        if ((&mut stream).take(LINE_BYTES_MAX)).read_until(b'\n', &mut line)? == 0 {
-            return Ok(files);
-        }
-        match serde_json::from_slice(&line)? {
-            Change::Write { file, at, bytes } => {
-                let mut content = (&mut stream).take(bytes);
-                let copied = match base.as_deref_mut().filter(|_| file == BASE) {
-                    Some(base) => io::copy(&mut content, base)?,
-                    None => {
-                        let mut file = open(&mut files, file)?;
-                        file.seek(SeekFrom::Start(at))?;
-                        io::copy(&mut content, &mut file)?
-                    }
-                };
-                if copied != bytes {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-            }
-            Change::Describe { file, size, mode } => {
-                let file = open(&mut files, file)?;
-                file.set_len(size)?;
-                file.set_permissions(std::fs::Permissions::from_mode(mode & 0o777 | 0o600))?;
-            }
-            Change::Keep(names) => {
-                for (_, path) in files.extract_if(.., |name, _| !names.contains(name)) {
-                    std::fs::remove_file(path)?;
-                }
-            }
-        }
-    }
 }

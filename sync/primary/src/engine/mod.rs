@@ -3,7 +3,7 @@
 //! - `postgres`, `mysql`, `settings`: the implementations of [`Engine`] and [`Session`].
 //! - `connection`: the agent's own session.
 //! - `logins`, `hba`, `connection_limit`: what relaying changes for the server's clients.
-//! - `script`, `log_stream`, `accounts`: the formats in which an engine writes and reads backups.
+//! - `script`, `log_stream`, `unpacker`, `accounts`: the formats in which an engine writes and reads backups.
 //! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
 
 pub(crate) mod accounts;
@@ -19,6 +19,7 @@ mod mysql;
 mod postgres;
 pub(crate) mod script;
 mod settings;
+pub(crate) mod unpacker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -198,8 +199,8 @@ pub(crate) trait Engine: Send + Sync {
     }
     /// What [`Engine::dump`] lacks. This method and the next two connect to the relay.
     async fn definitions(&self) -> Result<Definitions>;
-    /// Appends the engine's dump of the URL's database.
-    async fn dump(&self, file: &File) -> Result<()>;
+    /// Appends the engine's dump of the URL's database, and returns what that lacks.
+    async fn dump(&self, file: &File) -> Result<Vec<String>>;
     /// Replaces the URL's database, and saves it with every commit if it has tables. Returns what was left undone.
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>>;
     /// See [`crate::Primary::write_log`]. The log after a base copy may overlap it.
@@ -210,22 +211,10 @@ pub(crate) trait Engine: Send + Sync {
         is_same_writer: bool,
         to: Sink<'_>,
     ) -> Result<Option<LogCursor>>;
-    /// Replays a stream of [`Engine::write_log`] in a server on `data`, which does not exist, and appends that server's dump to `dump`. Also
-    /// returns the names of its databases.
-    async fn replay(
-        &self,
-        files: &Files,
-        end: &LogCursor,
-        data: &Directory,
-        dump: &File,
-    ) -> Result<(Definitions, BTreeSet<String>)>;
-    /// Replays the stream's log on the unpacked base copy in `data`, and leaves a directory that a server can start from.
-    async fn recover(&self, _files: &Files, _end: &LogCursor, _data: &Directory) -> Result<()> {
-        Err(Error::new(
-            Code::Unsupported,
-            "this engine is restored from a dump",
-        ))
-    }
+    /// A program that unpacks a base copy of [`Engine::write_log`] from its input into the empty directory `data`.
+    fn base_unpacker(&self, data: &Directory) -> Result<Tool>;
+    /// Prepares the unpacked base copy in `data` for its log. The parent of `data` is for scratch files.
+    async fn replayer(&self, data: &Directory) -> Result<Box<dyn Replayer>>;
     /// A server for disposable data on the URL's port, which writes [`PID_FILE`] and neither replicates nor archives.
     fn scratch_server(&self, node: &Node) -> Tool;
 
@@ -237,6 +226,28 @@ pub(crate) trait Engine: Send + Sync {
     fn shell(&self) -> Result<Tool>;
     /// The packet that tells a new client why it is refused.
     fn refusal(&self, message: &str) -> Vec<u8>;
+}
+
+/// Applies a continuous backup's log to its base copy, in a scratch server.
+#[async_trait]
+pub(crate) trait Replayer: Send {
+    /// Applies the log up to `end`, and removes the files that it has used up. More of the log may follow.
+    async fn advance(&mut self, files: &mut Files, end: &LogCursor) -> Result<()>;
+    /// Applies the rest of the log, and lets the URL's account log in with its present password. The other methods
+    /// follow this one.
+    async fn complete(&mut self, files: &mut Files, end: &LogCursor) -> Result<()>;
+    /// An engine whose dumps and definitions are the scratch server's.
+    fn engine(&self) -> Arc<dyn Engine>;
+    async fn connect(&mut self) -> Result<Arc<dyn Session>>;
+    /// Rolls back the prepared transactions, whose locks would block every reader.
+    async fn abandon_prepared(&mut self) -> Result<()> {
+        Ok(())
+    }
+    /// Gives each account of the cluster's writer its present password and privileges. Returns the names of the
+    /// accounts that only the scratch server has.
+    async fn keep_accounts(&mut self) -> Result<Vec<String>>;
+    /// Stops the server cleanly, and leaves an ordinary data directory.
+    async fn close(&mut self) -> Result<()>;
 }
 
 /// An administrator's connection. Its own commits wait for no standby.
@@ -301,6 +312,10 @@ pub(crate) trait Session: Send + Sync {
     async fn warnings(&self) -> Result<Vec<Error>>;
     /// The names of the server's databases, other than the engine's own.
     async fn databases(&self) -> Result<BTreeSet<String>>;
+    /// The names of the databases that may hold a user's data, also the engine's own.
+    async fn used_databases(&self) -> Result<BTreeSet<String>> {
+        self.databases().await
+    }
     /// Creates the URL's database if it is missing.
     async fn create_database(&self) -> Result<()>;
     /// Runs statements whose effect is replicated.

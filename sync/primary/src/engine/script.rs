@@ -12,7 +12,7 @@
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use basic_os::atomic;
 use basic_sql::{Code, Error};
@@ -120,20 +120,6 @@ pub(crate) fn has_tables() -> Error {
 
 pub(crate) fn other_database(name: impl std::fmt::Display) -> String {
     format!("the database {name} on the same server")
-}
-
-/// Creates a script from the engine's dump.
-pub(crate) fn write_script(
-    config: &Config,
-    definitions: &Definitions,
-    mut dump: File,
-    path: &Path,
-) -> Result<()> {
-    let mut file = (File::options().write(true).create_new(true).mode(0o600)).open(path)?;
-    file.write_all(preamble(config, definitions)?.as_bytes())?;
-    dump.rewind()?;
-    io::copy(&mut dump, &mut file)?;
-    Ok(file.write_all(TRAILER.as_bytes())?)
 }
 
 fn header(config: &Config, version: u32) -> String {

@@ -2,6 +2,8 @@
 //!
 //! - `tool`: a program that runs as the owner of the data directory.
 //! - `server`: a server that the agent supervises.
+//! - `scratch`: a server that no client reaches.
 
+pub(crate) mod scratch;
 pub(crate) mod server;
 pub(crate) mod tool;

@@ -7,7 +7,6 @@ use std::{env, io};
 use basic_os::account::Account;
 use basic_os::program::{self, Failure, Program};
 use basic_sql::{Code, Error};
-use rustix::process::{Signal, kill_process};
 
 use crate::Result;
 use crate::data::directory::Owner;
@@ -15,7 +14,6 @@ use crate::data::directory::Owner;
 /// How much of a failed program's output is reported.
 const LAST_LINES: usize = 4;
 const LINE_CHARS_MAX: usize = 300;
-const STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A command line that runs as the owner of a data directory.
 #[derive(Clone, Debug)]
@@ -116,13 +114,7 @@ impl Tool {
         input: impl Into<Stdio>,
         output: impl Into<Stdio>,
     ) -> Result<Running> {
-        let program = self.as_owner();
-        let process = program.spawn(input, output).map_err(|error| {
-            let executed = program.words().next().unwrap_or_default();
-            failure(&executed.to_string_lossy(), &error.to_string())
-        })?;
-        let name = program.name();
-        Ok(Running { name, process })
+        Running::start(&self.as_owner(), input, output)
     }
 
     /// Runs the program and returns its output, which must be small.
@@ -146,23 +138,6 @@ impl Tool {
         outcome.map_err(|error| describe(&running.name, error))
     }
 
-    /// Runs the program as a server whose data is disposable, until `work` has ended.
-    pub(crate) async fn serve<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let running = self.spawn(Stdio::null(), Stdio::null())?;
-        let pid = running.process.pid();
-        let mut exit = std::pin::pin!(running.finish());
-        let outcome = tokio::select! {
-            biased;
-            exit = &mut exit => return exit.and(Err(failure(&self.program.name(), "it has stopped"))),
-            outcome = work => outcome,
-        };
-        // Unlike SIGKILL, SIGQUIT lets PostgreSQL free its shared memory.
-        if pid.is_some_and(|pid| kill_process(pid, Signal::QUIT).is_ok()) {
-            let _ = tokio::time::timeout(STOP_TIMEOUT, exit).await;
-        }
-        outcome
-    }
-
     /// Runs the program with its output as the input of `reader`.
     pub(crate) async fn pipe(&self, reader: &Self) -> Result<()> {
         let (output, input) = io::pipe()?;
@@ -177,6 +152,19 @@ impl Tool {
 }
 
 impl Running {
+    pub(super) fn start(
+        program: &Program,
+        input: impl Into<Stdio>,
+        output: impl Into<Stdio>,
+    ) -> Result<Self> {
+        let process = program.spawn(input, output).map_err(|error| {
+            let executed = program.words().next().unwrap_or_default();
+            failure(&executed.to_string_lossy(), &error.to_string())
+        })?;
+        let name = program.name();
+        Ok(Self { name, process })
+    }
+
     pub(crate) async fn finish(self) -> Result<String> {
         let outcome = self.process.finish().await;
         outcome.map_err(|error| describe(&self.name, error))

@@ -21,7 +21,7 @@ pub(crate) const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 /// A failure after this long is not part of a crash loop.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Brings a server, or a set of SQLite files, to the view's goal. An implementation reports its position and health
 /// by storing samples in the view.

@@ -2,6 +2,7 @@
 //!
 //! - `control_loop`: pursues the goal, also for SQLite.
 //! - `lead`, `follow`: the goals of a writer and of a standby.
+//! - `rollback`: replaces the writer's data with an earlier state.
 //! - `probe`, `process`: observe the server.
 
 pub(crate) mod control_loop;
@@ -9,6 +10,7 @@ mod follow;
 mod lead;
 mod probe;
 mod process;
+mod rollback;
 
 use std::future::pending;
 use std::net::Ipv4Addr;
@@ -76,7 +78,10 @@ impl Reconcile for Reconciler {
         }
         let engine = self.inspect().await?;
         match goal {
-            Goal::Found => self.found(engine).await,
+            Goal::Found => match self.primary.update(|view| view.rollback.take()) {
+                Some(rollback) => self.roll_back(engine, rollback).await,
+                None => self.found(engine).await,
+            },
             Goal::Lead => self.lead(engine).await,
             Goal::Follow { source, replace } => self.follow(engine, source, *replace).await,
             Goal::Wait | Goal::Stop => self.wait(engine).await,

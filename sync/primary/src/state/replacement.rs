@@ -31,7 +31,7 @@ pub(crate) enum Obstacle {
     Superseded,
     /// The standby has commits that the source lacks, and they may have been acknowledged.
     Diverged,
-    /// The standby has followed the source, but cannot get or apply the rest of the log.
+    /// The standby has followed the source, but cannot get or apply the rest of the log, or a rollback has ended that.
     Behind,
     /// The standby has made changes of its own.
     OwnChanges {
@@ -110,6 +110,8 @@ impl Obstacle {
     pub(crate) fn find(own: &Member, log: &Log, source: &Lineage, is_writer: bool) -> Option<Self> {
         if own.lineage.can_follow(log, source) && !(own.has_unlogged_changes && is_writer) {
             None
+        } else if is_writer && own.lineage.is_rolled_back_by(source) {
+            Some(Self::Behind)
         } else if is_writer && own.lineage.is_superseded_by(source) {
             Some(Self::Superseded)
         } else {

@@ -10,7 +10,7 @@ use basic_writer::{
 };
 
 use crate::Config;
-use crate::data::directory::Member;
+use crate::data::directory::{Directory, Member};
 use crate::data::history::{Log, Position};
 use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::guard::Guard;
@@ -116,6 +116,15 @@ pub(crate) enum Adoption {
     AsSource,
 }
 
+/// An operator's rollback, from the new record until the reconciler takes it up.
+pub(crate) struct Rollback {
+    /// The replayed data directory. It is beside the server's, and the two change places.
+    pub(crate) replayed: Directory,
+    /// The term that the rollback ends.
+    pub(crate) term: Option<Version>,
+    pub(crate) outcome: tokio::sync::oneshot::Sender<Result<(), Error>>,
+}
+
 /// The state that each relayed connection watches. It changes rarely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Access {
@@ -180,6 +189,7 @@ pub(crate) struct View {
     /// Whether the relay listens, or `None` until it has tried.
     pub(crate) listening: Option<Result<(), Error>>,
     pub(crate) adoption: Option<Adoption>,
+    pub(crate) rollback: Option<Rollback>,
     /// Responses wait until this position is durable, because a commit whose wait is cancelled reports success.
     pub(crate) held: Option<Position>,
     pub(crate) leaving: bool,
@@ -312,6 +322,7 @@ impl View {
             reports: Reports::new(),
             listening: None,
             adoption: None,
+            rollback: None,
             held: None,
             leaving: false,
             shutdown: None,

@@ -23,6 +23,8 @@ const SEES_ROUTINES: &str = "SELECT 1 FROM information_schema.user_privileges \
     WHERE privilege_type IN ('SELECT', 'EXECUTE', 'SHOW_ROUTINE') \
     UNION SELECT 1 FROM information_schema.schema_privileges \
     WHERE privilege_type IN ('EXECUTE', 'CREATE ROUTINE', 'ALTER ROUTINE') AND DATABASE() LIKE table_schema";
+/// How the message of ER_VIEW_INVALID ends.
+const INVALID_VIEW: &str = "(error 1356)";
 const VERSIONED_TABLES: &str = "SELECT table_name FROM information_schema.tables \
     WHERE table_schema = DATABASE() AND table_type = 'SYSTEM VERSIONED'";
 
@@ -68,6 +70,15 @@ fn dump_with(
     if !versioned.is_empty() {
         let names = listed(&versioned);
         omitted.push(format!("the history of the system-versioned {names}"));
+    }
+    // The dump program fails on a view that names a table or a column that is gone.
+    for view in db.query("SHOW FULL TABLES WHERE table_type = 'VIEW'", &[])? {
+        let view = view[0].text();
+        let fields = format!("SHOW FIELDS FROM {}", Dialect::Mysql.quote(&view));
+        if (db.query(&fields, &[])).is_err_and(|it| it.message.ends_with(INVALID_VIEW)) {
+            command.arg(format!("--ignore-table={}.{view}", url.name));
+            omitted.push(format!("the view {view}, which is invalid"));
+        }
     }
     if scope == Scope::Application {
         let ignore = |name| format!("--ignore-table={}._basic_agent_{name}", url.name);

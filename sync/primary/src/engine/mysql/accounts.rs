@@ -1,4 +1,7 @@
 //! Reads the accounts with `SHOW CREATE USER` and `SHOW GRANTS`. MySQL's dump program has no option for them.
+//! Also copies them between two servers of one version.
+
+use mysql_async::Value;
 
 use super::session::Connection;
 use super::standby::ACCOUNT;
@@ -23,7 +26,43 @@ const MARIADB: &str = "SELECT user, host, JSON_EXTRACT(priv, '$.is_role') <=> 't
 const MYSQL: &str = "SELECT user, host, 0, password_expired = 'Y' OR (days > 0 AND password_last_changed + INTERVAL days DAY < NOW()) \
     FROM (SELECT *, IFNULL(password_lifetime, @@default_password_lifetime) AS days FROM mysql.user) AS accounts ORDER BY 1, 2";
 
+/// The grant tables, of which the first lists the accounts.
+const MARIADB_TABLES: &str =
+    "global_priv db tables_priv columns_priv procs_priv proxies_priv roles_mapping";
+const MYSQL_TABLES: &str = "user db tables_priv columns_priv procs_priv proxies_priv global_grants \
+    default_roles role_edges password_history";
+
 impl Connection {
+    /// Replaces the rows of each account of `source` in the grant tables, which take effect with the next start. Returns
+    /// the names of the accounts that only this server has.
+    pub(super) async fn copy_accounts_from(&self, source: &Self) -> Result<Vec<String>> {
+        let tables = self.either(MARIADB_TABLES, MYSQL_TABLES);
+        let list = format!(
+            "SELECT user, host FROM mysql.{}",
+            self.either("global_priv", "user")
+        );
+        let now = source.table::<2>(&list).await?;
+        let mut dropped = self.table::<2>(&list).await?;
+        dropped.retain(|account| !now.contains(account));
+        let pair = |[user, host]: &[String; 2]| format!("({}, {})", literal(user), literal(host));
+        let current = Vec::from_iter(now.iter().map(pair)).join(", ");
+        for table in tables.split_whitespace() {
+            let key = match table {
+                "role_edges" => "to_user, to_host",
+                _ => "user, host",
+            };
+            let sql = format!("DELETE FROM mysql.{table} WHERE ({key}) IN ({current})");
+            self.run(&sql).await?;
+            for row in source.rows(&format!("SELECT * FROM mysql.{table}")).await? {
+                let values = Vec::from_iter(row.unwrap().iter().map(exact)).join(", ");
+                let sql = format!("REPLACE INTO mysql.{table} VALUES ({values})");
+                self.run(&sql).await?;
+            }
+        }
+        let name = |[user, host]: &[String; 2]| format!("{}@{}", literal(user), literal(host));
+        Ok(dropped.iter().map(name).collect())
+    }
+
     pub(super) async fn accounts(&self) -> Result<Vec<Account>> {
         self.run(self.either("DO 0", "SET print_identified_with_as_hex = ON"))
             .await?;
@@ -61,4 +100,13 @@ impl Connection {
         }
         Ok(accounts)
     }
+}
+
+/// A value of the text protocol as a literal that no error message could quote legibly.
+fn exact(value: &Value) -> String {
+    let Value::Bytes(bytes) = value else {
+        return "NULL".to_owned();
+    };
+    let digits = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    format!("CONVERT(X'{digits}' USING utf8mb4)")
 }

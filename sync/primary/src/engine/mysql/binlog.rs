@@ -1,7 +1,7 @@
 //! Reads the events of binary log files, as far as joining the logs of two servers needs it. Blocking.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use crate::data::history::Log;
 const MAGIC_BYTES: usize = 4;
 /// The time (4 bytes), the type (1), the server's id (4), the length (4), the next offset (4) and flags (2).
 const HEADER_BYTES: usize = 19;
+const LENGTH: std::ops::Range<usize> = 9..13;
 /// The first event's flags. The lowest says that the server still writes to the file.
 const FLAGS_AT: usize = MAGIC_BYTES + HEADER_BYTES - 2;
 /// In the first event, after the format (2 bytes) and the server's version (50): the time of the server's start, or zero.
@@ -26,57 +27,76 @@ pub(super) fn follows_restart(path: &Path) -> io::Result<bool> {
     Ok(time != [0; 4])
 }
 
-/// The engines' readers take an unreadable event for the end of a file that is in use, and report nothing.
-pub(super) fn mark_closed(path: &Path) -> io::Result<()> {
-    let (file, mut flags) = (File::options().read(true).write(true).open(path)?, [0]);
-    file.read_exact_at(&mut flags, FLAGS_AT as u64)?;
-    file.write_all_at(&[flags[0] & !1], FLAGS_AT as u64)
+/// Joins the log files of successive writers. It drops the transactions of a later MariaDB writer that an earlier file
+/// has. MySQL skips those by itself.
+#[derive(Default)]
+pub(super) struct Joiner {
+    seen: Log,
+    /// The last writer whose log was found to follow its predecessor's without a gap.
+    joined: u32,
 }
 
-/// Removes the transactions from MariaDB's later writers' files that an earlier file has. MySQL skips them by itself.
-/// `files` are in order, each with the number of its writer.
-pub(super) fn remove_repeats(files: &[(u32, &Path)]) -> io::Result<()> {
-    let (mut seen, mut joined) = (Log::default(), 0);
-    for &(writer, path) in files {
-        let from = BufReader::new(File::open(path)?);
-        if writer == 0 {
-            read_events(from, &mut io::sink(), &mut seen, None)?;
-            continue;
+impl Joiner {
+    /// Notes the transactions before the offset `end` of the first file, which the base copy has.
+    pub(super) fn skip(&mut self, mut file: impl Read + Seek, end: u64) -> io::Result<()> {
+        let start = MAGIC_BYTES as u64;
+        file.seek(SeekFrom::Start(start))?;
+        let mut before = BufReader::new(file).take(end.saturating_sub(start));
+        read_events(&mut before, &mut io::sink(), &mut self.seen, None)?;
+        if before.limit() > 0 {
+            return Err(corrupt());
         }
-        // The output never overtakes the input.
-        let mut to = BufWriter::new(File::options().write(true).open(path)?);
-        if read_events(from, &mut to, &mut seen, Some(joined == writer))? {
-            joined = writer;
-        }
-        let length = to.stream_position()?;
-        to.get_ref().set_len(length)?;
+        Ok(())
     }
-    Ok(())
+
+    /// Writes the events from the offset `start` on as a log file of their own. The files must come in order.
+    pub(super) fn copy(
+        &mut self,
+        mut file: impl Read + Seek,
+        writer: u32,
+        start: u64,
+        to: &mut impl Write,
+    ) -> io::Result<()> {
+        // The first event describes the format of the others.
+        let mut head = [0; MAGIC_BYTES + HEADER_BYTES];
+        file.rewind()?;
+        file.read_exact(&mut head)?;
+        // The engines' readers take an unreadable event for the end of a file that is in use, and report nothing.
+        head[FLAGS_AT] &= !1;
+        to.write_all(&head)?;
+        let length = number(&head[MAGIC_BYTES..][LENGTH]);
+        let body = length.checked_sub(HEADER_BYTES as u64);
+        io::copy(&mut (&mut file).take(body.ok_or_else(corrupt)?), to)?;
+        file.seek(SeekFrom::Start(start.max(MAGIC_BYTES as u64 + length)))?;
+        let is_joined = (writer > 0).then_some(self.joined == writer);
+        if read_events(&mut BufReader::new(file), to, &mut self.seen, is_joined)? {
+            self.joined = writer;
+        }
+        to.flush()
+    }
 }
 
 /// Copies the transactions beyond `seen`, and returns whether there were any. `is_joined` is `None` for the first
 /// writer, and false until a later one's first transaction was found to follow `seen` without a gap.
 fn read_events(
-    mut from: BufReader<impl Read>,
+    from: &mut impl BufRead,
     to: &mut impl Write,
     seen: &mut Log,
     is_joined: Option<bool>,
 ) -> io::Result<bool> {
-    let corrupt = || io::Error::other("the binary log is corrupt");
     let (mut is_repeat, mut has_new) = (false, false);
-    io::copy(&mut (&mut from).take(MAGIC_BYTES as u64), to)?;
     while !from.fill_buf()?.is_empty() {
         let (mut header, mut body) = ([0; HEADER_BYTES], Vec::new());
         from.read_exact(&mut header)?;
-        let length = number(&header[9..13]).checked_sub(HEADER_BYTES as u64);
-        let (kind, mut rest) = (header[4], (&mut from).take(length.ok_or_else(corrupt)?));
+        let length = number(&header[LENGTH]).checked_sub(HEADER_BYTES as u64);
+        let (kind, mut rest) = (header[4], (&mut *from).take(length.ok_or_else(corrupt)?));
         if matches!(kind, GTID | GTID_LIST) {
             rest.read_to_end(&mut body)?;
         }
         if kind == GTID {
             let id = body.get(..12).ok_or_else(corrupt)?;
             let (domain, own) = (number(&id[8..]).to_string(), number(&id[..8]));
-            is_repeat = own <= seen.end(&domain);
+            is_repeat = is_joined.is_some() && own <= seen.end(&domain);
             if is_joined == Some(false) && !has_new && own > seen.end(&domain) + 1 {
                 return Err(io::Error::other("the log has a gap at a change of writer"));
             }
@@ -97,6 +117,10 @@ fn read_events(
         }
     }
     Ok(has_new)
+}
+
+fn corrupt() -> io::Error {
+    io::Error::other("the binary log is corrupt")
 }
 
 /// Little-endian, of at most eight bytes.
@@ -120,16 +144,33 @@ mod tests {
             [event(GTID, &id), event(2, &id)].concat()
         };
         let events = numbers.iter().flat_map(transaction);
-        b"\xfebin".iter().copied().chain(events).collect()
+        let head = [&b"\xfebin"[..], &event(15, b"format")].concat();
+        head.into_iter().chain(events).collect()
     }
 
     fn joined(later: &[u8]) -> io::Result<Vec<u8>> {
-        let directory = tempfile::tempdir()?;
-        let [first, second] = ["1", "2"].map(|name| directory.path().join(name));
-        std::fs::write(&first, log(&[4, 5]))?;
-        std::fs::write(&second, later)?;
-        remove_repeats(&[(0, &first), (1, &second)])?;
-        std::fs::read(second)
+        let mut joiner = Joiner::default();
+        joiner.copy(io::Cursor::new(log(&[4, 5])), 0, 0, &mut io::sink())?;
+        let mut copy = Vec::new();
+        joiner.copy(io::Cursor::new(later), 1, 0, &mut copy)?;
+        Ok(copy)
+    }
+
+    #[test]
+    fn a_file_is_continued_after_the_base_copy_and_after_each_round() {
+        let mut joiner = Joiner::default();
+        let base = log(&[4]).len() as u64;
+        joiner.skip(io::Cursor::new(log(&[4, 5])), base).unwrap();
+        for (file, start, new) in [
+            (log(&[4, 5]), log(&[4]), 5),
+            (log(&[4, 5, 6]), log(&[4, 5]), 6),
+        ] {
+            let mut copy = Vec::new();
+            let file = io::Cursor::new(file);
+            joiner.copy(file, 0, start.len() as u64, &mut copy).unwrap();
+            assert_eq!(copy, log(&[new]));
+        }
+        assert!(joiner.skip(io::Cursor::new(log(&[])), base).is_err());
     }
 
     #[test]

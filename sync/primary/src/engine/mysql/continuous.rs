@@ -1,29 +1,22 @@
-//! Reads the binary log for a continuous backup, and replays it in a scratch server.
+//! Reads the binary log for a continuous backup.
 //!
 //! Each server has log files of its own, so a new writer ships its own from the file in which its predecessor's
 //! stream ends. The replay skips the transactions that both have, by their GTIDs.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use basic_sql::{Code, Error};
-use basic_writer::Node;
-use tokio::time::sleep;
 
 use super::session::Connection;
-use super::{LOCATIONS, Mysql, SCRATCH_OPTIONS, binlog, gtid, literal};
+use super::{Mysql, binlog, gtid, literal};
 use crate::Result;
 use crate::data::directory::Directory;
 use crate::data::history::Log;
-use crate::engine::log_stream::{self, BASE, Files, LogCursor, Sink, tar, write_base, write_range};
-use crate::engine::script::Definitions;
+use crate::engine::log_stream::{BASE, LogCursor, Sink, tar, write_base, write_range};
 use crate::engine::{Engine as _, LOOPBACK, Session as _};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const LOGIN_FILE: &str = "basic-agent-login.sql";
 const ENCRYPTED: &str = "SHOW GLOBAL VARIABLES WHERE variable_name IN ('encrypt_binlog', 'binlog_encryption') AND value = 'ON'";
 
 /// A directory that is deleted when dropped, so also if the backup is cancelled.
@@ -127,95 +120,6 @@ impl Mysql {
         let path = literal(&data.path.display().to_string());
         (session.run(&format!("CLONE LOCAL DATA DIRECTORY = {path}"))).await?;
         write_base(&tar(&data)?.args(["-cf", "-", "."]), to).await
-    }
-
-    pub(super) async fn replay_binlog(
-        &self,
-        files: &Files,
-        end: &LogCursor,
-        data: &Directory,
-        dump: &File,
-    ) -> Result<(Definitions, BTreeSet<String>)> {
-        self.refuse_outside_files()?;
-        let (base, mut logs) = (log_stream::base(files)?, Vec::new());
-        for (label, path) in files.iter().filter(|(label, _)| *label != BASE) {
-            let (writer, name) = label.split_once('/').unwrap_or(("", label));
-            logs.push((writer.parse().unwrap_or(0_u32), name, path.as_path()));
-        }
-        logs.sort_by_key(|(writer, name, _)| (*writer, name.len(), *name));
-        (logs.iter()).try_for_each(|(.., path)| binlog::mark_closed(path))?;
-        let reader = self.tool("mariadb-binlog", "mysqlbinlog")?;
-        let mut reader = reader.args(["--verify-binlog-checksum"]);
-        if self.is_mariadb {
-            let info = self.unpack(tokio::fs::File::from_std(base), data).await?;
-            let mut words = info.split_whitespace();
-            let (first, offset) = (words.next(), words.next().unwrap_or_default());
-            let first = first.and_then(|path| path.rsplit('/').next());
-            let first = logs
-                .iter()
-                .position(|&(writer, name, _)| writer == 0 && Some(name) == first);
-            let gap = || Error::new(Code::Invalid, "the log does not begin at the base copy");
-            logs.drain(..first.ok_or_else(gap)?);
-            reader = reader.option("start-position", offset);
-            if end.writer > 0 {
-                let paths = logs.iter().map(|&(writer, _, path)| (writer, path));
-                binlog::remove_repeats(&Vec::from_iter(paths))?;
-            }
-        } else {
-            // MySQL skips the transactions that the copy has, by their GTIDs.
-            log_stream::untar(base, data).await?;
-        }
-        let reader = reader.args(logs.iter().map(|(.., path)| path.display().to_string()));
-        let port = std::net::TcpListener::bind((LOOPBACK, 0))?
-            .local_addr()?
-            .port();
-        let gtids = ["--gtid-mode=ON", "--enforce-gtid-consistency=ON"];
-        let (login, script) = (self.set_password()?, data.join(LOGIN_FILE));
-        data.write(LOGIN_FILE, login.as_bytes())?;
-        let server = (self.server_in(data, &Node::new("scratch", 0)))
-            .args(LOCATIONS.map(|name| format!("--{name}={}", data.path.display())))
-            .args(self.confinement())
-            .option("init-file", script.display())
-            .option("port", port)
-            .args(gtids.into_iter().filter(|_| !self.is_mariadb))
-            .args(SCRATCH_OPTIONS);
-        let replaying = async {
-            let session = loop {
-                match Connection::open(self, LOOPBACK, port).await {
-                    Err(error) if error.code == Code::Connection => sleep(POLL_INTERVAL).await,
-                    session => break session?,
-                }
-            };
-            (reader.pipe(&self.log_in(self.client()?, LOOPBACK, port)?)).await?;
-            session.run(&login).await?;
-            if !self.is_mariadb {
-                let gtids = literal(&end.gtids);
-                let sql = format!("SELECT GTID_SUBSET({gtids}, @@global.gtid_executed)");
-                if session.column(&sql).await? != ["1"] {
-                    let message = "the log has a gap";
-                    return Err(Error::new(Code::Invalid, message));
-                }
-            }
-            (self.dump_from(LOOPBACK, port, &[], dump.try_clone()?)).await?;
-            let definitions = Definitions {
-                accounts: session.accounts().await?,
-                ..Definitions::default()
-            };
-            Ok((definitions, session.databases().await?))
-        };
-        server.serve(replaying).await
-    }
-
-    /// Statements that give the URL's account its current password. The base copy and the log may have others.
-    fn set_password(&self) -> Result<String> {
-        let user = literal(self.config.endpoint().user);
-        let password = literal(&self.config.url.password()?.unwrap_or_default());
-        Ok(format!(
-            "SET NAMES utf8mb4, sql_mode = '', group_concat_max_len = 1000000;\n\
-            SET @login = (SELECT CONCAT('ALTER USER ', GROUP_CONCAT(QUOTE(user), '@', QUOTE(host), ' IDENTIFIED BY ', QUOTE({password}))) \
-            FROM mysql.user WHERE user = {user} AND ('127.0.0.1' LIKE host OR host = 'localhost'));\n\
-            SET @login = IFNULL(@login, 'DO 0');\nPREPARE login FROM @login;\nEXECUTE login;\n"
-        ))
     }
 }
 

@@ -89,19 +89,24 @@ impl Mysql {
         target: &Directory,
     ) -> Result<String> {
         target.create()?;
-        let unpacker = Tool::new(
-            &tool::find(&["mbstream"], Some(&self.program))?,
-            target.owner,
-        );
-        let unpacker = unpacker
-            .args(["-x"])
-            .option("directory", target.path.display());
+        let unpacker = self.snapshot_unpacker(target)?;
         let mut unpacking = unpacker.spawn(Stdio::piped(), Stdio::null())?;
         if let Some(mut input) = unpacking.process.child.stdin.take() {
             // An incomplete stream fails in the next two steps.
             let _ = tokio::io::copy(&mut snapshot, &mut input).await;
         }
         unpacking.finish().await?;
+        self.prepare_snapshot(target).await
+    }
+
+    pub(super) fn snapshot_unpacker(&self, target: &Directory) -> Result<Tool> {
+        let program = tool::find(&["mbstream"], Some(&self.program))?;
+        let unpacker = Tool::new(&program, target.owner).args(["-x"]);
+        Ok(unpacker.option("directory", target.path.display()))
+    }
+
+    /// Makes an unpacked snapshot consistent, and returns its position as [`Mysql::unpack`] does.
+    pub(super) async fn prepare_snapshot(&self, target: &Directory) -> Result<String> {
         // The copy has the tables with a DATA DIRECTORY inside it, but still links to the source's files.
         for database in target.names()?.iter().map(|name| target.child(name)) {
             if database.path.is_dir() {

@@ -10,11 +10,11 @@ mod copy;
 mod crash;
 mod gtid;
 mod relay_log;
+mod replay;
 mod restore;
 mod session;
 mod standby;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -26,11 +26,11 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use super::settings::{self, Product};
 use super::{
-    Cancellation, Contents, Engine, PID_FILE, Session, Source, Start, connection_limit,
+    Cancellation, Contents, Engine, PID_FILE, Replayer, Session, Source, Start, connection_limit,
     not_a_data_directory,
 };
 use crate::data::directory::Directory;
-use crate::engine::log_stream::{Files, LogCursor, Sink};
+use crate::engine::log_stream::{self, LogCursor, Sink};
 use crate::engine::script::{Definitions, Replacement};
 use crate::process::server::{Launch, Launcher};
 use crate::process::tool::{self, Tool};
@@ -438,8 +438,11 @@ impl Engine for Mysql {
         })
     }
 
-    async fn dump(&self, file: &File) -> Result<()> {
-        self.dump_database(&[], file.try_clone()?).await
+    async fn dump(&self, file: &File) -> Result<Vec<String>> {
+        let invalid = self.invalid_views().await?;
+        self.dump_database(&invalid, file.try_clone()?).await?;
+        let describe = |view| format!("the view {view}, which is invalid");
+        Ok(invalid.iter().map(describe).collect())
     }
 
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>> {
@@ -456,14 +459,17 @@ impl Engine for Mysql {
         self.write_binlog(port, since, is_same_writer, to).await
     }
 
-    async fn replay(
-        &self,
-        files: &Files,
-        end: &LogCursor,
-        data: &Directory,
-        dump: &File,
-    ) -> Result<(Definitions, BTreeSet<String>)> {
-        self.replay_binlog(files, end, data, dump).await
+    fn base_unpacker(&self, data: &Directory) -> Result<Tool> {
+        self.refuse_outside_files()?;
+        if self.is_mariadb {
+            self.snapshot_unpacker(data)
+        } else {
+            Ok(log_stream::tar(data)?.args(["-xf", "-"]))
+        }
+    }
+
+    async fn replayer(&self, data: &Directory) -> Result<Box<dyn Replayer>> {
+        Ok(Box::new(replay::Replay::new(self, data).await?))
     }
 
     fn scratch_server(&self, node: &Node) -> Tool {

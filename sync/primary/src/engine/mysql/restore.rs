@@ -18,28 +18,43 @@ use crate::process::tool::Tool;
 
 /// Leaves room for the suffix of a foreign key's generated name, within 64 characters.
 const NAME_CHARS_MAX: usize = 50;
+const VIEWS: &str = "SELECT table_name FROM information_schema.views WHERE table_schema =";
 
 impl Mysql {
     /// Appends a dump without the views in `ignored`.
     pub(super) async fn dump_database(&self, ignored: &[String], file: File) -> Result<()> {
-        let url = self.config.endpoint();
-        self.dump_from(url.host, url.port, ignored, file).await
-    }
-
-    pub(super) async fn dump_from(
-        &self,
-        host: &str,
-        port: u16,
-        ignored: &[String],
-        file: File,
-    ) -> Result<()> {
         let name = self.config.endpoint().name;
         let ignored = ignored
             .iter()
             .map(|view| format!("--ignore-table={name}.{view}"));
-        let dump = self.snapshot_dumper(host, port)?.args(ignored);
+        let dump = self.relay_dumper()?.args(ignored);
         let dump = dump.args(["--add-drop-database", "--databases", "--", name]);
         dump.spawn(Stdio::null(), file)?.finish().await.map(drop)
+    }
+
+    /// The views that name a table, a column or a function that is gone. The dump program would fail on each.
+    pub(super) async fn invalid_views(&self) -> Result<Vec<String>> {
+        let url = self.config.endpoint();
+        let session = Connection::open(self, url.host, url.port).await?;
+        let mut invalid = Vec::new();
+        for view in session
+            .column(&format!("{VIEWS} {}", literal(url.name)))
+            .await?
+        {
+            let sql = format!(
+                "SHOW FIELDS FROM {}.{}",
+                identifier(url.name),
+                identifier(&view)
+            );
+            match session.rows(&sql).await {
+                Ok(_) => {}
+                Err(error) if matches!(error.code, Code::Connection | Code::Busy) => {
+                    return Err(error);
+                }
+                Err(_) => invalid.push(view),
+            }
+        }
+        Ok(invalid)
     }
 
     pub(super) async fn replace_database(&self, new: Replacement<'_>) -> Result<()> {
@@ -74,8 +89,9 @@ impl Mysql {
         new: &Replacement<'_>,
     ) -> Result<()> {
         let name = self.config.endpoint().name;
-        let sql = "SELECT table_name FROM information_schema.views WHERE table_schema =";
-        let views = session.column(&format!("{sql} {}", literal(name))).await?;
+        let views = session
+            .column(&format!("{VIEWS} {}", literal(name)))
+            .await?;
         // A view cannot be dumped without its tables. One that is invalid already must not prevent the restore.
         let options = [
             "--force",
@@ -117,11 +133,8 @@ impl Mysql {
 
     fn relay_dumper(&self) -> Result<Tool> {
         let url = self.config.endpoint();
-        self.snapshot_dumper(url.host, url.port)
-    }
-
-    fn snapshot_dumper(&self, host: &str, port: u16) -> Result<Tool> {
-        let dump = self.dumper(host, port)?.args(["--single-transaction"]);
+        let dump = self.dumper(url.host, url.port)?;
+        let dump = dump.args(["--single-transaction"]);
         Ok(dump.args((!self.is_mariadb).then_some("--set-gtid-purged=OFF")))
     }
 }

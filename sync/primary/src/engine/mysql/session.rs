@@ -484,6 +484,15 @@ impl Session for Connection {
             .collect())
     }
 
+    async fn used_databases(&self) -> Result<BTreeSet<String>> {
+        let sql = "SELECT table_schema FROM information_schema.tables \
+            UNION SELECT routine_schema FROM information_schema.routines \
+            UNION SELECT event_schema FROM information_schema.events";
+        let mut names = BTreeSet::from_iter(self.column(sql).await?);
+        names.retain(|name| !SYSTEM_DATABASES.contains(&name.as_str()));
+        Ok(names)
+    }
+
     async fn change(&self, sql: &str) -> Result<()> {
         self.run("SET sql_log_bin = 1").await?;
         let changed = self.run(sql).await;

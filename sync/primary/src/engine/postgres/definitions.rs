@@ -16,12 +16,16 @@ impl Postgres {
         tool.variable("PGOPTIONS", Some(settings)).run().await
     }
 
-    pub(super) async fn read_definitions(&self) -> Result<Definitions> {
+    pub(super) async fn read_accounts(&self) -> Result<Vec<Account>> {
         let roles = self.print("pg_dumpall", &["--roles-only"]).await?;
+        Ok(accounts(&roles))
+    }
+
+    pub(super) async fn read_definitions(&self) -> Result<Definitions> {
         let options = ["--create", "--schema-only", "--exclude-schema=*"];
         let database = self.print("pg_dump", &options).await?;
         Ok(Definitions {
-            accounts: accounts(&roles),
+            accounts: self.read_accounts().await?,
             database: about_database(&database, &identifier(self.config.endpoint().name)),
         })
     }
@@ -54,6 +58,36 @@ fn accounts(script: &str) -> Vec<Account> {
     // Every cluster has its own.
     accounts.remove(identifier(STANDBY_ACCOUNT).as_str());
     accounts.into_values().collect()
+}
+
+/// The statements that give the roles of `then` the attributes and memberships that they have `now`, and create the
+/// newer ones.
+pub(super) fn catch_up(then: &[Account], now: &[Account]) -> Vec<String> {
+    let mut roles = Vec::new();
+    // A membership may name a role that comes later.
+    let mut grants = Vec::new();
+    for account in now {
+        let name = &account.name;
+        let Some(old) = then.iter().find(|it| it.name == *name) else {
+            roles.push(account.create.clone());
+            grants.extend(account.grants.iter().chain(&account.settings).cloned());
+            continue;
+        };
+        let attributes = account.create.strip_prefix(&format!("CREATE ROLE {name};"));
+        if let Some(attributes) = attributes.filter(|_| old.create != account.create) {
+            // The dump leaves these out where they have their defaults.
+            let defaults = "PASSWORD NULL VALID UNTIL 'infinity' CONNECTION LIMIT -1";
+            roles.push(format!("ALTER ROLE {name} {defaults};{attributes}"));
+        }
+        for sql in old.grants.iter().filter(|it| !account.grants.contains(it)) {
+            let granted =
+                (sql.strip_prefix("GRANT ")).and_then(|it| it.rsplit_once(&format!(" TO {name}")));
+            roles.extend(granted.map(|(what, _)| format!("REVOKE {what} FROM {name};")));
+        }
+        let added = account.grants.iter().filter(|it| !old.grants.contains(it));
+        grants.extend(added.cloned());
+    }
+    [roles, grants].concat()
 }
 
 /// The statements that name the database, each split around that name.
@@ -120,6 +154,25 @@ mod tests {
             )],
         };
         assert_eq!(accounts(script), [expected]);
+    }
+
+    #[test]
+    fn a_rollback_revives_no_password_and_no_membership() {
+        let same = r#"CREATE ROLE "c"; ALTER ROLE "c" WITH LOGIN;"#;
+        let then = accounts(&format!(
+            r#"{same} CREATE ROLE "a"; ALTER ROLE "a" WITH LOGIN PASSWORD 'old'; GRANT "c" TO "a" WITH ADMIN OPTION;"#
+        ));
+        let now = accounts(&format!(
+            r#"{same} CREATE ROLE "a"; ALTER ROLE "a" WITH NOLOGIN; CREATE ROLE "b"; GRANT "b" TO "a";"#
+        ));
+        let expected = [
+            r#"ALTER ROLE "a" PASSWORD NULL VALID UNTIL 'infinity' CONNECTION LIMIT -1;ALTER ROLE "a" WITH NOLOGIN;"#,
+            r#"REVOKE "c" FROM "a";"#,
+            r#"CREATE ROLE "b";"#,
+            r#"GRANT "b" TO "a";"#,
+        ];
+        assert_eq!(catch_up(&then, &now), expected);
+        assert!(catch_up(&now, &now).is_empty());
     }
 
     #[test]

@@ -8,11 +8,12 @@ mod continuous;
 mod copy;
 mod definitions;
 mod in_place;
+mod replay;
 mod restore;
 mod session;
 mod unopened;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,12 +28,12 @@ use self::account::{Account, RULES_FILE};
 use self::unopened::{Unopened, is_starting};
 use super::settings::{self, Product};
 use super::{
-    Cancellation, Contents, Engine, LOOPBACK, PID_FILE, Session, Source, Start, connection_limit,
-    not_a_data_directory,
+    Cancellation, Contents, Engine, LOOPBACK, PID_FILE, Replayer, Session, Source, Start,
+    connection_limit, not_a_data_directory,
 };
 use crate::data::directory::Directory;
 use crate::data::history::Log;
-use crate::engine::log_stream::{Files, LogCursor, Sink};
+use crate::engine::log_stream::{self, LogCursor, Sink};
 use crate::engine::script::{Definitions, Replacement};
 use crate::process::server::{Launch, Launcher};
 use crate::process::tool::{self, Tool};
@@ -446,8 +447,10 @@ impl Engine for Postgres {
         self.read_definitions().await
     }
 
-    async fn dump(&self, file: &File) -> Result<()> {
-        (self.dump_database(self.config.endpoint().name, file.try_clone()?)).await
+    async fn dump(&self, file: &File) -> Result<Vec<String>> {
+        let name = self.config.endpoint().name;
+        self.dump_database(name, file.try_clone()?).await?;
+        Ok(Vec::new())
     }
 
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>> {
@@ -464,18 +467,12 @@ impl Engine for Postgres {
         self.write_wal(port, since, to).await
     }
 
-    async fn replay(
-        &self,
-        files: &Files,
-        end: &LogCursor,
-        data: &Directory,
-        dump: &File,
-    ) -> Result<(Definitions, BTreeSet<String>)> {
-        self.replay_wal(files, end, data, dump).await
+    fn base_unpacker(&self, data: &Directory) -> Result<Tool> {
+        Ok(log_stream::tar(data)?.args(["-xf", "-"]))
     }
 
-    async fn recover(&self, files: &Files, end: &LogCursor, data: &Directory) -> Result<()> {
-        self.recover_in_place(files, end, data).await
+    async fn replayer(&self, data: &Directory) -> Result<Box<dyn Replayer>> {
+        Ok(Box::new(replay::Replay::new(self, data)?))
     }
 
     /// `[database] command` may name the live server's settings, so its options are left out.

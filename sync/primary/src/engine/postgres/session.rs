@@ -312,6 +312,15 @@ impl Session for Connection {
         Ok(self.column(DATABASES).await?.into_iter().collect())
     }
 
+    async fn used_databases(&self) -> Result<BTreeSet<String>> {
+        let mut names = self.databases().await?;
+        let tables = format!("{TABLES} ANY ('{{p,u}}') LIMIT 1");
+        if !self.column(&tables).await?.is_empty() {
+            names.insert("postgres".to_owned());
+        }
+        Ok(names)
+    }
+
     async fn change(&self, sql: &str) -> Result<()> {
         let sql = format!("SET LOCAL synchronous_commit = on; {sql}");
         self.column("SET standard_conforming_strings = on").await?;

@@ -191,6 +191,10 @@ fn only_a_writer_that_votes_have_chosen_supersedes_a_longer_log() {
     let overridden = lineage(2, 1);
     let mut reset = voted.clone();
     reset.reset(77);
+    let mut rolled_back = lineage(1, 0).after_rollback();
+    rolled_back.begin(78, 2, Log::at(50));
+    let mut rolled_back_later = voted.after_rollback();
+    rolled_back_later.begin(79, 3, Log::at(50));
     #[rustfmt::skip]
     let table = [
         // source     is writer, own log, unlogged changes
@@ -203,6 +207,9 @@ fn only_a_writer_that_votes_have_chosen_supersedes_a_longer_log() {
         (&overridden, true,      100,     true,  DIVERGED),
         (&overridden, true,      101,     false, DIVERGED),
         (&reset,      true,      100,     false, DIVERGED),
+        (&rolled_back, true,     100,     false, Some(Obstacle::Behind)),
+        (&rolled_back, false,    100,     false, DIVERGED),
+        (&rolled_back_later, true, 101,   false, DIVERGED),
     ];
     for (row, (source, is_writer, end, unlogged, expected)) in table.into_iter().enumerate() {
         let mut own = Member::new(1, lineage(1, 0));

@@ -1,0 +1,346 @@
+//! Turns a stream of [`crate::Primary::write_log`] into a database again. Every restore of a continuous backup does
+//! that here, and then uses the result in one of three ways: as a cluster's data, as a dump, or for a check.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+
+use basic_os::{atomic, paths};
+use basic_sql::{Code, Error, Restored};
+
+use super::drill::read_tables;
+use super::workspace::Workspace;
+use crate::data::directory::Directory;
+use crate::engine::log_stream::LogCursor;
+use crate::engine::script::{TRAILER, other_database, preamble};
+use crate::engine::unpacker::Unpacker;
+use crate::engine::{self, Contents, Engine, Replayer, Session};
+use crate::process::tool::{self, Running, Tool};
+use crate::{Checked, Config, Result};
+
+/// In a workspace, says that its data is complete and durable.
+pub(super) const COMPLETE: &str = "complete";
+/// The ends of the names of a server's settings, keys and certificates in its data directory.
+const SETTINGS: [&str; 6] = [".conf", "conf.d", "-auto.cnf", ".pem", ".crt", ".key"];
+
+/// Receives the stream, and unpacks it meanwhile. All of its calls do blocking IO, and must come from one runtime.
+/// Dropping it stops its server, and deletes its data.
+pub struct Replay {
+    /// `None` for SQLite.
+    server: Option<Server>,
+    stream: Unpacker,
+    workspace: Workspace,
+}
+
+struct Server {
+    config: Arc<Config>,
+    /// The engine of this host's own data directory.
+    engine: Arc<dyn Engine>,
+    /// Unpacks the base copy, until the replay begins.
+    unpacking: Option<Running>,
+    replayer: Option<Box<dyn Replayer>>,
+}
+
+/// The databases of a server, other than the URL's.
+struct Others {
+    all: BTreeSet<String>,
+    /// Those that are not empty.
+    used: BTreeSet<String>,
+}
+
+impl Replay {
+    /// Replays in the directory `scratch`, which the server's user must be able to reach.
+    pub async fn inside(config: Option<Config>, scratch: &Path) -> Result<Self> {
+        let Some(config) = config.filter(Config::has_server).map(Arc::new) else {
+            let workspace = Workspace::inside(scratch, None)?;
+            return Ok(Self {
+                server: None,
+                stream: Unpacker::new(workspace.directory.clone(), None),
+                workspace,
+            });
+        };
+        let engine = engine::open(&config).await?;
+        let workspace = Workspace::inside(scratch, Some(engine.directory().owner))?;
+        Self::with_server(config, engine, workspace)
+    }
+
+    /// Replays beside the data directory of a server, so that the result can replace it.
+    pub async fn beside(config: Config) -> Result<Self> {
+        let config = Arc::new(config);
+        let engine = engine::open(&config).await?;
+        // A mount point cannot be replaced.
+        engine.directory().staging()?;
+        let workspace = Workspace::beside(engine.directory())?;
+        Self::with_server(config, engine, workspace)
+    }
+
+    fn with_server(
+        config: Arc<Config>,
+        engine: Arc<dyn Engine>,
+        workspace: Workspace,
+    ) -> Result<Self> {
+        let data = workspace.data();
+        data.create()?;
+        let (archive, base) = io::pipe()?;
+        let unpacking = engine.base_unpacker(&data)?.spawn(archive, Stdio::null())?;
+        Ok(Self {
+            server: Some(Server {
+                config,
+                engine,
+                unpacking: Some(unpacking),
+                replayer: None,
+            }),
+            stream: Unpacker::new(workspace.directory.clone(), Some(base)),
+            workspace,
+        })
+    }
+
+    /// Names the replay to the agent of this host, for [`crate::Primary::roll_back`].
+    pub fn id(&self) -> &str {
+        &self.workspace.id
+    }
+
+    /// Whether the database is a server's, and not SQLite's.
+    pub fn has_server(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Fails unless this host has the engine and the space for a stream that ends at `end`. `spare` more bytes must fit
+    /// on the same disk.
+    pub fn require_fit(&self, end: &LogCursor, spare: u64) -> Result<()> {
+        self.require_version(end)?;
+        let directory = &self.workspace.directory;
+        let needed = end.bytes + end.bytes / 10 + spare;
+        if directory.has_space(needed) {
+            return Ok(());
+        }
+        let message = format!(
+            "the restore needs more than {} MiB of free space in {}",
+            (needed >> 20) + 64,
+            directory.parent().path.display()
+        );
+        Err(Error::new(Code::Full, message).next("free space on that disk"))
+    }
+
+    /// Why a write has failed with a broken pipe.
+    pub async fn unpacking_failure(&mut self) -> Option<Error> {
+        self.stream.base = None;
+        self.server.as_mut()?.unpacking.take()?.finish().await.err()
+    }
+
+    /// Applies what was written, which ends at `end`. More may follow.
+    pub async fn advance(&mut self, end: &LogCursor) -> Result<()> {
+        self.begin(end).await?;
+        match self.server.as_mut().and_then(|it| it.replayer.as_mut()) {
+            Some(replayer) => replayer.advance(&mut self.stream.files, end).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Applies the rest, which ends at `end`. The methods below need that.
+    pub async fn complete(&mut self, end: &LogCursor) -> Result<()> {
+        self.begin(end).await?;
+        match self.server.as_mut().and_then(|it| it.replayer.as_mut()) {
+            Some(replayer) => replayer.complete(&mut self.stream.files, end).await,
+            None => Ok(()),
+        }
+    }
+
+    /// SQLite's files: the URL's under the empty name, and the others by a directory's name, a slash and a path.
+    pub fn sqlite_files(&self) -> BTreeMap<String, PathBuf> {
+        match self.server {
+            Some(_) => BTreeMap::new(),
+            None => self.stream.files.clone(),
+        }
+    }
+
+    /// Writes the URL's database as an SQL script to a new file, and returns what that lacks.
+    pub async fn dump(&mut self, path: &Path) -> Result<Vec<String>> {
+        let config = self.server()?.config.clone();
+        let replayer = self.replayer()?;
+        replayer.abandon_prepared().await?;
+        let engine = replayer.engine();
+        let mut others = replayer.connect().await?.databases().await?;
+        others.remove(config.endpoint().name);
+        let mut file = paths::create_new(path, 0o600)?;
+        let definitions = engine.definitions().await?;
+        file.write_all(preamble(&config, &definitions)?.as_bytes())?;
+        let mut omitted = engine.dump(&file).await?;
+        file.write_all(TRAILER.as_bytes())?;
+        omitted.extend(others.iter().map(other_database));
+        Ok(omitted)
+    }
+
+    /// Reads every table of the URL's database, and then stops the server as a recovery does.
+    pub async fn check(&mut self) -> Result<Checked> {
+        let replayer = self.replayer()?;
+        replayer.abandon_prepared().await?;
+        let engine = replayer.engine();
+        let session = replayer.connect().await?;
+        let checked = read_tables(&*engine, &*session).await?;
+        drop(session);
+        replayer.close().await.map(|()| checked)
+    }
+
+    /// Makes the result this host's data directory, which must be empty or missing. It is no cluster's member yet.
+    pub async fn install(&mut self) -> Result<()> {
+        let engine = self.server()?.engine.clone();
+        let target = engine.directory();
+        if engine.contents()? != Contents::Nothing {
+            let message = format!("{} is not empty", target.path.display());
+            return Err(Error::new(Code::Invalid, message));
+        }
+        let data = self.close().await?;
+        sync(&data).await?;
+        paths::rename(&data.path, &target.path)?;
+        Ok(atomic::sync_parent(&target.path)?)
+    }
+
+    /// The other databases of the cluster's server that a rollback of the whole server may change. Before
+    /// [`Replay::complete`], that lacks those that were dropped since.
+    pub async fn other_databases(&mut self) -> Result<BTreeSet<String>> {
+        let config = self.server()?.config.clone();
+        let engine = self.server()?.engine.clone();
+        let url = config.endpoint();
+        let now = Others::of(&*engine.connect_to(url.host, url.port).await?, url.name).await?;
+        let Ok(replayer) = self.replayer() else {
+            return Ok(now.used);
+        };
+        let session = replayer.connect().await?;
+        let then = Others::of(&*session, url.name).await?;
+        Ok(&(&now.used | &then.used) | &(&now.all ^ &then.all))
+    }
+
+    /// Gives the result the cluster's present accounts and this host's settings, for [`crate::Primary::roll_back`].
+    pub async fn prepare_rollback(&mut self) -> Result<Restored> {
+        let live = self.server()?.engine.directory().clone();
+        let replayer = self.replayer()?;
+        replayer.abandon_prepared().await?;
+        let mut restored = Restored::default();
+        let session = replayer.connect().await?;
+        restored.tables = session.tables().await?.into_iter().collect();
+        drop(session);
+        restored.accounts = replayer.keep_accounts().await?;
+        let data = self.close().await?;
+        copy_settings(&live, &data).await?;
+        if live.join("pg_wal").is_symlink() {
+            let what = "the link pg_wal; the log is now on the disk of the data";
+            restored.omitted.push(what.to_owned());
+        }
+        sync(&data).await?;
+        self.workspace.directory.write(COMPLETE, b"")?;
+        Ok(restored)
+    }
+
+    /// Ends the base copy, which precedes all else.
+    async fn begin(&mut self, end: &LogCursor) -> Result<()> {
+        self.require_version(end)?;
+        self.stream.require_whole()?;
+        self.stream.base = None;
+        let Some(server) = &mut self.server else {
+            return Ok(());
+        };
+        if let Some(unpacking) = server.unpacking.take() {
+            if !self.stream.has_base {
+                return Err(Error::new(Code::Invalid, "the backup has no base copy"));
+            }
+            unpacking.finish().await?;
+            server.replayer = Some(server.engine.replayer(&self.workspace.data()).await?);
+        }
+        server.replayer.as_ref().map(drop).ok_or_else(not_replayed)
+    }
+
+    async fn close(&mut self) -> Result<Directory> {
+        self.replayer()?.close().await?;
+        let data = self.workspace.data();
+        data.set_member(None).map(|()| data)
+    }
+
+    fn require_version(&self, end: &LogCursor) -> Result<()> {
+        let own = self.server.as_ref().map_or("", |it| it.engine.version());
+        if own == end.engine {
+            return Ok(());
+        }
+        let needed = Some(&*end.engine).filter(|it| !it.is_empty());
+        let message = format!(
+            "the backup needs the [database] settings of {}",
+            needed.unwrap_or("SQLite")
+        );
+        Err(Error::new(Code::Invalid, message).next("install that version, and pass its --config"))
+    }
+
+    fn server(&mut self) -> Result<&mut Server> {
+        self.server.as_mut().ok_or_else(not_replayed)
+    }
+
+    fn replayer(&mut self) -> Result<&mut Box<dyn Replayer>> {
+        self.server()?.replayer.as_mut().ok_or_else(not_replayed)
+    }
+}
+
+impl Others {
+    async fn of(session: &dyn Session, own: &str) -> Result<Self> {
+        let mut all = session.databases().await?;
+        let mut used = session.used_databases().await?;
+        all.remove(own);
+        used.remove(own);
+        Ok(Self { all, used })
+    }
+}
+
+impl Write for Replay {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Replay {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Replay({})", self.workspace.directory.path.display())
+    }
+}
+
+/// Replaces the settings of the base copy, which may be old or another host's.
+async fn copy_settings(live: &Directory, data: &Directory) -> Result<()> {
+    let settings = |directory: &Directory| {
+        let mut names = directory.names()?;
+        names.retain(|name| {
+            !name.starts_with("basic-agent") && SETTINGS.iter().any(|end| name.ends_with(end))
+        });
+        Result::<_>::Ok(names)
+    };
+    let remove = Tool::new(&tool::find(&["rm"], None)?, data.owner).in_directory(&data.path);
+    remove
+        .args(["-rf", "--"])
+        .args(settings(data)?)
+        .run()
+        .await?;
+    let own = settings(live)?;
+    if !own.is_empty() {
+        let copy = Tool::new(&tool::find(&["cp"], None)?, data.owner).in_directory(&live.path);
+        let copy = copy.args(["-a", "--"]).args(own);
+        copy.args([data.path.display().to_string()]).run().await?;
+    }
+    Ok(())
+}
+
+/// The scratch server has not waited for the disk.
+async fn sync(data: &Directory) -> Result<()> {
+    let find = Tool::new(&tool::find(&["find"], None)?, data.owner).in_directory(&data.path);
+    let sync = tool::find(&["sync"], None)?.display().to_string();
+    let words = [
+        ".", "(", "-type", "f", "-o", "-type", "d", ")", "-exec", &sync, "{}", "+",
+    ];
+    find.args(words).run().await.map(drop)
+}
+
+fn not_replayed() -> Error {
+    Error::new(Code::Other, "no server has replayed the log")
+}
