@@ -15,6 +15,7 @@
 //! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they
 //!   are replicated.
 //! - [`ErrorPage`] (`error_page.rs`): what browsers see of a failure, and the maintenance switch.
+//! - `resources.rs`: the budgets of memory and file descriptors.
 //! - [`RequestTracer`] (`spans.rs`): receives the sampled requests.
 //! - `http1/`: a strict HTTP/1 parser. Pure.
 //! - [`probe`]: active HTTP health checks of one app.
@@ -44,6 +45,7 @@ mod preference;
 pub mod probe;
 mod proxy;
 mod queue;
+mod resources;
 mod retry;
 mod roster;
 mod routes;
@@ -69,6 +71,10 @@ pub use health::EjectionReason;
 pub use own_responses::{JsonSource, OwnResponses};
 pub use preference::{Preference, UnknownPreference};
 pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};
+#[doc(hidden)]
+pub use proxy::{Https, Ports, Site, Spool};
+#[doc(hidden)]
+pub use resources::{Claim, Resource, ResourceBudget, ResourceUsage, Share};
 pub use retry::BudgetConfig;
 pub use routes::{Access, HashKey, Repeat, RouteConfig, Routes, SpreadRule, UnknownHashKey};
 pub use snapshot::EndpointSnapshot;

@@ -51,7 +51,7 @@ pub(crate) struct Taken {
 }
 
 /// The parser's position in a body. The default is an empty body.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Body {
     state: State,
     /// The raw trailer lines.

@@ -37,8 +37,10 @@ pub(crate) enum Field {
     XForwardedFor,
     XForwardedHost,
     XForwardedProto,
-    /// Any other `X-Forwarded-*`, or one spelled with underscores, which CGI-style servers read as hyphens.
+    /// Any other `X-Forwarded-*`.
     XForwardedOther,
+    /// `X-Forwarded-*` or `X-Real-IP` with other punctuation than hyphens. CGI-style servers read it as the usual name.
+    ForwardingAlias,
     XRealIp,
     XRequestId,
 }
@@ -98,13 +100,22 @@ impl Field {
     }
 
     fn by_prefix(name: &str) -> Self {
-        match name.as_bytes().first_chunk::<12>() {
-            Some([b'x' | b'X', b'-' | b'_', word @ .., b'-' | b'_'])
-                if word.eq_ignore_ascii_case(b"forwarded") =>
-            {
-                Field::XForwardedOther
-            }
-            _ => Field::Other,
+        let [b'x' | b'X', first, rest @ ..] = name.as_bytes() else {
+            return Field::Other;
+        };
+        let after = |word: &[u8]| {
+            let (start, end) = rest.split_at_checked(word.len())?;
+            let (second, end) = end.split_first()?;
+            let is_apart = !first.is_ascii_alphanumeric() && !second.is_ascii_alphanumeric();
+            (is_apart && start.eq_ignore_ascii_case(word)).then_some(end)
+        };
+        let is_real_ip = after(b"real").is_some_and(|end| end.eq_ignore_ascii_case(b"ip"));
+        if !is_real_ip && after(b"forwarded").is_none() {
+            Field::Other
+        } else if name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-') {
+            Field::XForwardedOther
+        } else {
+            Field::ForwardingAlias
         }
     }
 

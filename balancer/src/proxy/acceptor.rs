@@ -3,15 +3,17 @@
 //! Each worker has its own listener on the proxy's address, so one thread usually accepts, serves
 //! and closes a connection. The kernel distributes connections by hash (SO_REUSEPORT), which is
 //! uneven when there are few. A clearly busier worker therefore hands new connections to another,
-//! unless they are too short-lived to justify the cost. At the connection limit nothing is
-//! accepted, and new connections wait in the listen backlog. Connections over a per-client limit
-//! are closed. Draining empties the backlog before closing the listener, because those clients are
+//! unless they are too short-lived to justify the cost. At the connection limit, or while a
+//! resource budget is full, new connections wait in the listen backlog. Connections over a per-client
+//! limit are closed. Draining empties the backlog before closing the listener, because those clients are
 //! already connected.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::{self, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::SockRef;
@@ -20,7 +22,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
 use super::client_connections::{ClientConnections, ClientSlot};
+use super::ports::{ExtraPort, PortsState};
 use crate::metrics::ProxyMetrics;
+use crate::resources::{Claim, ResourceBudget};
 
 /// How long to wait after accepting failed, so that a lack of file descriptors does not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -29,11 +33,22 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// samples. A burst of long-lived connections, some of which are handed over, must stay below it.
 const SHORT_LIVED_RATIO: usize = 4;
 
+/// The memory of a connection without a request.
+const CONNECTION_BYTES: usize = 6 * 1024;
+/// What TLS adds: the session with its buffers, and a socket pair (`secure.rs`).
+const TLS_BYTES: usize = 32 * 1024;
+const TLS_DESCRIPTORS: usize = 2;
+
+/// After how many connections the limit of descriptors is read again.
+const REFRESH_INTERVAL: usize = 64;
+
 /// An accepted client connection.
 #[derive(Debug)]
 pub(super) struct Accepted<S = TcpStream> {
     pub(super) stream: S,
     pub(super) peer: SocketAddr,
+    /// The port that it arrived at, if that port redirects to HTTPS.
+    pub(super) http_port: Option<u16>,
     /// Held as long as the connection is open.
     pub(super) permit: Permit,
 }
@@ -43,10 +58,45 @@ pub(super) struct Accepted<S = TcpStream> {
 pub(super) struct Permit {
     _among_all: OwnedSemaphorePermit,
     _of_client: ClientSlot,
+    memory: Claim<Arc<ResourceBudget>>,
+    descriptors: Claim<Arc<ResourceBudget>>,
+}
+
+impl Permit {
+    /// Claims or releases what TLS needs. It is claimed on arrival, so that no accepted client's handshake fails.
+    pub(super) fn set_tls(&self, has_tls: bool) {
+        let tls = usize::from(has_tls);
+        self.memory.set(CONNECTION_BYTES + tls * TLS_BYTES);
+        self.descriptors.set(1 + tls * TLS_DESCRIPTORS);
+    }
 }
 
 /// A connection that has passed the per-client limit.
-type Connected = (TcpStream, SocketAddr, ClientSlot);
+#[derive(Debug)]
+struct Connected {
+    stream: TcpStream,
+    peer: SocketAddr,
+    http_port: Option<u16>,
+    place: ClientSlot,
+}
+
+/// The limits that all acceptors share.
+#[derive(Clone, Debug)]
+pub(super) struct Limits {
+    /// One for each connection that may be open.
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) client_connections: Arc<ClientConnections>,
+    pub(super) resources: Arc<ResourceBudget>,
+}
+
+#[derive(Debug)]
+struct Listener {
+    socket: TcpListener,
+    /// `None` for the main port.
+    extra: Option<Arc<ExtraPort>>,
+    /// Its port, if it redirects to HTTPS.
+    http_port: Option<u16>,
+}
 
 /// A connection in transit to another worker, not registered with any runtime.
 pub(super) type HandedOver = Accepted<net::TcpStream>;
@@ -59,12 +109,13 @@ pub(super) struct PeerWorker {
     pub(super) load: Arc<AtomicUsize>,
 }
 
-/// A worker's accept loop state. Dropping it closes the listener.
+/// A worker's accept loop state. Dropping it closes the listeners.
 #[derive(Debug)]
 pub(super) struct Acceptor {
-    listener: TcpListener,
-    permits: Arc<Semaphore>,
-    client_connections: Arc<ClientConnections>,
+    /// The one that accepted last is at the end, so that a busy port starves no other.
+    listeners: Vec<Listener>,
+    offers_tls: bool,
+    limits: Limits,
     metrics: Arc<ProxyMetrics>,
     own_load: Arc<AtomicUsize>,
     others: Vec<PeerWorker>,
@@ -87,6 +138,7 @@ impl HandedOver {
         Ok(Accepted {
             stream: TcpStream::from_std(self.stream)?,
             peer: self.peer,
+            http_port: self.http_port,
             permit: self.permit,
         })
     }
@@ -100,15 +152,19 @@ impl Acceptor {
     /// The listener could not be registered with the runtime.
     pub(super) fn new(
         listener: net::TcpListener,
-        (permits, client_connections): (Arc<Semaphore>, Arc<ClientConnections>),
+        limits: Limits,
         metrics: Arc<ProxyMetrics>,
         own_load: Arc<AtomicUsize>,
         others: Vec<PeerWorker>,
     ) -> io::Result<Self> {
         Ok(Self {
-            listener: TcpListener::from_std(listener)?,
-            permits,
-            client_connections,
+            listeners: vec![Listener {
+                socket: TcpListener::from_std(listener)?,
+                extra: None,
+                http_port: None,
+            }],
+            offers_tls: false,
+            limits,
             metrics,
             own_load,
             others,
@@ -117,6 +173,35 @@ impl Acceptor {
             waiting: None,
             resume: None,
         })
+    }
+
+    /// Opens and closes listeners to match `ports`.
+    pub(super) fn follow(&mut self, ports: &PortsState, offers_tls: bool) {
+        self.offers_tls = offers_tls;
+        let is_open = |own: &Arc<ExtraPort>| ports.extra.iter().any(|port| Arc::ptr_eq(port, own));
+        self.listeners.retain(|listener| listener.extra.as_ref().is_none_or(is_open));
+        for port in &ports.extra {
+            let mut known = self.listeners.iter().filter_map(|it| it.extra.as_ref());
+            if known.any(|own| Arc::ptr_eq(own, port)) {
+                continue;
+            }
+            let taken = port.listeners.lock().pop();
+            match taken.map(TcpListener::from_std) {
+                Some(Ok(socket)) => self.listeners.push(Listener {
+                    socket,
+                    extra: Some(Arc::clone(port)),
+                    http_port: None,
+                }),
+                Some(Err(error)) => tracing::error!(%error, address = %port.address, "a proxy worker cannot listen"),
+                None => {}
+            }
+        }
+        let http_address = ports.https.as_ref().and_then(|https| https.http_address);
+        for listener in &mut self.listeners {
+            let local = listener.socket.local_addr().ok();
+            let address = listener.extra.as_ref().map(|port| port.address).or(local);
+            listener.http_port = local.filter(|_| address == http_address).map(|local| local.port());
+        }
     }
 
     /// Periodically estimates connection lifetime. By Little's law, the number of open connections
@@ -135,8 +220,16 @@ impl Acceptor {
                 self.resume = None;
             }
             if self.waiting.is_none() {
-                match self.listener.accept().await {
-                    Ok((stream, peer)) => self.waiting = self.limit_client(stream, peer),
+                if self.recent % REFRESH_INTERVAL == REFRESH_INTERVAL - 1 {
+                    self.limits.resources.refresh();
+                }
+                if self.limits.resources.is_full() {
+                    self.metrics.accept_pauses.add_one();
+                    self.resume = Some(Instant::now() + ACCEPT_BACKOFF);
+                    continue;
+                }
+                match poll_fn(|cx| self.poll_accept(cx)).await {
+                    Ok(connected) => self.waiting = connected,
                     Err(error) => {
                         self.metrics.accept_failures.add_one();
                         tracing::debug!(%error, "connection not accepted");
@@ -163,40 +256,66 @@ impl Acceptor {
     pub(super) fn close(mut self) -> Vec<Accepted> {
         let mut last = Vec::new();
         let waiting = self.waiting.take();
-        let permit = || Arc::clone(&self.permits).try_acquire_owned().ok();
+        let permit = || Arc::clone(&self.limits.permits).try_acquire_owned().ok();
         if let Some(connected) = waiting
             && let Some(permit) = permit()
         {
             last.push(self.admit(connected, permit));
         }
-        // The runtime may not have seen their readiness yet, so call `accept` directly.
-        let listener = SockRef::from(&self.listener);
-        while let Some(permit) = permit()
-            && let Ok((socket, peer)) = listener.accept()
-        {
-            let stream = socket
-                .set_nonblocking(true)
-                .and_then(|()| TcpStream::from_std(socket.into()));
-            if let (Ok(stream), Some(peer)) = (stream, peer.as_socket())
-                && let Some(connected) = self.limit_client(stream, peer)
+        for listener in &self.listeners {
+            // The runtime may not have seen their readiness yet, so call `accept` directly.
+            while !self.limits.resources.is_full()
+                && let Some(permit) = permit()
+                && let Ok((socket, peer)) = SockRef::from(&listener.socket).accept()
             {
-                last.push(self.admit(connected, permit));
+                let stream = socket
+                    .set_nonblocking(true)
+                    .and_then(|()| TcpStream::from_std(socket.into()));
+                if let (Ok(stream), Some(peer)) = (stream, peer.as_socket())
+                    && let Some(connected) = self.limit_client(stream, peer, listener.http_port)
+                {
+                    last.push(self.admit(connected, permit));
+                }
             }
         }
         last
     }
 
+    /// Accepts from any listener. `None` if the client is over its limit.
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Connected>>> {
+        for index in 0..self.listeners.len() {
+            let listener = &self.listeners[index];
+            if let Poll::Ready(accepted) = listener.socket.poll_accept(cx) {
+                let http_port = listener.http_port;
+                self.listeners[index..].rotate_left(1);
+                let (stream, peer) = accepted?;
+                return Poll::Ready(Ok(self.limit_client(stream, peer, http_port)));
+            }
+        }
+        Poll::Pending
+    }
+
     /// Applies the per-client limit, closing the connection if it is exceeded.
-    fn limit_client(&self, stream: TcpStream, peer: SocketAddr) -> Option<Connected> {
-        let place = self.client_connections.enter(peer.ip());
+    fn limit_client(
+        &self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        http_port: Option<u16>,
+    ) -> Option<Connected> {
+        let place = self.limits.client_connections.enter(peer.ip());
         if place.is_none() {
             self.metrics.clients_over_limit.add_one();
         }
-        Some((stream, peer, place?))
+        Some(Connected {
+            stream,
+            peer,
+            http_port,
+            place: place?,
+        })
     }
 
     async fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        let permits = Arc::clone(&self.permits);
+        let permits = Arc::clone(&self.limits.permits);
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
             return Some(permit);
         }
@@ -205,16 +324,21 @@ impl Acceptor {
         permits.acquire_owned().await.ok()
     }
 
-    fn admit(&self, (stream, peer, place): Connected, permit: OwnedSemaphorePermit) -> Accepted {
+    fn admit(&self, connected: Connected, permit: OwnedSemaphorePermit) -> Accepted {
         self.metrics.accepted.add_one();
         self.own_load.fetch_add(1, Ordering::Relaxed);
+        let permit = Permit {
+            _among_all: permit,
+            _of_client: connected.place,
+            memory: Claim::memory(Arc::clone(&self.limits.resources)),
+            descriptors: Claim::descriptors(Arc::clone(&self.limits.resources)),
+        };
+        permit.set_tls(self.offers_tls);
         Accepted {
-            stream,
-            peer,
-            permit: Permit {
-                _among_all: permit,
-                _of_client: place,
-            },
+            stream: connected.stream,
+            peer: connected.peer,
+            http_port: connected.http_port,
+            permit,
         }
     }
 
@@ -240,6 +364,7 @@ impl Acceptor {
         let Accepted {
             stream,
             peer,
+            http_port,
             permit,
         } = accepted;
         if let Ok(stream) = stream.into_std() {
@@ -247,6 +372,7 @@ impl Acceptor {
             place.send(Accepted {
                 stream,
                 peer,
+                http_port,
                 permit,
             });
         }
@@ -270,10 +396,11 @@ mod tests {
             sender,
             load: Arc::default(),
         };
-        let limits = (
-            Arc::new(Semaphore::new(1000)),
-            ClientConnections::new(None, Vec::new()),
-        );
+        let limits = Limits {
+            permits: Arc::new(Semaphore::new(1000)),
+            client_connections: ClientConnections::new(None, Vec::new()),
+            resources: Arc::default(),
+        };
         let acceptor = Acceptor::new(listener, limits, Arc::default(), Arc::default(), vec![idle]);
         (acceptor.unwrap(), address, inbox)
     }

@@ -22,7 +22,7 @@ const TAILROOM: usize = 2;
 const SMALL: usize = 8 * 1024;
 
 /// The size of a buffer for bodies.
-const LARGE: usize = 64 * 1024 + HEADROOM + TAILROOM;
+pub(super) const LARGE: usize = 64 * 1024 + HEADROOM + TAILROOM;
 
 /// Maximum number of pooled buffers of each size.
 const SPARE_MAX: usize = 64;
@@ -100,6 +100,11 @@ impl Buffer {
 
     pub(super) fn len(&self) -> usize {
         self.end - self.start
+    }
+
+    /// The memory that it holds.
+    pub(super) fn capacity(&self) -> usize {
+        self.memory.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::Lifecycle;
-use super::acceptor::Accepted;
+use super::acceptor::{Accepted, Permit};
 use super::access_log::LogContext;
 use super::buffer::Buffer;
 use super::exchange::{After, Exchange};
@@ -28,6 +28,7 @@ use super::secure;
 use super::timeouts::{Interrupt, Lane, Timers};
 use super::worker::{Open, Worker};
 use crate::http1::HeadRefusal;
+use crate::resources::{Claim, Share};
 
 /// The limits on discarding input after the last response (lingering close).
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
@@ -65,18 +66,24 @@ enum NoRequest {
 ///
 /// The futures awaited here add to every connection's memory, even an idle one's.
 pub(super) async fn serve(worker: Rc<Worker>, accepted: Accepted, open: Open) {
-    let _permit = accepted.permit;
-    let protocols = Protocols::default();
-    let ended = serve_as(worker, accepted.stream, accepted.peer.ip(), protocols).await;
+    let permit = accepted.permit;
+    let protocols = Protocols {
+        http_port: accepted.http_port,
+        ..Protocols::default()
+    };
+    let address = accepted.peer.ip();
+    let ended = serve_as(worker, accepted.stream, address, protocols, Some(&permit)).await;
     open.count_cut(ended.cut);
 }
 
-/// Serves the client at `address` over the protocols that `protocols` describes.
+/// Serves the client at `address` over the protocols that `protocols` describes. `undecided` is the
+/// permit of a connection that may yet begin TLS.
 async fn serve_as(
     worker: Rc<Worker>,
     mut stream: TcpStream,
     address: IpAddr,
     protocols: Protocols,
+    mut undecided: Option<&Permit>,
 ) -> Ended {
     let client = worker.hop.client(address, protocols);
     let timers = worker.sweep.timers();
@@ -94,13 +101,17 @@ async fn serve_as(
             &mut buffer,
             &mut client_request,
         );
-        match next.await {
+        let next = next.await;
+        if let Some(permit) = undecided.take() {
+            permit.set_tls(matches!(next, Err(NoRequest::Tls)));
+        }
+        match next {
             Ok(()) => {}
             Err(NoRequest::Http2) => {
                 // Boxed, so that this rarely used future does not enlarge every connection.
                 return Box::pin(serve_http2(worker, stream, buffer, address, protocols)).await;
             }
-            Err(NoRequest::Tls) if !protocols.is_secure && worker.config.tls.is_some() => {
+            Err(NoRequest::Tls) if !protocols.is_secure && worker.tls().is_some() => {
                 return serve_tls(worker, stream, buffer, address).await;
             }
             Err(why) => {
@@ -171,7 +182,11 @@ async fn next_request(
     }
     let limit = worker.timeouts().client_head;
     let rest = async {
+        let memory = Claim::memory(&*worker.resources);
         loop {
+            if !memory.resize(buffer.capacity(), Share::InProgress) {
+                return Err(NoRequest::Ended);
+            }
             match poll_fn(|cx| buffer.poll_read(cx, stream)).await {
                 Ok(1..) => {}
                 Ok(0) | Err(_) => return Err(NoRequest::Ended),
@@ -181,7 +196,7 @@ async fn next_request(
             }
         }
     };
-    match timers.within(Lane::Request, limit, pin!(rest)).await {
+    match timers.within(Lane::Request, limit, pin!(rest)).for_client(true).await {
         Ok(found) => found,
         Err(Interrupt::Overdue) => Err(NoRequest::Late),
         Err(Interrupt::Lifecycle) => Err(NoRequest::Ended),
@@ -209,7 +224,7 @@ async fn await_bytes(
             }
             polled
         });
-        match timers.idle(limit, read).await {
+        match timers.idle(limit, read).for_client(true).await {
             Ok(Ok(1..)) => return Ok(()),
             Ok(Ok(0) | Err(_)) | Err(Interrupt::Overdue) => return Err(NoRequest::Ended),
             Err(Interrupt::Lifecycle) => {}
@@ -283,7 +298,7 @@ fn serve_tls(
                 let nothing = worker.buffers.small();
                 serve_http2(worker, near, nothing, address, protocols).await
             } else {
-                serve_as(worker, near, address, protocols).await
+                serve_as(worker, near, address, protocols, None).await
             }
         };
         secure::serve(Rc::clone(&worker), stream, within).await
@@ -337,7 +352,13 @@ async fn discard_upload(timers: &Timers, stream: &mut TcpStream, mut buffer: Buf
     let _ = stream.shutdown().await;
     let deadline = timers.now() + DISCARD_TIME_MAX;
     while timers.now() < deadline {
-        let read = poll_fn(|cx| buffer.poll_read(cx, stream));
+        let read = poll_fn(|cx| {
+            let polled = buffer.poll_read(cx, stream);
+            if polled.is_pending() {
+                buffer.rest();
+            }
+            polled
+        });
         match timers.idle(DISCARD_IDLE_MAX, read).await {
             Ok(Ok(length @ 1..)) => buffer.consume(length),
             _ => return,

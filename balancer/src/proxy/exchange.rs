@@ -8,6 +8,7 @@ use std::future::{Future, poll_fn};
 use std::iter;
 use std::ops::Deref;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -21,17 +22,22 @@ use super::problem::{Failure, Problem, RequestInfo, write_document};
 use super::recipient::Recipient;
 use super::request::{Payload, RequestProperties};
 use super::response::{Progress, RelayError, Relayed, ResponseRelay};
+use super::spool::Spooled;
 use super::timeouts::{Lane, Timers};
-use super::transfer::{self, TransferError};
+use super::transfer::{self, Backlog, TransferError};
 use super::tunnel::tunnel;
 use super::upload::{self, UploadError};
 use super::upstream::{ConnectError, Upstream};
 use super::worker::Worker;
 use crate::balancer::{FailureKind, Picked};
 use crate::metrics::{Gauge, ProxyMetrics};
+use crate::resources::{Claim, ResourceBudget, Share};
 use crate::retry::{self, Failed};
 use crate::routes::{Route, RouteSlot};
 use crate::target::HttpVersion;
+
+/// The memory of a request besides its buffer, mostly the state of its connection to the endpoint.
+const REQUEST_BYTES: usize = 4 * 1024;
 
 /// What to do with the client's connection after a request.
 #[derive(Debug)]
@@ -91,6 +97,11 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             return Err(Failure::Loop);
         }
         self.payload.take(self.buffer)?;
+        let properties = self.properties;
+        if let Some(response) = &properties.site_response {
+            let write = |out: &mut Vec<u8>, to: &RequestInfo<'_>| response.write(out, to);
+            return Ok(self.respond(response.status().as_u16(), account, write).await);
+        }
         if self.worker.error_page.is_in_maintenance() {
             return Err(Failure::Maintenance);
         }
@@ -102,10 +113,15 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             return Ok(self.respond(200, account, write).await);
         }
         let worker = self.worker;
+        let memory = Claim::memory(&*worker.resources);
+        if !memory.resize(REQUEST_BYTES + self.buffer.capacity(), Share::NewRequest) {
+            return Err(Failure::Exhausted);
+        }
         let mut now = Instant::now();
         worker.budget.borrow_mut().deposit(now);
-        if self.properties.is_idempotent && !self.payload.is_whole() {
-            self.keep_body().await?;
+        let mut spooled = None;
+        if !self.payload.is_whole() && (properties.is_idempotent || worker.spool.is_some()) {
+            spooled = Box::pin(self.receive_body(&memory)).await?;
             now = Instant::now();
         }
         let request = retry::Request {
@@ -118,13 +134,32 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             exchange: self,
             request,
             account,
+            spooled,
         };
         let responded = send_with_retries(worker, timers, options, now, request, &mut requester);
         responded.await.map(|(after, _)| after)
     }
 
-    /// Buffers the whole body if it is small enough for retries.
-    async fn keep_body(&mut self) -> Result<(), Failure> {
+    /// Receives as much of the body as is wanted before the first attempt.
+    async fn receive_body(
+        &mut self,
+        memory: &Claim<&ResourceBudget>,
+    ) -> Result<Option<Box<Spooled>>, Failure> {
+        if self.properties.is_idempotent {
+            self.keep_body(memory).await?;
+        }
+        let worker = self.worker;
+        let Some(spool) = worker.spool.as_ref().filter(|_| !self.payload.is_whole()) else {
+            return Ok(None);
+        };
+        self.send_continue().await?;
+        let client = &mut self.from_client;
+        let receiving = Spooled::receive(worker, spool, self.timers, client, self.payload);
+        receiving.await.map(Some)
+    }
+
+    /// Buffers the whole body if it is small enough for retries, and the budget allows it.
+    async fn keep_body(&mut self, memory: &Claim<&ResourceBudget>) -> Result<(), Failure> {
         let bytes_max = self.worker.config.retry.body_bytes_max;
         if self.payload.is_longer_than(bytes_max) {
             return Ok(());
@@ -139,6 +174,11 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 self.buffer,
             )
             .await?;
+            let bytes = REQUEST_BYTES + self.buffer.capacity();
+            if !memory.resize(bytes, Share::NewRequest) {
+                memory.set(bytes);
+                break;
+            }
         }
         Ok(())
     }
@@ -165,6 +205,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         attempt: Attempt<'_>,
         request: retry::Request,
         account: &Account,
+        spooled: &mut Option<Box<Spooled>>,
     ) -> Result<After, AttemptError> {
         let Attempt {
             picked,
@@ -215,6 +256,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             limit,
             time_left,
             write,
+            backlog: Backlog::to_client(&worker.resources),
         };
         let relayed = if request.body_buffered {
             response
@@ -222,11 +264,10 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 .await
         } else {
             let responded = pin!(response.relay(&mut from_endpoint, &mut self.to_client));
-            let timeouts = &worker.timeouts();
             let upload = pin!(upload::upload(
+                worker,
                 self.timers,
-                timeouts,
-                &worker.buffers,
+                spooled.take(),
                 &mut self.from_client,
                 &mut to_endpoint,
                 self.payload,
@@ -259,8 +300,9 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 upstream.extend_user_timeout(worker.timeouts().body_idle);
                 let behind = std::mem::replace(self.buffer, worker.buffers.small());
                 let client = (&mut self.from_client, &mut self.to_client);
+                // Boxed, so that this rarely used future does not enlarge every connection.
                 let after = tunnel(worker, self.timers, client, behind, upstream, first);
-                Ok(after.await)
+                Ok(Box::pin(after).await)
             }
             Err(RelayError::Cut) => Ok(After::Reset),
             Err(RelayError::Endpoint(kind, error)) => {
@@ -306,6 +348,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         is_repeatable: bool,
     ) -> Result<(Upstream, bool), AttemptError> {
         let worker = self.worker;
+        let descriptor = Claim::descriptor(Arc::clone(&worker.resources));
+        let descriptor = descriptor.ok_or(AttemptError::Client(Failure::Exhausted))?;
         let timeouts = &worker.timeouts();
         let limit = time_left.map_or(timeouts.connect, |left| left.min(timeouts.connect));
         let (target, request) = (picked.target(), self.payload.ready(self.buffer));
@@ -318,7 +362,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             None => Upstream::connect(target, HttpVersion::Http1, limit, timeouts).await,
         };
         match connected {
-            Ok(upstream) => {
+            Ok(mut upstream) => {
+                upstream.descriptor = Some(descriptor);
                 worker.metrics.upstream_connects.add_one();
                 Ok((upstream, is_sent))
             }
@@ -401,7 +446,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let limit = self.worker.timeouts().body_idle;
         let mut rest = &response[..];
         let client = &mut self.to_client;
-        match transfer::write(self.timers, Lane::Response, limit, client, &mut rest).await {
+        let backlog = Backlog::to_client(&self.worker.resources);
+        match transfer::write_body(self.timers, Lane::Response, limit, client, &mut rest, &backlog).await {
             Err(TransferError::Stopped) => After::Cut,
             Err(_) => After::Reset,
             Ok(()) if closes => After::Close { lingers: !is_whole },
@@ -418,6 +464,8 @@ struct ExchangeRequester<'e, 'a, R, W> {
     exchange: &'e mut Exchange<'a, R, W>,
     request: retry::Request,
     account: &'e Account,
+    /// Taken by the attempt that sends the body.
+    spooled: Option<Box<Spooled>>,
 }
 
 impl<R: AsyncRead + Unpin, W: Recipient> Requester for ExchangeRequester<'_, '_, R, W> {
@@ -428,7 +476,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Requester for ExchangeRequester<'_, '_,
         attempt: Attempt<'_>,
     ) -> impl Future<Output = Result<After, AttemptError>> {
         let exchange = &mut self.exchange;
-        exchange.attempt(attempt, self.request, self.account)
+        exchange.attempt(attempt, self.request, self.account, &mut self.spooled)
     }
 
     fn client(&mut self) -> Option<&mut impl Recipient> {

@@ -42,6 +42,8 @@ pub(super) struct Protocols {
     pub(super) is_http2: bool,
     /// The client uses TLS.
     pub(super) is_secure: bool,
+    /// The port that the client connected to, if that port redirects to HTTPS.
+    pub(super) http_port: Option<u16>,
 }
 
 /// A client, as described in forwarding headers.
@@ -61,6 +63,8 @@ pub(super) struct Client {
     version: &'static str,
     /// The URI scheme of its requests.
     scheme: &'static str,
+    /// See [`Protocols::http_port`].
+    pub(super) http_port: Option<u16>,
 }
 
 /// Cached forwarding headers for a request that passed no other proxy.
@@ -75,6 +79,13 @@ impl Client {
     /// The connection's source address.
     pub(super) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Whether it is a trusted proxy that received the request over HTTPS.
+    pub(super) fn has_terminated_tls(&self, fields: &Fields<'_, '_>) -> bool {
+        self.is_trusted
+            && claimed(fields, Field::XForwardedProto, "proto=")
+                .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"))
     }
 
     /// The HTTP version of `request`.
@@ -153,6 +164,7 @@ impl Hop {
             node,
             version,
             scheme,
+            http_port: protocols.http_port,
         }
     }
 
@@ -185,6 +197,8 @@ impl Hop {
             Field::Expect => false,
             // Written below from the parsed value.
             Field::ContentLength => false,
+            // A trusted proxy replaces only the usual spelling, so this one is its client's.
+            Field::ForwardingAlias => false,
             Field::XForwardedHost
             | Field::XForwardedProto
             | Field::XForwardedOther

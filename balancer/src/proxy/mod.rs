@@ -11,7 +11,8 @@
 //! `request_options.rs`, `affinity.rs` and `writes.rs` influence endpoint selection.
 //!
 //! Concurrent HTTP/2 requests each take the same path, and gRPC calls also use HTTP/2 upstream
-//! (`http2/`). TLS is terminated in `secure.rs`.
+//! (`http2/`). TLS is terminated in `secure.rs`. `ports.rs` adds the ports for HTTP and HTTPS, and
+//! `site.rs` has the redirect between them. `spool.rs` buffers request bodies on disk.
 //!
 //! The lowest layer provides buffers (`buffer.rs`), socket IO (`transfer.rs`) and coarse timeouts
 //! (`timeouts.rs`). The HTTP/1 parser is in `http1/`.
@@ -30,12 +31,15 @@ pub(crate) mod fuzzing;
 mod headers;
 mod http2;
 mod pool;
+mod ports;
 mod problem;
 mod recipient;
 mod request;
 mod request_options;
 mod response;
 mod secure;
+mod site;
+mod spool;
 mod timeouts;
 mod trace;
 mod transfer;
@@ -59,9 +63,12 @@ use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub use self::affinity::AffinityKeys;
+pub use self::ports::Ports;
+pub use self::site::{Https, Site};
+pub use self::spool::Spool;
 pub(crate) use self::trace::parse_traceparent;
 
-use self::acceptor::PeerWorker;
+use self::acceptor::{Limits, PeerWorker};
 use self::access_log::AccessLog;
 use self::client_connections::ClientConnections;
 use crate::balancer::Balancer;
@@ -71,6 +78,7 @@ use crate::error_page::ErrorPage;
 use crate::gate::{ResponseGate, WriteGate};
 use crate::metrics::{ProxyMetrics, RouteCounters};
 use crate::own_responses::OwnResponses;
+use crate::resources::ResourceBudget;
 use crate::routes::Routes;
 use crate::spans::RequestTracer;
 
@@ -104,6 +112,10 @@ pub struct Proxy {
     tracer: Option<Arc<dyn RequestTracer>>,
     error_page: ErrorPage,
     own_responses: OwnResponses,
+    resources: Arc<ResourceBudget>,
+    spool: Option<Arc<Spool>>,
+    ports: Ports,
+    lifecycle: watch::Sender<Lifecycle>,
 }
 
 impl Proxy {
@@ -119,7 +131,12 @@ impl Proxy {
         let workers = config.workers.map_or_else(cores, NonZeroUsize::get);
         let (listeners, local_addr) =
             listen(address, workers).map_err(|source| BindError::new(address, source))?;
+        let lifecycle = watch::Sender::new(Lifecycle::Serving);
         Ok(Self {
+            resources: Arc::default(),
+            spool: None,
+            ports: Ports::new(local_addr, workers, lifecycle.clone()),
+            lifecycle,
             listeners,
             local_addr,
             balancer,
@@ -153,6 +170,28 @@ impl Proxy {
         self
     }
 
+    /// Limits the memory and the descriptors that clients can occupy. By default they are unlimited.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_resources(mut self, resources: Arc<ResourceBudget>) -> Self {
+        self.resources = resources;
+        self
+    }
+
+    /// Receives request bodies into `spool` before forwarding them, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_spool(mut self, spool: Option<Spool>) -> Self {
+        self.spool = spool.map(Arc::new);
+        self
+    }
+
+    /// A handle to the ports for HTTP and HTTPS, which stays valid while the proxy runs.
+    #[doc(hidden)]
+    pub fn ports(&self) -> Ports {
+        self.ports.clone()
+    }
+
     /// A handle to the page for browsers and the maintenance mode, which stays valid while the proxy runs.
     pub fn error_page(&self) -> ErrorPage {
         self.error_page.clone()
@@ -175,7 +214,8 @@ impl Proxy {
     /// A thread or its runtime cannot be started, or the access log cannot be opened; then nothing is left
     /// running.
     pub fn run(self) -> Result<RunningProxy, StartError> {
-        let (lifecycle, observer) = watch::channel(Lifecycle::Serving);
+        let lifecycle = self.lifecycle;
+        let observer = lifecycle.subscribe();
         let routes = Routes::new(self.config.hash.clone(), &self.config.routes);
         let mut running = RunningProxy {
             local_addr: self.local_addr,
@@ -196,6 +236,11 @@ impl Proxy {
             self.config.client_connections_max,
             self.config.trusted.clone(),
         );
+        let limits = Limits {
+            permits,
+            client_connections,
+            resources: self.resources,
+        };
         let log = self.config.access_log.clone().map(|config| {
             let path = config.path.clone();
             AccessLog::open(config, Arc::clone(&running.metrics))
@@ -227,8 +272,9 @@ impl Proxy {
                 own_responses: self.own_responses.clone(),
                 routes: routes.clone(),
                 timeouts: Arc::clone(&running.timeouts),
-                permits: Arc::clone(&permits),
-                client_connections: Arc::clone(&client_connections),
+                ports: self.ports.clone(),
+                limits: limits.clone(),
+                spool: self.spool.clone(),
                 load: own.load,
                 others,
             };

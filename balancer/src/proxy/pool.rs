@@ -104,6 +104,13 @@ impl Pool {
         }
     }
 
+    /// Closes all idle connections.
+    pub(super) fn clear(&self) {
+        for (_, idle) in &mut *self.idle.borrow_mut() {
+            idle.clear();
+        }
+    }
+
     /// Drops expired and remotely closed connections and empty pools, and updates the idle counts.
     pub(super) fn evict_idle(&self, now: Instant) {
         self.idle.borrow_mut().retain_mut(|(count, idle)| {

@@ -53,6 +53,12 @@ pub(super) enum Failure {
     /// The in-flight limit is reached, for the proxy or for every endpoint.
     #[error("all servers are busy: the limit of concurrent requests is reached; try again shortly")]
     Overload,
+    /// The budget of memory or descriptors is used up.
+    #[error("the proxy has no memory or connections left for this request; try again shortly")]
+    Exhausted,
+    /// The file with the buffered body cannot be read.
+    #[error("the buffered request body cannot be read; send it again")]
+    BodyLost,
     /// The client half-closed its connection while the request was queued. Usually it is gone, and
     /// reads no response.
     #[error("the connection was half closed while all servers were busy; try again shortly")]
@@ -85,8 +91,8 @@ impl Failure {
             }
             Failure::Loop => metrics.loops.add_one(),
             Failure::NoEndpoint | Failure::NoWriter(_) => metrics.no_endpoint.add_one(),
-            Failure::Overload => metrics.shed.add_one(),
-            Failure::Unanswered(_) | Failure::Unacknowledged(_) | Failure::Deadline => {
+            Failure::Overload | Failure::Exhausted => metrics.shed.add_one(),
+            Failure::Unanswered(_) | Failure::Unacknowledged(_) | Failure::Deadline | Failure::BodyLost => {
                 metrics.failed.add_one();
             }
             Failure::BodyStalled(_) => metrics.refused.add_one(RefusalReason::BodyTimeout),
@@ -345,6 +351,8 @@ impl From<Failure> for Problem {
             | Failure::Maintenance
             | Failure::NoWriter(_)
             | Failure::Overload
+            | Failure::Exhausted
+            | Failure::BodyLost
             | Failure::HalfClosed
             | Failure::Stopped => (StatusCode::SERVICE_UNAVAILABLE, true),
             Failure::Unacknowledged(_) => (StatusCode::SERVICE_UNAVAILABLE, false),

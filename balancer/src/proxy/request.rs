@@ -13,6 +13,7 @@ use http::Method;
 use super::buffer::Buffer;
 use super::headers::{Client, Hop};
 use super::request_options::{RequestOptions, RequestPolicy};
+use super::site::SiteResponse;
 use super::trace::{Randoms, RequestId};
 use crate::error_page::is_page_load;
 use crate::http1::{
@@ -48,6 +49,8 @@ pub(super) struct RequestProperties {
     pub(super) asks_upgrade: bool,
     /// The client wants the connection closed after this request.
     pub(super) closes: bool,
+    /// Set if the request is not forwarded.
+    pub(super) site_response: Option<Box<SiteResponse>>,
 }
 
 /// The position of a request's bytes in its buffer, and the state of its body.
@@ -107,6 +110,7 @@ impl ClientRequest {
             } else {
                 fields.has(Field::Connection) && fields.has_connection_option("close")
             },
+            site_response: None,
         };
         self.payload = Payload {
             awaits_continue: !request.is_http10
@@ -141,6 +145,14 @@ impl Payload {
             self.seen += trailers.len();
         }
         Ok(())
+    }
+
+    /// The state for receiving the rest of an incomplete body into another buffer.
+    pub(super) fn rest(&self) -> Self {
+        Self {
+            body: self.body.clone(),
+            ..Self::default()
+        }
     }
 
     /// Whether the whole body has arrived.

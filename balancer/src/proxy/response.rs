@@ -17,7 +17,7 @@ use super::recipient::Recipient;
 use super::request::RequestProperties;
 use super::timeouts::{Lane, Timers};
 use super::trace::RequestId;
-use super::transfer::{self, Failover, TransferError};
+use super::transfer::{self, Backlog, CONNECTOR_BYTES, Failover, TransferError};
 use super::transport::ReadHalf;
 use super::worker::Worker;
 use super::writes::Write;
@@ -86,6 +86,7 @@ pub(super) struct ResponseRelay<'a> {
     pub(super) time_left: Option<Duration>,
     /// Set if the response must be held until it is replicated.
     pub(super) write: Option<&'a Write<'a>>,
+    pub(super) backlog: Backlog<'a>,
 }
 
 /// How a body is forwarded to the client.
@@ -166,8 +167,17 @@ impl ResponseRelay<'_> {
                 }
             }
         };
+        if !head.body.is_done() && endpoint.buffers_input() {
+            let left = usize::try_from(head.body.left()).ok();
+            let left = left.filter(|_| head.body.has_length()).unwrap_or(usize::MAX);
+            self.backlog.set_behind(left.min(CONNECTOR_BYTES));
+        }
         if self.may_hold() {
+            if !head.body.is_done() {
+                self.backlog.claim_anyway();
+            }
             self.hold(endpoint, &mut buffer).await?;
+            self.backlog.record_read(0);
         }
         self.progress.has_responded.set(true);
         self.write(client, buffer.bytes()).await?;
@@ -265,6 +275,7 @@ impl ResponseRelay<'_> {
             }
             Err(error @ TransferError::Abandoned) => Err(RelayError::Abandoned(error.to_string())),
             Err(TransferError::ClientLeft) => Err(RelayError::Client(Failure::ClientLeft)),
+            Err(TransferError::Exhausted) => Err(RelayError::Client(Failure::Exhausted)),
             Err(TransferError::Stopped) => Err(RelayError::Client(Failure::Stopped)),
         }
     }
@@ -287,11 +298,15 @@ impl ResponseRelay<'_> {
     async fn write(&self, client: &mut impl Recipient, mut bytes: &[u8]) -> Result<(), RelayError> {
         let limit = self.worker.timeouts().body_idle;
         let all = bytes.len();
-        let written = transfer::write(self.timers, Lane::Response, limit, client, &mut bytes).await;
+        let written = transfer::write_body(self.timers, Lane::Response, limit, client, &mut bytes, &self.backlog).await;
         let sent = self.account.bytes.get() + (all - bytes.len()) as u64;
         self.account.bytes.set(sent);
         written.map_err(|trouble| match trouble {
             TransferError::Stopped => RelayError::Client(Failure::Stopped),
+            TransferError::Exhausted => {
+                self.worker.metrics.responses_cut.add_one();
+                RelayError::Cut
+            }
             TransferError::Overdue
             | TransferError::ClientLeft
             | TransferError::Abandoned
@@ -427,7 +442,7 @@ impl ResponseRelay<'_> {
                     return Ok(());
                 }
                 Ok(0) => return Err(self.cut("it closed the connection")),
-                Ok(1..) => {}
+                Ok(read @ 1..) => self.backlog.record_read(read),
                 Err(TransferError::Stopped) => return Err(RelayError::Client(Failure::Stopped)),
                 Err(TransferError::ClientLeft) => {
                     return Err(RelayError::Client(Failure::ClientLeft));

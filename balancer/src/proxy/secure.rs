@@ -33,7 +33,7 @@ pub(super) async fn serve(
     serve: impl AsyncFnOnce(TcpStream, bool) -> Ended,
 ) -> Ended {
     let nothing = Ended::default();
-    let Some(tls) = &worker.config.tls else {
+    let Some(tls) = worker.tls() else {
         return nothing;
     };
     let timeouts = &worker.timeouts();

@@ -22,6 +22,9 @@ use crate::balancer::EndpointWatch;
 /// The interval between sweeps.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The timeout of a wait for the client while a resource budget is full.
+const CLIENT_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(2);
+
 /// The deadlines of all of a worker's connections.
 #[derive(Debug)]
 pub(super) struct Sweep {
@@ -35,6 +38,8 @@ pub(super) struct Sweep {
 struct Waiting {
     /// The deadline of each lane.
     deadlines: [Cell<Option<Instant>>; LANES],
+    /// When the wait of each lane began, if it is for the client. Valid while the lane has a deadline.
+    awaits_client_since: [Cell<Option<Instant>>; LANES],
     /// The endpoint being awaited, if the request may be retried elsewhere.
     endpoint_watch: RefCell<Option<EndpointWatch>>,
     waker: RefCell<Option<Waker>>,
@@ -85,6 +90,19 @@ impl Sweep {
         for (_, connection) in &*self.connections.borrow() {
             if connection.is_overdue(now) || connection.is_abandoned() {
                 connection.wake();
+            }
+        }
+    }
+
+    /// Makes the longer waits for clients overdue, so that their resources serve others.
+    pub(super) fn expire_clients(&self, now: Instant) {
+        for (_, connection) in &*self.connections.borrow() {
+            let lanes = connection.deadlines.iter().zip(&connection.awaits_client_since);
+            for (deadline, since) in lanes {
+                let is_long = |since: Instant| since + CLIENT_TIMEOUT_WHEN_FULL < now;
+                if deadline.get().is_some() && since.get().is_some_and(is_long) {
+                    deadline.set(Some(now));
+                }
             }
         }
     }
@@ -175,6 +193,11 @@ impl Timers {
         self.sweep.now()
     }
 
+    /// The number of connections and HTTP/2 requests that the worker has.
+    pub(super) fn connections(&self) -> usize {
+        self.sweep.connections.borrow().len()
+    }
+
     fn until<F>(&self, lane: Lane, limit: Duration, end: Lifecycle, future: F) -> Wait<'_, F> {
         self.restart(lane);
         Wait {
@@ -182,6 +205,7 @@ impl Timers {
             lane,
             limit,
             end,
+            is_for_client: false,
             future,
         }
     }
@@ -197,6 +221,7 @@ pub(super) struct Wait<'p, F> {
     limit: Duration,
     /// The shutdown phase that interrupts the wait.
     end: Lifecycle,
+    is_for_client: bool,
     future: F,
 }
 
@@ -217,6 +242,13 @@ impl<F: Future + Unpin> Future for Wait<'_, F> {
 }
 
 impl<F> Wait<'_, F> {
+    /// Marks a wait that only the client prolongs. It expires early while a resource budget is full.
+    #[inline]
+    pub(super) fn for_client(mut self, is_for_client: bool) -> Self {
+        self.is_for_client = is_for_client;
+        self
+    }
+
     /// Why the wait is over, if it is.
     fn interrupt(&self, cx: &Context<'_>) -> Option<Interrupt> {
         let Timers { sweep, waiting, .. } = self.timers;
@@ -229,6 +261,7 @@ impl<F> Wait<'_, F> {
             return (deadline <= now).then_some(Interrupt::Overdue);
         }
         waiting.remember(cx.waker());
+        waiting.awaits_client_since[self.lane as usize].set(self.is_for_client.then_some(now));
         // The cached time may be almost a whole interval old.
         deadline.set(now.checked_add(self.limit.saturating_add(SWEEP_INTERVAL)));
         None

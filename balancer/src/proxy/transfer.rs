@@ -3,7 +3,7 @@
 //! All of a connection's waits go through this module, so `timeouts.rs` applies to them. Failures
 //! of the remote side are reported as [`TransferError`].
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -12,17 +12,76 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, LARGE};
 use super::recipient::Recipient;
 use super::timeouts::{Interrupt, Lane, SWEEP_INTERVAL, Timers};
 use super::transport::ReadHalf;
 use crate::balancer::Picked;
+use crate::resources::{Claim, ResourceBudget, Share};
 use crate::retry::RetryBudget;
 
 /// How long to wait for response data after the client has closed its write side. A half-close and
 /// a disconnect look the same until the next write. Usually the client is gone, and other requests
 /// need its slot at the endpoint; nginx, Envoy and HAProxy (since 3.3) do not wait at all.
 const HALF_CLOSED: Duration = Duration::from_secs(5);
+
+/// What a custom connector may buffer for a stream that is not read: its flow-control window.
+pub(super) const CONNECTOR_BYTES: usize = 256 * 1024;
+
+/// A read of fewer bytes shows that the sender is no longer ahead of the receiver.
+const SHORT_READ: usize = 4 * 1024;
+
+/// With more connections than this, a worker's requests hold no buffer while they wait for a response.
+const CROWD: usize = 256;
+
+/// The memory that piles up in one direction while its receiver does not read.
+pub(super) struct Backlog<'a> {
+    claim: Claim<&'a ResourceBudget>,
+    /// What the sender's side may buffer, besides the proxy's own buffer.
+    behind: Cell<usize>,
+    is_to_client: bool,
+}
+
+impl<'a> Backlog<'a> {
+    #[inline]
+    pub(super) fn to_client(budget: &'a ResourceBudget) -> Self {
+        Self {
+            claim: Claim::memory(budget),
+            behind: Cell::new(0),
+            is_to_client: true,
+        }
+    }
+
+    /// A relayed request also fills the connector's send buffer.
+    pub(super) fn to_endpoint(budget: &'a ResourceBudget) -> Self {
+        Self {
+            claim: Claim::memory(budget),
+            behind: Cell::new(LARGE),
+            is_to_client: false,
+        }
+    }
+
+    pub(super) fn set_behind(&self, bytes: usize) {
+        self.behind.set(bytes);
+    }
+
+    /// Claims the memory regardless of the budget, for a wait that must not fail.
+    pub(super) fn claim_anyway(&self) {
+        self.claim.set(LARGE + self.behind.get());
+    }
+
+    /// Releases the claim once the receiver has caught up.
+    pub(super) fn record_read(&self, bytes: usize) {
+        if bytes < SHORT_READ {
+            self.claim.set(0);
+        }
+    }
+
+    #[cold]
+    fn try_claim(&self) -> bool {
+        self.claim.resize(LARGE + self.behind.get(), Share::InProgress)
+    }
+}
 
 /// Why a read or write failed.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +95,8 @@ pub(super) enum TransferError {
     /// The endpoint was abandoned for a retry, which has been charged to the budget.
     #[error("it stopped responding while other endpoints still respond")]
     Abandoned,
+    #[error("the proxy's memory budget is used up")]
+    Exhausted,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -86,6 +147,30 @@ pub(super) async fn write(
     Ok(())
 }
 
+/// Like [`write()`], for a body. It fails if the receiver makes it wait and `backlog` does not fit the budget.
+pub(super) async fn write_body(
+    timers: &Timers,
+    lane: Lane,
+    limit: Duration,
+    stream: &mut (impl AsyncWrite + Unpin),
+    rest: &mut &[u8],
+    backlog: &Backlog<'_>,
+) -> Result<(), TransferError> {
+    while !rest.is_empty() {
+        let write = poll_fn(|cx| match Pin::new(&mut *stream).poll_write(cx, rest) {
+            Poll::Ready(written) => Poll::Ready(written.map_err(TransferError::Io)),
+            Poll::Pending if backlog.try_claim() => Poll::Pending,
+            Poll::Pending => Poll::Ready(Err(TransferError::Exhausted)),
+        });
+        let write = timers.within(lane, limit, write);
+        match write.for_client(backlog.is_to_client).await?? {
+            0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+            written => *rest = &rest[written..],
+        }
+    }
+    Ok(())
+}
+
 /// Lets a waiting request abandon an endpoint that is presumed lost, at the cost of one retry from
 /// the budget. While the budget is exhausted, the request keeps waiting.
 #[derive(Clone, Copy)]
@@ -107,7 +192,13 @@ pub(super) async fn read_upstream(
     buffer: &mut Buffer,
 ) -> Result<usize, TransferError> {
     // Most responses arrive before it is worth releasing the buffer and watching the client.
-    let read_soon = poll_fn(|cx| buffer.poll_read(cx, endpoint));
+    let read_soon = poll_fn(|cx| {
+        let polled = buffer.poll_read(cx, endpoint);
+        if polled.is_pending() && timers.connections() > CROWD {
+            buffer.rest();
+        }
+        polled
+    });
     match timers
         .within(Lane::Response, limit.min(SWEEP_INTERVAL), read_soon)
         .await

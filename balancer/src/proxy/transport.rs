@@ -108,6 +108,11 @@ impl ReadHalf<'_> {
         }
     }
 
+    /// Whether unread bytes may wait in this process, and not in the kernel.
+    pub(super) fn buffers_input(&self) -> bool {
+        matches!(self, Self::Stream(_))
+    }
+
     /// Waits until a read would not block.
     pub(super) fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {

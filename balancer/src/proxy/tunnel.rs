@@ -6,15 +6,15 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::io;
 use std::pin::pin;
-use std::rc::Rc;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::buffer::{Buffer, Buffers};
+use super::buffer::Buffer;
 use super::exchange::After;
 use super::timeouts::{Interrupt, Lane, Timers};
+use super::transfer::{self, Backlog, CONNECTOR_BYTES, TransferError};
 use super::upstream::Upstream;
 use super::worker::Worker;
 
@@ -32,21 +32,14 @@ pub(super) async fn tunnel(
 ) -> After {
     let moved = Cell::new(false);
     let (mut endpoint_reads, mut endpoint_writes) = upstream.transport.split();
-    let buffers = &worker.buffers;
-    let up = copy_half(
-        buffers,
-        client_reads,
-        &mut endpoint_writes,
-        from_client,
-        &moved,
-    );
-    let down = copy_half(
-        buffers,
-        &mut endpoint_reads,
-        client_writes,
-        from_endpoint,
-        &moved,
-    );
+    let limit = worker.timeouts().tunnel_idle;
+    let to_client = Backlog::to_client(&worker.resources);
+    if endpoint_reads.buffers_input() {
+        to_client.set_behind(CONNECTOR_BYTES);
+    }
+    let to_endpoint = Backlog::to_endpoint(&worker.resources);
+    let up = copy_half(worker, client_reads, &mut endpoint_writes, from_client, &to_endpoint, &moved);
+    let down = copy_half(worker, &mut endpoint_reads, client_writes, from_endpoint, &to_client, &moved);
     let mut both = pin!(async { tokio::try_join!(up, down) });
     let both = poll_fn(|cx| {
         let polled = both.as_mut().poll(cx);
@@ -55,30 +48,40 @@ pub(super) async fn tunnel(
         }
         polled
     });
-    let limit = worker.timeouts().tunnel_idle;
     match timers.within(Lane::Response, limit, both).await {
+        Ok(Err(TransferError::Stopped)) | Err(Interrupt::Lifecycle) => After::Cut,
         Ok(_) | Err(Interrupt::Overdue) => After::Close { lingers: false },
-        Err(Interrupt::Lifecycle) => After::Cut,
     }
 }
 
 /// Copies one direction until EOF, then shuts down the writer.
 async fn copy_half(
-    buffers: &Rc<Buffers>,
+    worker: &Worker,
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    first: Buffer,
+    mut buffer: Buffer,
+    backlog: &Backlog<'_>,
     moved: &Cell<bool>,
-) -> io::Result<()> {
-    to.write_all(first.bytes()).await?;
-    to.flush().await?;
-    drop(first);
-    let mut buffer = buffers.large();
-    while poll_fn(|cx| buffer.poll_read(cx, from)).await? > 0 {
-        to.write_all(buffer.bytes()).await?;
+) -> Result<(), TransferError> {
+    let timers = worker.sweep.timers();
+    loop {
+        // The tunnel's own timeout ends a stalled write, since the other direction may still move.
+        let limit = Duration::from_secs(u32::MAX.into());
+        let mut bytes = buffer.bytes();
+        transfer::write_body(&timers, Lane::Response, limit, to, &mut bytes, backlog).await?;
         to.flush().await?;
+        buffer = worker.buffers.large();
+        let read = poll_fn(|cx| {
+            let polled = buffer.poll_read(cx, from);
+            if polled.is_pending() {
+                buffer.rest();
+                backlog.record_read(0);
+            }
+            polled
+        });
+        if read.await? == 0 {
+            return Ok(to.shutdown().await?);
+        }
         moved.set(true);
-        buffer.consume(buffer.len());
     }
-    to.shutdown().await
 }

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
@@ -14,6 +15,7 @@ use super::bridge;
 use super::transport::Transport;
 use crate::balancer::FailureKind;
 use crate::config::Timeouts;
+use crate::resources::{Claim, ResourceBudget};
 use crate::target::{ConnectingFlagged, HttpVersion, Target, connect_unix};
 
 /// Why connecting failed.
@@ -50,6 +52,8 @@ pub(super) struct Upstream {
     pub(super) transport: Transport,
     /// Whether the TCP user timeout is currently extended for a slow reader.
     is_timeout_extended: bool,
+    /// Held while it is open, also in the pool.
+    pub(super) descriptor: Option<Claim<Arc<ResourceBudget>>>,
 }
 
 impl Upstream {
@@ -93,6 +97,7 @@ impl Upstream {
         Ok(Self {
             transport,
             is_timeout_extended: false,
+            descriptor: None,
         })
     }
 

@@ -16,20 +16,22 @@ use arc_swap::ArcSwap;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::LocalRuntime;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::spawn_local;
 use tokio::time::MissedTickBehavior;
 
 use super::Lifecycle;
-use super::acceptor::{Accepted, Acceptor, HandedOver, PeerWorker};
+use super::acceptor::{Accepted, Acceptor, HandedOver, Limits, PeerWorker};
 use super::access_log::{AccessLog, End, Journal, LogContext};
 use super::affinity::Affinity;
 use super::buffer::{Buffer, Buffers};
-use super::client_connections::ClientConnections;
 use super::connection;
 use super::headers::{Client, Hop};
 use super::http2::Http2Pool;
 use super::pool::Pool;
+use super::ports::Ports;
+use super::site::{self, Https};
+use super::spool::Spool;
 use super::problem::{Failure, Problem, RequestInfo};
 use super::request::ClientRequest;
 use super::request_options::{RequestOptions, RequestPolicy};
@@ -42,6 +44,8 @@ use crate::gate::{ResponseGate, WriteGate};
 use crate::http1::{Field, HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
 use crate::own_responses::OwnResponses;
+use crate::resources::ResourceBudget;
+use crate::tls::ServerTls;
 use crate::retry::RetryBudget;
 use crate::routes::Routes;
 use crate::spans::{RequestSpan, RequestTracer, TraceContext};
@@ -64,9 +68,10 @@ pub(super) struct Context {
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     pub(super) error_page: ErrorPage,
     pub(super) own_responses: OwnResponses,
-    /// One for each connection that may be open.
-    pub(super) permits: Arc<Semaphore>,
-    pub(super) client_connections: Arc<ClientConnections>,
+    /// Read again whenever `lifecycle` signals.
+    pub(super) ports: Ports,
+    pub(super) limits: Limits,
+    pub(super) spool: Option<Arc<Spool>>,
     /// Its own open connections.
     pub(super) load: Arc<AtomicUsize>,
     pub(super) others: Vec<PeerWorker>,
@@ -94,6 +99,11 @@ pub(super) struct Worker {
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     pub(super) error_page: ErrorPage,
     pub(super) own_responses: OwnResponses,
+    pub(super) resources: Arc<ResourceBudget>,
+    pub(super) spool: Option<Arc<Spool>>,
+    ports: Ports,
+    /// A copy of what `ports` says about HTTPS.
+    https: RefCell<Option<Https>>,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
     /// Not cryptographic: ids must be unique, but not secret.
@@ -112,6 +122,10 @@ impl Worker {
             error_page: context.error_page.clone(),
             own_responses: context.own_responses.clone(),
             metrics: Arc::clone(&context.metrics),
+            resources: Arc::clone(&context.limits.resources),
+            spool: context.spool.clone(),
+            ports: context.ports.clone(),
+            https: RefCell::default(),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),
             pool: Pool::new(config.pool.clone()),
@@ -139,6 +153,20 @@ impl Worker {
         self.timeouts.get()
     }
 
+    /// The TLS configuration for new clients.
+    pub(super) fn tls(&self) -> Option<ServerTls> {
+        let tls = self.https.borrow().as_ref().map(|https| https.tls.clone());
+        tls.or_else(|| self.config.tls.clone())
+    }
+
+    fn follow_ports(&self, acceptor: Option<&mut Acceptor>) {
+        let ports = self.ports.state();
+        self.https.replace(ports.https.clone());
+        if let Some(acceptor) = acceptor {
+            acceptor.follow(&ports, self.tls().is_some());
+        }
+    }
+
     /// Parses the request at the front of `buffer` into `client_request` and `notes`. Returns false if its
     /// head is incomplete.
     pub(super) fn take_request(
@@ -153,7 +181,13 @@ impl Worker {
         };
         let mut scratch = self.scratch.borrow_mut();
         let LogContext { id, entry, span } = notes;
+        let mut site_response = None;
         let note = |request: &Request<'_, '_>| {
+            if site::is_concerned(request, client)
+                && let Some(https) = &*self.https.borrow()
+            {
+                site_response = https.response(request, client).map(Box::new);
+            }
             if let Some(tracer) = &self.tracer {
                 let sent = request.fields.only(Field::Traceparent);
                 *span = TraceContext::sample(sent, tracer.ratio(), randoms.trace)
@@ -168,6 +202,9 @@ impl Worker {
         };
         let by = (&self.hop, &self.guide);
         let taken = client_request.take((buffer, &mut scratch), by, client, randoms, id, note)?;
+        if site_response.is_some() {
+            client_request.properties.site_response = site_response;
+        }
         if let (Some(span), Some(tracer), true) = (span, &self.tracer, taken) {
             span.is_write = client_request.properties.options.is_write();
             client_request.payload.set_traceparent(buffer, span);
@@ -257,6 +294,7 @@ impl Worker {
             journal.borrow_mut().flush();
         }
         let now = Instant::now();
+        self.resources.refresh();
         self.pool.evict_idle(now);
         self.http2_pool.evict_idle(now);
         *self.date.borrow_mut() = date();
@@ -280,8 +318,7 @@ pub(super) fn run(
     runtime.block_on(async {
         let Context {
             metrics,
-            permits,
-            client_connections,
+            limits,
             load,
             others,
             lifecycle,
@@ -290,7 +327,7 @@ pub(super) fn run(
         } = context;
         let acceptor = Acceptor::new(
             listener,
-            (permits, client_connections),
+            limits,
             metrics,
             Arc::clone(&load),
             others,
@@ -322,8 +359,13 @@ async fn serve(
     let look = || {
         let now = Instant::now();
         worker.balancer.check_stalls(now);
+        if worker.resources.is_full() {
+            worker.pool.clear();
+            worker.sweep.expire_clients(now);
+        }
         worker.sweep.sweep(now);
     };
+    worker.follow_ports(acceptor.as_mut());
     let take = |accepted| {
         if !is_sweeping.replace(true) {
             look();
@@ -362,6 +404,7 @@ async fn serve(
             changed = lifecycle.changed(), if has_lifecycle => {
                 has_lifecycle = changed.is_ok();
                 let now = if has_lifecycle { *lifecycle.borrow_and_update() } else { Lifecycle::Stopped };
+                worker.follow_ports(acceptor.as_mut());
                 let closed = acceptor.take_if(|_| now != Lifecycle::Serving);
                 if let (Some(acceptor), Lifecycle::Draining) = (closed, now) {
                     let last = acceptor.close().into_iter();

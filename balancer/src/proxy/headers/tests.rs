@@ -250,12 +250,32 @@ fn forwarding_headers_pass_from_trusted_clients_only() {
         "x-forwarded-for",
         "x-forwarded-port",
         "x-forwarded-prefix",
-        "x_forwarded_proto",
     ] {
         for trusted in [false, true] {
             let head = forwarded(trusted, &[(name, "claim")]);
             assert_eq!(head.get(name).contains("claim"), trusted, "{name}");
         }
+    }
+}
+
+#[test]
+fn a_forwarding_header_with_other_punctuation_never_passes() {
+    for name in [
+        "x_forwarded_proto",
+        "x-forwarded_for",
+        "x.forwarded.port",
+        "x-forwarded-client_cert",
+        "x_real_ip",
+        "x-real.ip",
+        "x~real+ip",
+    ] {
+        for trusted in [false, true] {
+            let head = forwarded(trusted, &[(name, "claim")]);
+            assert!(!head.get(name).contains("claim"), "{name}");
+        }
+    }
+    for name in ["x_real_name", "x_api_key", "xforwarded_for"] {
+        assert_eq!(forwarded(false, &[(name, "kept")]).get(name), "kept");
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn serve(
     record: &Record,
     properties: &RequestProperties,
     mut head: request::Parts,
-    body: Incoming,
+    upload: Rc<Upload>,
 ) -> Result<Response<ResponseBody>, Failure> {
     if properties.is_loop {
         return Err(Failure::Loop);
@@ -70,7 +70,7 @@ pub(super) async fn serve(
             timeout: head.headers.get(TIMEOUT).and_then(deadline),
             ..properties.options.clone()
         },
-        upload: Upload::new(session, body),
+        upload,
         head,
         sent: Cell::new(now),
     };

@@ -71,7 +71,9 @@ pub(super) async fn serve(
     client: Client,
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> Ended {
-    let session = Rc::new(Session::new(worker, client));
+    let Some(session) = Session::new(worker, client).map(Rc::new) else {
+        return Ended::default();
+    };
     let service = service_fn(|request| {
         session.add_request();
         request::serve_request(Rc::clone(&session), request)
@@ -119,7 +121,7 @@ where
                 Poll::Ready(Wakeup::OtherLimit)
             }
         });
-        match timers.idle(limit, turn).await {
+        match timers.idle(limit, turn).for_client(!session.is_busy()).await {
             Ok(Wakeup::End) => return,
             Err(Interrupt::Overdue) if is_to_end => return,
             Err(Interrupt::Overdue) => is_to_end = true,

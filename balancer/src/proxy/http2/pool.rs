@@ -29,7 +29,7 @@ use crate::target::{HttpVersion, Stream, Target};
 const STREAMS_MAX: u32 = 100;
 
 /// The flow-control window per response, which bounds what is buffered for a client that stops reading.
-const STREAM_WINDOW: u32 = 64 * 1024;
+pub(super) const STREAM_WINDOW: u32 = 64 * 1024;
 /// The largest possible. h2 closes a connection that has too many small frames unread, and derives that limit from
 /// this window: with a smaller one, a few stalled streams of small messages would end all other calls.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;

@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -16,10 +17,11 @@ use http::HeaderMap;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 
-use super::pool::StreamSlot;
+use super::pool::{STREAM_WINDOW, StreamSlot};
 use super::record::Record;
-use super::session::{Delivery, Session};
+use super::session::{Delivery, ExpectedBody, Session};
 use crate::balancer::{FailureKind, Outcome, Picked};
+use crate::resources::{Claim, ResourceBudget, Share};
 
 /// The approximate overhead of a buffered frame, which matters when frames are tiny.
 const FRAME_BYTES: usize = 128;
@@ -32,6 +34,10 @@ pub(super) struct Upload {
     /// The frames received so far; `None` once they exceed the limit or are no longer needed.
     buffered: RefCell<Option<Vec<BufferedFrame>>>,
     buffered_bytes: Cell<usize>,
+    /// For the buffered frames.
+    memory: Claim<Arc<ResourceBudget>>,
+    /// Held until the whole body has arrived.
+    expected: Cell<Option<ExpectedBody>>,
     is_over: Cell<bool>,
     /// The number of the attempt that owns the body.
     attempt: Cell<usize>,
@@ -44,8 +50,10 @@ enum BufferedFrame {
 }
 
 impl Upload {
-    pub(super) fn new(session: &Rc<Session>, body: Incoming) -> Rc<Self> {
+    pub(super) fn new(session: &Rc<Session>, body: Incoming, expected: Option<ExpectedBody>) -> Rc<Self> {
         Rc::new(Self {
+            memory: Claim::memory(Arc::clone(&session.worker.resources)),
+            expected: Cell::new(expected),
             session: Rc::clone(session),
             is_over: Cell::new(body.is_end_stream()),
             body: RefCell::new(body),
@@ -68,6 +76,7 @@ impl Upload {
     /// Drops the buffered frames once a response has ruled out retries.
     pub(super) fn forget(&self) {
         self.buffered.replace(None);
+        self.memory.set(0);
     }
 
     /// Replays the body for a new attempt, and aborts the previous attempt's body.
@@ -84,8 +93,13 @@ impl Upload {
         let mut buffered = self.buffered.borrow_mut();
         let length = FRAME_BYTES + frame.data_ref().map_or(0, Bytes::len);
         self.buffered_bytes.set(self.buffered_bytes.get() + length);
-        if self.buffered_bytes.get() > self.session.worker.config.retry.body_bytes_max {
+        let bytes = self.buffered_bytes.get();
+        if buffered.is_none()
+            || bytes > self.session.worker.config.retry.body_bytes_max
+            || !self.memory.resize(bytes, Share::NewRequest)
+        {
             *buffered = None;
+            self.memory.set(0);
         }
         if let Some(buffered) = &mut *buffered {
             buffered.extend(frame.data_ref().cloned().map(BufferedFrame::Data));
@@ -131,6 +145,9 @@ impl Body for CallUpload {
         let frame = ready!(poll_whole_frame(&mut body, cx));
         upload.session.moved();
         upload.is_over.set(ends_with(&frame, &body));
+        if upload.is_over() {
+            upload.expected.set(None);
+        }
         if let Some(Ok(frame)) = &frame {
             upload.keep(frame);
             this.repeated += 1;
@@ -240,7 +257,16 @@ impl Body for CallDownload {
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = &mut *self;
-        let frame = ready!(this.poll_released(cx));
+        let Poll::Ready(mut frame) = this.poll_released(cx) else {
+            this.delivery.set_backlog(0)?;
+            return Poll::Pending;
+        };
+        if let Some(Ok(frame)) = &mut frame
+            && let Some(data) = frame.data_mut()
+        {
+            this.delivery.set_backlog(STREAM_WINDOW as usize)?;
+            *data = this.delivery.queue(data.clone(), data.len())?;
+        }
         let length = frame
             .as_ref()
             .and_then(|frame| frame.as_ref().ok()?.data_ref().map(Bytes::len));

@@ -15,8 +15,8 @@ use hyper::body::{Body, Incoming};
 use super::call;
 use super::heads;
 use super::record::Record;
-use super::relay::CallDownload;
-use super::session::{Delivery, Session};
+use super::relay::{CallDownload, Upload as CallBody};
+use super::session::{Delivery, ExpectedBody, Session};
 use super::stream::{self, Download, Upload};
 use crate::http1::HeadRefusal;
 use crate::proxy::access_log::LogContext;
@@ -31,8 +31,9 @@ pub(super) async fn serve_request(
     session: Rc<Session>,
     request: Request<Incoming>,
 ) -> io::Result<Response<Reply>> {
-    let delivery = Delivery::new(&session);
+    let delivery = Delivery::new(&session)?;
     let (parts, body) = request.into_parts();
+    let expected = ExpectedBody::new(&session, &body)?;
     let has_body = !body.is_end_stream();
     let in_chunks = has_body && !parts.headers.contains_key(CONTENT_LENGTH);
     let info = RequestInfo {
@@ -72,6 +73,7 @@ pub(super) async fn serve_request(
             return refuse(HeadRefusal::TooManyHeaders, buffer.bytes(), delivery);
         };
         let record = Record::new(&session, notes, &client_request.properties.options);
+        let body = CallBody::new(&session, body, expected);
         // Boxed, so that this state is freed when the response begins. Calls can be long-lived.
         return Box::pin(serve_call(
             record,
@@ -83,7 +85,7 @@ pub(super) async fn serve_request(
         .await;
     }
     let (near, far) = stream::pipe();
-    let upload = Upload::new(body, in_chunks);
+    let upload = Upload::new(body, in_chunks, expected);
     let exchange = stream::exchange(
         Rc::clone(&session),
         client_request,
@@ -101,7 +103,7 @@ async fn serve_call(
     record: Record,
     properties: &RequestProperties,
     head: request::Parts,
-    body: Incoming,
+    body: Rc<CallBody>,
     delivery: Delivery,
 ) -> io::Result<Response<Reply>> {
     match call::serve(&record, properties, head, body).await {

@@ -1,18 +1,31 @@
 //! State shared by the requests of one HTTP/2 connection.
 //!
 //! Requests run as separate tasks. The connection's task reads here whether any are active, whether
-//! they make progress, and how many were aborted. Nothing here fails.
+//! they make progress, and how many were aborted. What hyper buffers for them is claimed here too.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
+use hyper::body::{Body as _, Incoming};
 use tokio::task::JoinSet;
 
+use super::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::proxy::Lifecycle;
 use crate::proxy::headers::Client;
 use crate::proxy::worker::Worker;
+use crate::resources::{Claim, ResourceBudget, Share};
+
+/// The memory of a connection: hyper's buffers and the header tables.
+const SESSION_BYTES: usize = 40 * 1024;
+/// The memory of a request: its tasks, and the buffer that its response is read into.
+const STREAM_BYTES: usize = 24 * 1024;
+/// What a queued frame takes besides its data.
+const FRAME_BYTES: usize = 256;
 
 /// The connection state that its requests share.
 pub(super) struct Session {
@@ -27,11 +40,18 @@ pub(super) struct Session {
     has_moved: Cell<bool>,
     /// Requests that were in flight when the proxy stopped.
     pub(super) cut: Cell<usize>,
+    memory: Claim<Arc<ResourceBudget>>,
+    /// The sum of the [`ExpectedBody`]s.
+    expected: Cell<usize>,
 }
 
 impl Session {
-    pub(super) fn new(worker: Rc<Worker>, client: Client) -> Self {
-        Self {
+    /// `None` if the memory budget is used up.
+    pub(super) fn new(worker: Rc<Worker>, client: Client) -> Option<Self> {
+        let memory = Claim::memory(Arc::clone(&worker.resources));
+        memory.resize(SESSION_BYTES, Share::InProgress).then(|| Self {
+            memory,
+            expected: Cell::new(0),
             worker,
             client,
             tasks: Tasks::default(),
@@ -39,7 +59,17 @@ impl Session {
             busy: Cell::new(0),
             has_moved: Cell::new(false),
             cut: Cell::new(0),
+        })
+    }
+
+    /// Claims what the client may send unasked, which the connection's window limits.
+    fn set_expected(&self, bytes: usize) -> bool {
+        let claimed = SESSION_BYTES + bytes.min(CONNECTION_WINDOW as usize);
+        let fits = self.memory.resize(claimed, Share::InProgress);
+        if fits {
+            self.expected.set(bytes);
         }
+        fits
     }
 
     /// Counts a received request.
@@ -121,20 +151,88 @@ impl Drop for Busy {
     }
 }
 
+/// Claims the flow-control window of a request body, until dropped.
+pub(super) struct ExpectedBody {
+    session: Rc<Session>,
+    bytes: usize,
+}
+
+impl ExpectedBody {
+    pub(super) fn new(session: &Rc<Session>, body: &Incoming) -> io::Result<Option<Self>> {
+        if body.is_end_stream() {
+            return Ok(None);
+        }
+        let length = body.size_hint().upper();
+        let length = length.and_then(|length| usize::try_from(length).ok());
+        let bytes = length.unwrap_or(usize::MAX).min(STREAM_WINDOW as usize);
+        if !session.set_expected(session.expected.get() + bytes) {
+            return Err(exhausted(session));
+        }
+        let session = Rc::clone(session);
+        Ok(Some(Self { session, bytes }))
+    }
+}
+
+impl Drop for ExpectedBody {
+    fn drop(&mut self) {
+        self.session.set_expected(self.session.expected.get() - self.bytes);
+    }
+}
+
+/// The error that resets a stream. A response would need memory too.
+fn exhausted(session: &Session) -> io::Error {
+    session.worker.metrics.shed.add_one();
+    io::ErrorKind::OutOfMemory.into()
+}
+
+/// Data that is claimed until hyper has sent it, which may be long after its request has ended.
+struct Queued {
+    data: Bytes,
+    _memory: Claim<Arc<ResourceBudget>>,
+}
+
+impl AsRef<[u8]> for Queued {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
 /// Tracks the delivery of one response. Dropped when it is complete or aborted.
 pub(super) struct Delivery {
     session: Rc<Session>,
     /// The whole response was handed to hyper.
     pub(super) is_whole: bool,
+    memory: Claim<Arc<ResourceBudget>>,
 }
 
 impl Delivery {
-    pub(super) fn new(session: &Rc<Session>) -> Self {
+    pub(super) fn new(session: &Rc<Session>) -> io::Result<Self> {
         session.moved();
-        Self {
+        let delivery = Self {
             session: Rc::clone(session),
             is_whole: false,
+            memory: Claim::memory(Arc::clone(&session.worker.resources)),
+        };
+        delivery.set_backlog(0)?;
+        Ok(delivery)
+    }
+
+    /// Claims what may pile up before the response's next frame is taken.
+    pub(super) fn set_backlog(&self, bytes: usize) -> io::Result<()> {
+        if self.memory.resize(STREAM_BYTES + bytes, Share::InProgress) {
+            Ok(())
+        } else {
+            Err(exhausted(&self.session))
         }
+    }
+
+    /// Ties a claim to `data`, which keeps `allocated` bytes in memory.
+    pub(super) fn queue(&self, data: Bytes, allocated: usize) -> io::Result<Bytes> {
+        let memory = Claim::memory(Arc::clone(&self.session.worker.resources));
+        if !memory.resize(FRAME_BYTES + allocated, Share::InProgress) {
+            return Err(exhausted(&self.session));
+        }
+        Ok(Bytes::from_owner(Queued { data, _memory: memory }))
     }
 
     /// Records progress.

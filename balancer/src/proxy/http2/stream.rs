@@ -17,7 +17,7 @@ use hyper::body::{Body, Frame, Incoming};
 use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream, ReadBuf};
 
 use super::heads;
-use super::session::{Busy, Delivery, Session};
+use super::session::{Busy, Delivery, ExpectedBody, Session};
 use crate::http1::{self, Keep};
 use crate::proxy::access_log::LogContext;
 use crate::proxy::buffer::Buffer;
@@ -76,12 +76,15 @@ pub(super) struct Upload {
     /// Encoded data that has not been read yet.
     pieces: VecDeque<Bytes>,
     is_over: bool,
+    /// Held until the whole body has arrived.
+    expected: Option<ExpectedBody>,
 }
 
 impl Upload {
     /// `in_chunks` selects chunked encoding, for a body without a declared length.
-    pub(super) fn new(body: Incoming, in_chunks: bool) -> Self {
+    pub(super) fn new(body: Incoming, in_chunks: bool, expected: Option<ExpectedBody>) -> Self {
         Self {
+            expected,
             is_over: body.is_end_stream(),
             body,
             in_chunks,
@@ -111,6 +114,7 @@ impl Upload {
     /// Ends the body. Trailers are dropped unless it is chunked.
     fn end_with(&mut self, trailers: &HeaderMap) {
         self.is_over = true;
+        self.expected.take();
         if self.in_chunks {
             let mut end = b"0\r\n".to_vec();
             heads::write_fields(&mut end, trailers.iter());
@@ -223,7 +227,14 @@ impl Download {
             .body
             .take(&mut self.buffer, Keep::Data)
             .map_err(io::Error::other)?;
-        let data = self.buffer.split_to(taken.kept).freeze();
+        // A short piece is copied, or each one that waits to be sent would keep a whole buffer.
+        let data = if taken.kept < PIECE / 2 {
+            let data = Bytes::copy_from_slice(&self.buffer[..taken.kept]);
+            self.delivery.queue(data, taken.kept)?
+        } else {
+            let data = self.buffer.split_to(taken.kept).freeze();
+            self.delivery.queue(data, PIECE)?
+        };
         self.buffer.clear();
         self.delivery.moved();
         let trailers = self.body.trailers();
@@ -261,6 +272,7 @@ impl Body for Download {
             if !self.buffer.is_empty() {
                 let data = self.take()?;
                 if !data.is_empty() {
+                    self.delivery.set_backlog(WAITING_MAX)?;
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }
             }
@@ -271,6 +283,7 @@ impl Body for Download {
             if self.is_end_stream() {
                 return Poll::Ready(None);
             }
+            self.delivery.set_backlog(0)?;
             let Self { pipe, buffer, .. } = &mut *self;
             buffer.reserve(PIECE);
             if ready!(pin!(pipe.read_buf(buffer)).poll(cx))? == 0 {
