@@ -204,7 +204,10 @@ mod tests {
         assert!(second.resize(10, Share::InProgress));
         assert!(!second.resize(11, Share::InProgress));
         assert_eq!(budget.usage(Resource::Memory).used, 80);
-        assert!(first.resize(69, Share::NewConnection), "it may always shrink");
+        assert!(
+            first.resize(69, Share::NewConnection),
+            "it may always shrink"
+        );
         drop((first, second));
         assert_eq!(budget.usage(Resource::Memory).used, 0);
         assert!(budget.usage(Resource::Memory).full_at.is_some());

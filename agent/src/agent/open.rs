@@ -77,10 +77,11 @@ impl Opened {
             .map_err(RunError::feature("the API"))?;
         let balancer = Balancer::new(settings::balancer(config));
         let keys = OpenedKeys::open(config, identity.id.as_str(), secret)?;
-        let site = OpenedSite::open(settings, api_listeners.tls()).await?;
+        let own = OpenedSite::own_certificate(settings)?;
         let mut proxy_config = settings::proxy(config, &identity, &keys.affinity);
-        proxy_config.tls = site.tls();
+        proxy_config.tls = own.as_ref().map(|(_, tls)| tls.clone());
         let proxy = Proxy::bind(config.proxy.listen, balancer.clone(), proxy_config)?;
+        let site = OpenedSite::open(settings, own, api_listeners.tls(), &proxy)?;
         let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
 
         let app = settings::app(config).await?;

@@ -116,6 +116,7 @@ impl Agent {
             splits: &traffic.splits,
             links: &traffic.links,
             site: &traffic.site,
+            budget: &traffic.budget,
             balancer: &traffic.balancer,
             proxy_metrics: proxy.metrics(),
             files: &files,

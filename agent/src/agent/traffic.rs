@@ -9,6 +9,7 @@ use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
+use basic_agent_wiring::budget::{self, ProxyBudget};
 use basic_agent_wiring::hold::Holds;
 use basic_agent_wiring::primary::OpenedPrimary;
 use basic_agent_wiring::{adoption, directories, primary, witnesses};
@@ -61,6 +62,7 @@ pub(super) struct Traffic {
     pub(super) keys: Keys,
     pub(super) links: Arc<Links>,
     pub(super) site: Site,
+    pub(super) budget: Arc<ProxyBudget>,
     pub(super) traces: Option<Arc<Traces>>,
     pub(super) proxy: RunningProxy,
 }
@@ -88,7 +90,7 @@ impl Traffic {
         let database = database::settings(config, node.identity.id.as_str())
             .map(|own| (own, routes.serve(Protocol::Database, INCOMING_APP_WAITING)));
         let link_port = routes.serve_links();
-        let core = Core::start(config, node, &keys, &app, routes, closed.clone(), tasks).await?;
+        let core = Core::start(config, node, &keys, &app, routes, closed, tasks).await?;
         let Core {
             cluster,
             replica,
@@ -147,7 +149,9 @@ impl Traffic {
         let roles = Roles::open(settings, &core, stores, &supervisor, tasks)?;
         let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), roles.pages());
         let holds = Some(holds).filter(|holds| !holds.is_empty());
+        let budget = ProxyBudget::new(cluster.identity().id.as_str(), settings);
         let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
+            .with_resources(budget.resources())
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
             .with_holds(holds.clone());
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
@@ -186,7 +190,7 @@ impl Traffic {
         });
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
-        let site = site.start(&core, &keys, &proxy, closed, tasks);
+        let site = site.start(&core, &keys, &proxy, tasks);
         let links = start_links(settings, &core, &keys, audit, &database, link_port, tasks)?;
         if let Some(opened) = opened_primary {
             let running = opened.run(core.advertised, records.clone(), directories.clone());
@@ -233,6 +237,9 @@ impl Traffic {
             None => proxy,
         };
         let proxy = proxy.with_response_gate(holds.map(|holds| holds as _));
+        let proxy = proxy
+            .with_resources(budget.resources())
+            .with_spool(budget::spool(settings));
         let proxy = proxy.run()?;
         Ok(Self {
             core,
@@ -251,6 +258,7 @@ impl Traffic {
             keys,
             links,
             site,
+            budget,
             traces,
             proxy,
         })

@@ -34,6 +34,7 @@ use crate::config::{Config, Settings};
 use crate::error::RunError;
 use crate::operations::AuditLog;
 use crate::tasks::Tasks;
+use crate::wiring::budget::ProxyBudget;
 use crate::wiring::reload::Reloader;
 
 /// The running parts that features use.
@@ -46,6 +47,7 @@ pub(crate) struct Context<'a> {
     pub(crate) splits: &'a Arc<Splits>,
     pub(crate) links: &'a Arc<Links>,
     pub(crate) site: &'a Site,
+    pub(crate) budget: &'a Arc<ProxyBudget>,
     pub(crate) apps: &'a Arc<Apps>,
     pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,

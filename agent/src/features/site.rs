@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basic_agent_config::Loaded;
+use basic_agent_https::HostChecks;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_rollout::files::FileId;
 use basic_balancer::JsonSource;
@@ -22,6 +23,18 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     let (certificates, maintenance) = (site.certificates.clone(), site.maintenance.clone());
     features.monitored.push(certificates.clone());
     features.monitored.push(maintenance.clone());
+    features.monitored.push(context.budget.clone());
+    if let Some(acme) = certificates.acme() {
+        let reloader = context.reloader.clone();
+        acme.serve_checks(HostChecks {
+            holder: crate::doctor::port_holder,
+            changed_settings: Box::new(move || {
+                reloader
+                    .restart_required_by_file()
+                    .map_err(|errors| errors.one_line())
+            }),
+        });
+    }
     let routes = api::https::routes(certificates, maintenance, context.audit.clone());
     features.routes.push(routes);
     follow_responses(context, tasks);

@@ -179,7 +179,8 @@ impl Acceptor {
     pub(super) fn follow(&mut self, ports: &PortsState, offers_tls: bool) {
         self.offers_tls = offers_tls;
         let is_open = |own: &Arc<ExtraPort>| ports.extra.iter().any(|port| Arc::ptr_eq(port, own));
-        self.listeners.retain(|listener| listener.extra.as_ref().is_none_or(is_open));
+        self.listeners
+            .retain(|listener| listener.extra.as_ref().is_none_or(is_open));
         for port in &ports.extra {
             let mut known = self.listeners.iter().filter_map(|it| it.extra.as_ref());
             if known.any(|own| Arc::ptr_eq(own, port)) {
@@ -192,7 +193,9 @@ impl Acceptor {
                     extra: Some(Arc::clone(port)),
                     http_port: None,
                 }),
-                Some(Err(error)) => tracing::error!(%error, address = %port.address, "a proxy worker cannot listen"),
+                Some(Err(error)) => {
+                    tracing::error!(%error, address = %port.address, "a proxy worker cannot listen")
+                }
                 None => {}
             }
         }
@@ -200,7 +203,9 @@ impl Acceptor {
         for listener in &mut self.listeners {
             let local = listener.socket.local_addr().ok();
             let address = listener.extra.as_ref().map(|port| port.address).or(local);
-            listener.http_port = local.filter(|_| address == http_address).map(|local| local.port());
+            listener.http_port = local
+                .filter(|_| address == http_address)
+                .map(|local| local.port());
         }
     }
 

@@ -196,7 +196,11 @@ async fn next_request(
             }
         }
     };
-    match timers.within(Lane::Request, limit, pin!(rest)).for_client(true).await {
+    match timers
+        .within(Lane::Request, limit, pin!(rest))
+        .for_client(true)
+        .await
+    {
         Ok(found) => found,
         Err(Interrupt::Overdue) => Err(NoRequest::Late),
         Err(Interrupt::Lifecycle) => Err(NoRequest::Ended),

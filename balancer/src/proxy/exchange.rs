@@ -100,7 +100,9 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let properties = self.properties;
         if let Some(response) = &properties.site_response {
             let write = |out: &mut Vec<u8>, to: &RequestInfo<'_>| response.write(out, to);
-            return Ok(self.respond(response.status().as_u16(), account, write).await);
+            return Ok(self
+                .respond(response.status().as_u16(), account, write)
+                .await);
         }
         if self.worker.error_page.is_in_maintenance() {
             return Err(Failure::Maintenance);
@@ -447,7 +449,16 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let mut rest = &response[..];
         let client = &mut self.to_client;
         let backlog = Backlog::to_client(&self.worker.resources);
-        match transfer::write_body(self.timers, Lane::Response, limit, client, &mut rest, &backlog).await {
+        match transfer::write_body(
+            self.timers,
+            Lane::Response,
+            limit,
+            client,
+            &mut rest,
+            &backlog,
+        )
+        .await
+        {
             Err(TransferError::Stopped) => After::Cut,
             Err(_) => After::Reset,
             Ok(()) if closes => After::Close { lingers: !is_whole },

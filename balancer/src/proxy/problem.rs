@@ -92,7 +92,10 @@ impl Failure {
             Failure::Loop => metrics.loops.add_one(),
             Failure::NoEndpoint | Failure::NoWriter(_) => metrics.no_endpoint.add_one(),
             Failure::Overload | Failure::Exhausted => metrics.shed.add_one(),
-            Failure::Unanswered(_) | Failure::Unacknowledged(_) | Failure::Deadline | Failure::BodyLost => {
+            Failure::Unanswered(_)
+            | Failure::Unacknowledged(_)
+            | Failure::Deadline
+            | Failure::BodyLost => {
                 metrics.failed.add_one();
             }
             Failure::BodyStalled(_) => metrics.refused.add_one(RefusalReason::BodyTimeout),

@@ -169,7 +169,9 @@ impl ResponseRelay<'_> {
         };
         if !head.body.is_done() && endpoint.buffers_input() {
             let left = usize::try_from(head.body.left()).ok();
-            let left = left.filter(|_| head.body.has_length()).unwrap_or(usize::MAX);
+            let left = left
+                .filter(|_| head.body.has_length())
+                .unwrap_or(usize::MAX);
             self.backlog.set_behind(left.min(CONNECTOR_BYTES));
         }
         if self.may_hold() {
@@ -298,7 +300,15 @@ impl ResponseRelay<'_> {
     async fn write(&self, client: &mut impl Recipient, mut bytes: &[u8]) -> Result<(), RelayError> {
         let limit = self.worker.timeouts().body_idle;
         let all = bytes.len();
-        let written = transfer::write_body(self.timers, Lane::Response, limit, client, &mut bytes, &self.backlog).await;
+        let written = transfer::write_body(
+            self.timers,
+            Lane::Response,
+            limit,
+            client,
+            &mut bytes,
+            &self.backlog,
+        )
+        .await;
         let sent = self.account.bytes.get() + (all - bytes.len()) as u64;
         self.account.bytes.set(sent);
         written.map_err(|trouble| match trouble {

@@ -43,7 +43,10 @@ pub struct Https {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SiteResponse {
     Challenge(String),
-    Redirect { status: StatusCode, location: String },
+    Redirect {
+        status: StatusCode,
+        location: String,
+    },
 }
 
 /// Whether [`Https::response`] must be asked. This is all that other requests pay.

@@ -92,7 +92,14 @@ impl Spooled {
                     break;
                 }
             }
-            read_body(timers, timeouts, client, &mut this.payload, &mut this.buffer).await?;
+            read_body(
+                timers,
+                timeouts,
+                client,
+                &mut this.payload,
+                &mut this.buffer,
+            )
+            .await?;
         }
         Ok(this)
     }

@@ -97,7 +97,10 @@ impl Sweep {
     /// Makes the longer waits for clients overdue, so that their resources serve others.
     pub(super) fn expire_clients(&self, now: Instant) {
         for (_, connection) in &*self.connections.borrow() {
-            let lanes = connection.deadlines.iter().zip(&connection.awaits_client_since);
+            let lanes = connection
+                .deadlines
+                .iter()
+                .zip(&connection.awaits_client_since);
             for (deadline, since) in lanes {
                 let is_long = |since: Instant| since + CLIENT_TIMEOUT_WHEN_FULL < now;
                 if deadline.get().is_some() && since.get().is_some_and(is_long) {

@@ -79,7 +79,8 @@ impl<'a> Backlog<'a> {
 
     #[cold]
     fn try_claim(&self) -> bool {
-        self.claim.resize(LARGE + self.behind.get(), Share::InProgress)
+        self.claim
+            .resize(LARGE + self.behind.get(), Share::InProgress)
     }
 }
 

@@ -38,8 +38,22 @@ pub(super) async fn tunnel(
         to_client.set_behind(CONNECTOR_BYTES);
     }
     let to_endpoint = Backlog::to_endpoint(&worker.resources);
-    let up = copy_half(worker, client_reads, &mut endpoint_writes, from_client, &to_endpoint, &moved);
-    let down = copy_half(worker, &mut endpoint_reads, client_writes, from_endpoint, &to_client, &moved);
+    let up = copy_half(
+        worker,
+        client_reads,
+        &mut endpoint_writes,
+        from_client,
+        &to_endpoint,
+        &moved,
+    );
+    let down = copy_half(
+        worker,
+        &mut endpoint_reads,
+        client_writes,
+        from_endpoint,
+        &to_client,
+        &moved,
+    );
     let mut both = pin!(async { tokio::try_join!(up, down) });
     let both = poll_fn(|cx| {
         let polled = both.as_mut().poll(cx);

@@ -6,13 +6,13 @@
 use tokio::io::AsyncRead;
 
 use super::buffer::Buffer;
-use super::spool::Spooled;
-use super::worker::Worker;
 use super::problem::Failure;
 use super::request::Payload;
+use super::spool::Spooled;
 use super::timeouts::{Lane, Timers};
 use super::transfer::{self, Backlog, TransferError};
 use super::transport::WriteHalf;
+use super::worker::Worker;
 use crate::config::Timeouts;
 
 /// Why an upload did not complete.
@@ -60,7 +60,8 @@ pub(super) async fn upload(
     let mut send = async |mut bytes: &[u8]| {
         backlog.record_read(bytes.len());
         let limit = timeouts.response_head;
-        let sending = transfer::write_body(timers, Lane::Request, limit, endpoint, &mut bytes, &backlog);
+        let sending =
+            transfer::write_body(timers, Lane::Request, limit, endpoint, &mut bytes, &backlog);
         sending.await.map_err(|error| match error {
             TransferError::Stopped => UploadError::Client(Failure::Stopped),
             TransferError::Exhausted => UploadError::Client(Failure::Exhausted),

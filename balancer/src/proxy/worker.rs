@@ -30,11 +30,11 @@ use super::headers::{Client, Hop};
 use super::http2::Http2Pool;
 use super::pool::Pool;
 use super::ports::Ports;
-use super::site::{self, Https};
-use super::spool::Spool;
 use super::problem::{Failure, Problem, RequestInfo};
 use super::request::ClientRequest;
 use super::request_options::{RequestOptions, RequestPolicy};
+use super::site::{self, Https};
+use super::spool::Spool;
 use super::timeouts::{SWEEP_INTERVAL, Sweep};
 use super::trace::Randoms;
 use crate::balancer::{Balancer, Outcome, Picked};
@@ -45,10 +45,10 @@ use crate::http1::{Field, HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
 use crate::own_responses::OwnResponses;
 use crate::resources::ResourceBudget;
-use crate::tls::ServerTls;
 use crate::retry::RetryBudget;
 use crate::routes::Routes;
 use crate::spans::{RequestSpan, RequestTracer, TraceContext};
+use crate::tls::ServerTls;
 
 /// How often idle upstream connections are evicted and the cached date is refreshed.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -325,13 +325,7 @@ pub(super) fn run(
             timeouts,
             ..
         } = context;
-        let acceptor = Acceptor::new(
-            listener,
-            limits,
-            metrics,
-            Arc::clone(&load),
-            others,
-        );
+        let acceptor = Acceptor::new(listener, limits, metrics, Arc::clone(&load), others);
         let acceptor = acceptor.inspect_err(|error| {
             tracing::error!(%error, "a proxy worker cannot accept connections");
         });

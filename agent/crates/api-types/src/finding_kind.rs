@@ -79,14 +79,14 @@ kinds! {
     Alone: SeedIsSelf;
     SeedSilent: SeedUnresolved;
     Stalled;
-    FileLimit: FileLimitLow;
+    FileLimit: FileLimitLow, ProxyBudgetFull;
     CatchingUp: DirectoryRefilling;
     MemberSuspect;
     RemovedStillRuns;
     OperatorDecision: MemberDrained, MemberInMaintenance, MemberMarkedFailed, MemberWeightZero, MaintenanceMode;
     Migration: MigrationRolledBack, MigrationWaiting, SplitGroupUnhealthy, SplitExcludesWriter;
     SettingsNotApplied:
-        SettingsInvalid, RestartRequired, CertificatePending, CertificateMissing, CertificateRenewalFailed;
+        SettingsInvalid, RestartRequired, CertificatePending, DomainNotServed, CertificateMissing, CertificateRenewalFailed;
     KeysDiffer;
     BackupFailed:
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,

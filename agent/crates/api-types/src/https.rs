@@ -26,6 +26,28 @@ pub struct CertificateStatus {
     pub error: Option<String>,
 }
 
+/// Adds a domain to the cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AddDomain {
+    /// Add it even if a node is down or cannot listen on the ports.
+    #[serde(default)]
+    pub force: bool,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
+/// A domain that was added or removed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DomainChanged {
+    pub domain: String,
+    /// One sentence for each node that has not followed.
+    pub warnings: Vec<String>,
+}
+
 /// Turns the maintenance mode on or off.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -1,4 +1,5 @@
-//! `[proxy] http_listen`: answers ACME challenges, and redirects everything else to HTTPS.
+//! A listener that answers ACME challenges, and redirects everything else to HTTPS. It is for programs that embed
+//! this crate: the agent's own port for HTTP is part of its proxy, so that requests can also reach the app.
 //!
 //! The listener is public. It shares the API's server, with its limits and timeouts, but none of its routes.
 

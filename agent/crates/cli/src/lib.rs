@@ -183,7 +183,7 @@ enum Command {
     Proxy(proxy::Proxy),
     /// Change the load-balancing strategy of all proxies at run time, or show it and who set it.
     Strategy(proxy::Strategy),
-    /// List the certificates for clients, or renew one now.
+    /// List the certificates for clients, add or remove a domain, or renew one now.
     Certificates(https::Certificates),
     /// Make all proxies respond with the maintenance page, or serve the app again.
     Maintenance(https::Maintenance),

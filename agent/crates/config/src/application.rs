@@ -45,6 +45,9 @@ pub struct ApplicationConfig {
     /// The keys of `[api]` for the accounts of this host.
     #[doc(hidden)]
     pub accounts: crate::AccountsConfig,
+    /// The keys of `[proxy]` for its buffers.
+    #[doc(hidden)]
+    pub buffers: crate::BufferConfig,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.

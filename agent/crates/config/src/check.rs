@@ -107,6 +107,8 @@ fn same_addresses(settings: &Settings) -> Vec<Found> {
     let mut listeners = listeners(settings);
     let http = settings.https.http_listen;
     listeners.extend(http.map(|address| (proxy::HTTP_LISTEN.id(), address)));
+    let https = settings.https.https_listen;
+    listeners.extend(https.map(|address| (proxy::HTTPS_LISTEN.id(), address)));
     let mut found = Vec::new();
     for (i, (key, address)) in listeners.iter().enumerate() {
         for (other, other_address) in listeners.iter().take(i) {

@@ -14,6 +14,8 @@ use crate::value::{Setting, ValueError};
 pub struct HttpsConfig {
     /// The address for challenges and the redirect to HTTPS.
     pub http_listen: Option<SocketAddr>,
+    /// The address that it redirects to, if that is not the proxy's main one.
+    pub https_listen: Option<SocketAddr>,
     /// In lower case, each once. Without any, no authority is contacted.
     pub domains: Vec<String>,
     /// The https URL of the authority's directory.
@@ -22,6 +24,19 @@ pub struct HttpsConfig {
     pub email: Option<String>,
     /// The roots that verify the directory's server, instead of the system's.
     pub ca_file: Option<PathBuf>,
+}
+
+impl HttpsConfig {
+    /// The most domains in one list.
+    #[doc(hidden)]
+    pub const DOMAINS_MAX: usize = <Domain as Listed>::MAX;
+
+    /// Checks a domain as the setting does. The error says what is expected.
+    #[doc(hidden)]
+    pub fn parse_domain(text: &str) -> Result<String, &'static str> {
+        let domain = Domain::from_text(text).map(|domain| domain.0);
+        domain.map_err(|_| <Domain as Setting>::EXPECTED)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, PartialOrd)]

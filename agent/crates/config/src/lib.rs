@@ -14,6 +14,7 @@ mod alerts;
 mod application;
 mod autopilot;
 mod backup_key;
+mod buffers;
 mod check;
 mod collection;
 mod config;
@@ -66,6 +67,7 @@ pub use alerts::{AlertFormat, AlertReceiver, AlertRule, AlertsConfig, PrivateUrl
 pub use application::{ApplicationConfig, JobSettings, RunOn, Schedule, Zone};
 pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::{read_backup_key, read_backup_secret};
+pub use buffers::BufferConfig;
 pub use collection::CollectionFault;
 pub use config::{
     AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,

@@ -28,6 +28,8 @@ pub struct Settings {
     pub redis: Option<RedisConfig>,
     /// Certificates through ACME, and the redirect to HTTPS.
     pub https: HttpsConfig,
+    /// The proxy's buffers.
+    pub buffers: crate::BufferConfig,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
     /// The replicated directories.
@@ -100,6 +102,7 @@ impl Settings {
             pauses_on_migrations: application.pauses_on_migrations,
             redis: application.redis,
             https: application.https,
+            buffers: application.buffers,
             jobs: application.jobs,
             directories: DirectorySettings {
                 paths: application.directories,

@@ -4,9 +4,9 @@
 //! those that respond, so a node that is down, of an older version or without the domain is never waited for. After a
 //! failure another node tries, in case the cause was local. Each side of a partition may order; both results are valid.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::{millis, rfc3339_of_ms};
@@ -21,8 +21,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use crate::domains::AWAIT_DOMAIN;
+use crate::ports::PublicPorts;
+use crate::renewal::Advice;
 use crate::resolver::{Resolver, Usable};
-use crate::store::{Attempt, Issued, Store, StoreError};
+use crate::store::{Added, Attempt, Issued, Progress, Store, StoreError};
+use crate::survey::{SERVED, Survey};
 use crate::transport::Authority;
 use crate::{CALL_TIMEOUT, describe, schedule};
 
@@ -42,8 +46,15 @@ pub struct Acme {
     pub(crate) authority: Authority,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) store: Store,
+    pub(crate) this: Weak<Self>,
+    /// Without them, the node has only the domains of its settings.
+    pub(crate) ports: OnceLock<PublicPorts>,
+    pub(crate) survey: Mutex<Survey>,
+    /// By domain.
+    pub(crate) advice: Mutex<HashMap<String, Advice>>,
+    pub(crate) rpc: Rpc,
     cluster: Cluster,
-    rpc: Rpc,
+    added: Mutex<BTreeMap<String, Added>>,
     state: Mutex<State>,
     /// By domain, the record that is being served, or why the stored one is not.
     loaded: Mutex<HashMap<String, Result<Issued, String>>>,
@@ -77,7 +88,12 @@ impl Acme {
         rpc: Rpc,
         keys: Keys,
     ) -> Arc<Self> {
-        let acme = Arc::new(Self {
+        let acme = Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            ports: OnceLock::new(),
+            survey: Mutex::default(),
+            advice: Mutex::default(),
+            added: Mutex::default(),
             store: Store::new(&config, records, keys),
             config,
             authority,
@@ -104,10 +120,33 @@ impl Acme {
                 while acme.challenge(&token).is_none() {
                     changes.changed().await;
                 }
+                // The domain may have arrived with the challenge, and its ports must be open.
+                acme.load();
                 Ok(())
             }
         });
+        let weak = Arc::downgrade(&acme);
+        acme.rpc
+            .handle(AWAIT_DOMAIN, move |(domain, is_added): (String, bool)| {
+                let acme = weak.upgrade();
+                async move {
+                    let acme = acme.ok_or("the agent is stopping")?;
+                    Ok(acme.await_domain(domain, is_added).await)
+                }
+            });
         acme
+    }
+
+    /// Serves HTTPS on `ports`, also for the domains that are added to the cluster.
+    #[doc(hidden)]
+    pub fn serve_on(&self, ports: PublicPorts) {
+        self.ports.get_or_init(|| ports);
+        self.load();
+        let weak = self.this.clone();
+        self.rpc.handle(SERVED, move |(): ()| {
+            let served = weak.upgrade().and_then(|acme| acme.served());
+            async move { Ok(served) }
+        });
     }
 
     /// Serves each certificate as it arrives. Never returns.
@@ -122,9 +161,17 @@ impl Acme {
 
     /// Orders the certificates that are due. Call it once the replica has caught up. Never returns.
     pub async fn run(self: Arc<Self>) {
+        tokio::join!(
+            self.keep_ordering(),
+            self.keep_surveying(),
+            self.keep_asking_for_advice()
+        );
+    }
+
+    async fn keep_ordering(&self) {
         loop {
             *self.state.lock() = State::Idle;
-            for domain in &self.config.domains {
+            for domain in &self.ordered_domains() {
                 if let Err(error) = self.order_if_due(domain).await {
                     let error = describe(&error);
                     warn!(
@@ -147,6 +194,42 @@ impl Acme {
 
     /// Whether `domain` is one of this node's.
     pub fn has(&self, domain: &str) -> bool {
+        self.is_configured(domain) || self.added.lock().contains_key(domain)
+    }
+
+    /// Those of the settings, and then the added ones.
+    pub(crate) fn domains(&self) -> Vec<String> {
+        let added = self.added.lock();
+        let added = added.keys().filter(|domain| !self.is_configured(domain));
+        self.config.domains.iter().chain(added).cloned().collect()
+    }
+
+    pub(crate) fn ordered_domains(&self) -> Vec<String> {
+        let mut domains = self.domains();
+        domains.retain(|domain| self.orders(domain));
+        domains
+    }
+
+    /// Whether this node may ask its authority about `domain`.
+    fn orders(&self, domain: &str) -> bool {
+        let is_own = |added: &Added| added.authority == self.store.authority;
+        self.is_configured(domain) || self.added.lock().get(domain).is_some_and(is_own)
+    }
+
+    /// When the next attempt may begin.
+    pub(crate) fn due(&self, domain: &str, progress: &Progress) -> u64 {
+        let is_ready = |node: &String| self.survey.lock().serves(node, domain);
+        let known = match (&progress.attempt, &progress.issued) {
+            (Some(it), _) => {
+                (!it.unready.is_empty() && it.unready.iter().all(is_ready)).then_some(0)
+            }
+            (None, Some(issued)) => self.advised_renewal(domain, issued),
+            (None, None) => None,
+        };
+        known.unwrap_or_else(|| progress.due())
+    }
+
+    fn is_configured(&self, domain: &str) -> bool {
         self.config.domains.iter().any(|own| own == domain)
     }
 
@@ -175,19 +258,44 @@ impl Acme {
         if let State::Unable(error) = &*self.state.lock() {
             return Some(error.clone());
         }
+        if !self.orders(domain) {
+            return Some(format!(
+                "it was added for another [proxy] acme_directory than this node's; give all nodes the same, and run \
+                 `basic-agent certificates add {domain}`"
+            ));
+        }
         self.loaded.lock().get(domain)?.as_ref().err().cloned()
     }
 
-    fn load(&self) {
-        for domain in &self.config.domains {
+    /// Brings the domains, the certificates and the ports in line with the records.
+    pub(crate) fn load(&self) {
+        // Held throughout, so that an earlier call cannot undo a later one.
+        let mut loaded = self.loaded.lock();
+        let ports = self.ports.get();
+        if ports.is_some_and(|ports| !ports.is_witness) {
+            match self.store.added() {
+                Ok(added) => *self.added.lock() = added,
+                Err(error) => warn!(
+                    error = describe(&error),
+                    "cannot read the cluster's domains"
+                ),
+            }
+        }
+        let domains = self.domains();
+        self.resolver.set_domains(&domains);
+        loaded.retain(|domain, _| domains.contains(domain));
+        for domain in &domains {
             let Some(stored) = self.store.best(domain).transpose() else {
                 continue;
             };
             let stored = stored.map_err(|error| describe(&error));
-            if self.loaded.lock().get(domain) != Some(&stored) {
+            if loaded.get(domain) != Some(&stored) {
                 let served = stored.and_then(|issued| self.serve(domain, issued));
-                self.loaded.lock().insert(domain.clone(), served);
+                loaded.insert(domain.clone(), served);
             }
+        }
+        if let Some(ports) = ports {
+            ports.apply(self, !domains.is_empty());
         }
     }
 
@@ -212,17 +320,18 @@ impl Acme {
         let progress = self.store.progress(domain).ok()?;
         let is_ordering = matches!(state, State::Ordering(since) if since.elapsed() < ORDER_MAX);
         let is_able = is_ordering || matches!(state, State::Idle);
-        let is_due = progress.due() <= millis(SystemTime::now()) + CLOCK_MARGIN_MS;
+        let is_due = self.due(domain, &progress) <= millis(SystemTime::now()) + CLOCK_MARGIN_MS;
         Some(Standing {
             version: progress.version(),
-            is_candidate: is_able && is_due && self.has(domain),
+            is_candidate: is_able && is_due && self.orders(domain),
             is_ordering,
         })
     }
 
     async fn order_if_due(&self, domain: &str) -> Result<(), StoreError> {
         let progress = self.store.progress(domain)?;
-        let (version, due) = (progress.version(), progress.due());
+        let version = progress.version();
+        let due = self.due(domain, &progress);
         let mut attempt = progress.into_attempt();
         if due > millis(SystemTime::now()) || !self.is_owner(domain, version, &attempt).await {
             return Ok(());

@@ -3,23 +3,36 @@
 //! Each domain has its own certificate, so that a domain that fails holds up no other. The account, the
 //! certificates, the challenges and the backoff are replicated records (`store`). Every node serves them
 //! (`resolver`). When one is due (`schedule`), the nodes agree on who orders it (`duty`), and that node talks to the
-//! authority (`order`, `transport`). `report` has the status, findings and metrics, also of certificates from files.
+//! authority (`order`, `transport`), which may advise another time (`renewal`). Domains come from a node's settings or
+//! from a command (`domains`, after `checks`), and need two ports (`ports`) on every node (`survey`).
+//! `report` has the status, findings and metrics, also of certificates from files.
 //!
 //! The HTTP handlers are not here: the `api` crate calls into this one.
 
+mod checks;
+mod domains;
 mod duty;
 mod maintenance;
 mod order;
+mod ports;
+mod renewal;
 mod report;
 mod resolver;
 mod schedule;
 mod store;
+mod survey;
 mod transport;
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use checks::{HostChecks, PortHolder};
+#[doc(hidden)]
+pub use domains::DomainError;
 pub use duty::Acme;
 pub use maintenance::MaintenanceMode;
+#[doc(hidden)]
+pub use ports::PublicPorts;
 pub use report::Certificates;
 pub use resolver::Resolver;
 pub use store::StoreError;

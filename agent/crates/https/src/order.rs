@@ -12,11 +12,11 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
-use crate::describe;
 use crate::duty::Acme;
 use crate::resolver::Usable;
 use crate::schedule::Failure;
 use crate::store::{Attempt, OpenOrder, StoreError};
+use crate::{describe, renewal};
 
 const POLLING: RetryPolicy = RetryPolicy::new()
     .initial_delay(Duration::from_millis(500))
@@ -33,7 +33,7 @@ impl Acme {
         let (mut order, open) = self.open_order(&account, domain, attempt).await?;
         let key = self.store.decrypt(&open.key)?;
         if order.state().status == OrderStatus::Pending {
-            self.authorize(&mut order).await?;
+            self.authorize(domain, &mut order).await?;
         }
         if order.state().status == OrderStatus::Ready {
             order.finalize_csr(&signing_request(domain, &key)?).await?;
@@ -104,11 +104,10 @@ impl Acme {
                 Err(error) => return Err(error.into()),
             }
         }
-        let identifiers = [Identifier::Dns(domain.to_owned())];
-        let order = match account.new_order(&NewOrder::new(&identifiers)).await {
-            Err(Error::Api(problem)) if is(&problem, "accountDoesNotExist") => {
+        let order = match self.new_order(account, domain).await {
+            Err(Error::Api(problem)) if is_account_gone(&problem) => {
                 self.store.delete_account().await?;
-                let message = "the authority has lost the account; the next attempt creates one";
+                let message = "the authority has lost the account or deactivated it; the next attempt creates one";
                 return Err(Failure::outage(message));
             }
             created => created?,
@@ -126,8 +125,31 @@ impl Acme {
         Ok((order, open))
     }
 
+    /// Names the certificate that it replaces if the authority has advised on it, which exempts it from rate limits.
+    async fn new_order(&self, account: &Account, domain: &str) -> Result<Order, Error> {
+        let identifiers = [Identifier::Dns(domain.to_owned())];
+        let issued = self.store.progress(domain).ok().and_then(|it| it.issued);
+        let advised = issued.filter(|issued| self.advised_renewal(domain, issued).is_some());
+        if let Some(id) = advised.and_then(|issued| renewal::identifier(&issued.chain)) {
+            match account
+                .new_order(&NewOrder::new(&identifiers).replaces(id))
+                .await
+            {
+                // An outage or a rate limit.
+                Err(Error::Other(error)) if error.is::<Failure>() => {
+                    return Err(Error::Other(error));
+                }
+                // The certificate may have been replaced already, or belong to an earlier account.
+                Err(_) => {}
+                Ok(order) => return Ok(order),
+            }
+        }
+        account.new_order(&NewOrder::new(&identifiers)).await
+    }
+
     /// Returns once the order is ready.
-    async fn authorize(&self, order: &mut Order) -> Result<(), Failure> {
+    async fn authorize(&self, domain: &str, order: &mut Order) -> Result<(), Failure> {
+        let mut unready = Vec::new();
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
@@ -139,6 +161,8 @@ impl Acme {
                 .ok_or_else(|| Failure::refusal("the authority offers no HTTP-01 challenge"))?;
             let response = challenge.key_authorization();
             self.publish(&challenge.token, response.as_str()).await?;
+            self.take_survey().await;
+            unready = self.survey.lock().unready(domain);
             if challenge.status == ChallengeStatus::Pending {
                 challenge.set_ready().await?;
             }
@@ -155,10 +179,11 @@ impl Acme {
             if let Ok(state) = authorization.refresh().await
                 && let Some(problem) = state.challenges.iter().find_map(|it| it.error.as_ref())
             {
-                return Err(Failure::refusal(format!(
-                    "validation failed: {}",
-                    explain(problem)
-                )));
+                let message = format!("validation failed: {}", explain(problem));
+                return Err(Failure {
+                    unready,
+                    ..Failure::refusal(message)
+                });
             }
         }
         Err(summary)
@@ -172,6 +197,17 @@ pub(crate) fn explain(problem: &Problem) -> String {
     let details = Vec::from_iter(details.map(String::as_str)).join("; ");
     let kind = problem.r#type.as_deref().unwrap_or("unknown");
     format!("{details} ({})", kind.trim_start_matches(ERROR_PREFIX))
+}
+
+/// A deactivated account has no error type of its own (RFC 8555, 7.3.6).
+fn is_account_gone(problem: &Problem) -> bool {
+    let detail = problem
+        .detail
+        .as_deref()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    is(problem, "accountDoesNotExist")
+        || (is(problem, "unauthorized") && detail.contains("deactivated"))
 }
 
 fn is(problem: &Problem, kind: &str) -> bool {

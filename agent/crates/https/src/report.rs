@@ -24,8 +24,8 @@ pub struct Certificates {
     files: Vec<(&'static str, ServerTls)>,
 }
 
-struct Entry<'a> {
-    name: &'a str,
+struct Entry {
+    name: String,
     validity: Option<Validity>,
     /// `None` for a file.
     next_order: Option<u64>,
@@ -43,7 +43,7 @@ impl Certificates {
         Arc::new(Self { node, acme, files })
     }
 
-    /// `None` without `[proxy] domains`.
+    /// `None` if the node cannot have domains.
     pub fn acme(&self) -> Option<&Arc<Acme>> {
         self.acme.as_ref()
     }
@@ -53,7 +53,7 @@ impl Certificates {
         let mut list = CertificateList::default();
         for entry in self.entries() {
             let mut status = CertificateStatus::default();
-            status.name = entry.name.to_owned();
+            status.name = entry.name;
             status.expires = entry.validity.map(|it| rfc3339(it.not_after));
             let now = millis(SystemTime::now());
             status.next_order = entry.next_order.map(|due| rfc3339_of_ms(due.max(now)));
@@ -63,13 +63,13 @@ impl Certificates {
         list
     }
 
-    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+    fn entries(&self) -> impl Iterator<Item = Entry> {
         let domains = self.acme.iter().flat_map(|acme| {
-            let domains = acme.config.domains.iter();
+            let domains = acme.domains().into_iter();
             domains.map(|domain| Entry::of_domain(acme, domain))
         });
         domains.chain(self.files.iter().map(|(name, tls)| Entry {
-            name,
+            name: (*name).to_owned(),
             validity: Validity::served_by(tls),
             next_order: None,
             error: None,
@@ -77,23 +77,29 @@ impl Certificates {
     }
 }
 
-impl<'a> Entry<'a> {
-    fn of_domain(acme: &Acme, name: &'a str) -> Self {
+impl Entry {
+    fn of_domain(acme: &Acme, domain: String) -> Self {
+        let name = domain.as_str();
         let progress = acme.store.progress(name).ok();
-        let next_order = Some(progress.as_ref().map_or(0, |progress| progress.due()));
+        let next_order = Some(
+            progress
+                .as_ref()
+                .map_or(0, |progress| acme.due(name, progress)),
+        );
         let attempt = progress.and_then(|progress| progress.attempt);
         let failure = attempt.and_then(|it| Some(format!("{}, on {}", it.error?, it.node)));
         Self {
-            name,
             validity: acme.resolver.validity(name),
             next_order,
             error: acme.local_error(name).or(failure),
+            name: domain,
         }
     }
 
     /// A domain has no certificate, or its last order failed.
     fn order_finding(&self) -> Option<Finding> {
-        let (name, due) = (self.name, self.next_order?);
+        let name = &self.name;
+        let due = self.next_order?;
         let Some(error) = &self.error else {
             let waiting = Finding::warning(
                 Kind::CertificatePending,
@@ -116,13 +122,13 @@ impl<'a> Entry<'a> {
         let retry = rfc3339_of_ms(due.max(millis(SystemTime::now())));
         Some(finding.cause(error).evidence(format!("the next attempt is at {retry}")).next(format!(
             "the cluster retries by itself. If validation failed, make port 80 of every address of {name} lead to \
-             [proxy] http_listen, and run `basic-agent certificates --renew {name}`"
+             a node, and run `basic-agent certificates --renew {name}`"
         )))
     }
 
     fn expiry_finding(&self, node: &str, now: SystemTime) -> Option<Finding> {
         let validity = self.validity.filter(|it| it.is_expiring(now))?;
-        let name = self.name;
+        let name = &self.name;
         let time = rfc3339(validity.not_after);
         let fact = |verb| format!("the certificate for {name} {verb} at {time}");
         let finding = if validity.has_expired(now) {
@@ -148,7 +154,7 @@ impl<'a> Entry<'a> {
 
 impl Monitored for Certificates {
     fn exact_findings(&self) -> Vec<Finding> {
-        let of_entry = |entry: Entry<'_>| {
+        let of_entry = |entry: Entry| {
             let subject = format!("certificate {}", entry.name);
             let found = [
                 entry.order_finding(),
@@ -159,16 +165,27 @@ impl Monitored for Certificates {
                 .flatten()
                 .map(move |it| it.subject(&subject))
         };
-        self.entries().flat_map(of_entry).collect()
+        let mut findings = Vec::from_iter(self.entries().flat_map(of_entry));
+        if let Some(acme) = &self.acme {
+            for domain in acme.domains() {
+                findings.extend(acme.survey.lock().findings(&domain));
+            }
+        }
+        findings
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
         let seconds = |validity: Validity| millis(validity.not_after) as f64 / 1000.0;
+        let entries = Vec::from_iter(self.entries());
         encoder.gauges(
             "certificate_expiry_timestamp_seconds",
             "When a certificate for clients expires; 0 for a domain that has none.",
-            self.entries()
-                .map(|it| ([("name", it.name)], it.validity.map_or(0.0, seconds))),
+            entries.iter().map(|it| {
+                (
+                    [("name", it.name.as_str())],
+                    it.validity.map_or(0.0, seconds),
+                )
+            }),
         )
     }
 }

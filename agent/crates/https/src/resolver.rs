@@ -1,7 +1,7 @@
 //! Chooses the certificate for a TLS handshake by the name that the client asks for.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
@@ -41,17 +41,20 @@ impl Usable {
 /// The certificates that the proxy presents.
 #[derive(Debug)]
 pub struct Resolver {
-    domains: Vec<String>,
+    domains: ArcSwap<Vec<String>>,
     served: ArcSwap<HashMap<String, Usable>>,
     /// `[proxy] tls_cert`, for other names and for a domain without a valid certificate.
     own: Option<ServerTls>,
+    /// Self-signed, for when there is no other. An authority that was redirected to HTTPS accepts any certificate.
+    placeholder: OnceLock<Option<Arc<CertifiedKey>>>,
 }
 
 impl Resolver {
     /// Begins with no certificate besides the operator's `own`.
     pub fn new(domains: Vec<String>, own: Option<ServerTls>) -> Arc<Self> {
         Arc::new(Self {
-            domains,
+            domains: ArcSwap::from_pointee(domains),
+            placeholder: OnceLock::new(),
             served: ArcSwap::default(),
             own,
         })
@@ -71,6 +74,33 @@ impl Resolver {
 
     pub(crate) fn validity(&self, domain: &str) -> Option<Validity> {
         Some(self.served.load().get(domain)?.validity)
+    }
+
+    pub(crate) fn has_own(&self) -> bool {
+        self.own.is_some()
+    }
+
+    /// Whether a certificate for `host` is presented.
+    pub(crate) fn covers(&self, host: &str) -> bool {
+        let is_own = || {
+            let leaf = self.own.as_ref()?.certificate()?;
+            let name = ServerName::try_from(host).ok()?;
+            verify_server_name(&ParsedCertificate::try_from(&*leaf).ok()?, &name).ok()
+        };
+        self.served.load().contains_key(host) || is_own().is_some()
+    }
+
+    /// Replaces the domains, and stops presenting the certificates of others.
+    pub(crate) fn set_domains(&self, domains: &[String]) {
+        if self.domains.load().as_slice() == domains {
+            return;
+        }
+        self.domains.store(Arc::new(domains.to_vec()));
+        self.served.rcu(|served| {
+            let mut served = HashMap::clone(served);
+            served.retain(|domain, _| domains.contains(domain));
+            served
+        });
     }
 
     pub(crate) fn serve(&self, domain: &str, usable: &Usable) {
@@ -93,9 +123,24 @@ impl ResolvesServerCert for Resolver {
             return own.current().cert_resolver.resolve(hello);
         }
         // A health check by IP address sends no name.
-        let first = || self.domains.iter().find_map(|domain| served.get(domain));
-        Some(named.or_else(first)?.certified.clone())
+        let first = || {
+            self.domains
+                .load()
+                .iter()
+                .find_map(|domain| served.get(domain))
+        };
+        match named.or_else(first) {
+            Some(usable) => Some(usable.certified.clone()),
+            None => self.placeholder.get_or_init(placeholder).clone(),
+        }
     }
+}
+
+fn placeholder() -> Option<Arc<CertifiedKey>> {
+    const NAME: &str = "no-certificate-yet.invalid";
+    let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).ok()?;
+    let usable = Usable::new(NAME, &made.cert.pem(), made.signing_key.serialize_der());
+    Some(usable.ok()?.certified)
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ const AFTER_OUTAGE: RetryPolicy = RetryPolicy::unlimited(Duration::from_secs(5),
 const AFTER_REFUSAL: RetryPolicy = RetryPolicy::unlimited(Duration::from_secs(120), DAY);
 /// The longest window of Let's Encrypt's limits.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// After this many refusals the backoff is kept even if the cause seems gone, to stay near that limit.
+const EARLY_RETRIES_MAX: u32 = 3;
 const MESSAGE_CHARS_MAX: usize = 500;
 
 /// Why an attempt to get a certificate failed.
@@ -29,6 +31,8 @@ pub(crate) struct Failure {
     pub(crate) is_refusal: bool,
     /// The delay that the authority asked for; zero if none.
     pub(crate) retry_after: Duration,
+    /// For a failed validation, the nodes that did not serve the domain.
+    pub(crate) unready: Vec<String>,
 }
 
 impl Failure {
@@ -38,6 +42,7 @@ impl Failure {
             message: Printable::plain(&message).to_string(),
             is_refusal: false,
             retry_after: Duration::ZERO,
+            unready: Vec::new(),
         }
     }
 
@@ -72,6 +77,10 @@ pub(crate) fn back_off(attempt: &mut Attempt, failure: &Failure, now: u64) {
     let asked = failure.retry_after.min(RETRY_AFTER_MAX);
     attempt.not_before = now + duration_ms(policy.backoff(*count).max(asked));
     attempt.error = Some(failure.message.clone());
+    attempt.unready.clear();
+    if attempt.refusals <= EARLY_RETRIES_MAX {
+        attempt.unready.clone_from(&failure.unready);
+    }
 }
 
 #[cfg(test)]

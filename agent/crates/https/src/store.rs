@@ -5,14 +5,16 @@
 //! | `account/ID` | The credentials for one directory and contact address |
 //! | `certificate/DOMAIN/AUTHORITY` | [`Issued`] |
 //! | `attempt/DOMAIN/AUTHORITY` | [`Attempt`] |
+//! | `domain/DOMAIN` | [`Added`], or null once it is removed |
 //! | `challenge/TOKEN` | The key authorization |
 //!
-//! All but the account expire, so a domain that is removed leaves no key behind.
+//! All but the account and the added domains expire, so a domain that is removed leaves no key behind.
 //!
 //! Private keys are encrypted like secret shared files. Keys name the authority, so that nodes with different
 //! settings do not replace each other's certificates in an endless series of orders. A failure is a record apart
 //! from the certificate, so that one side of a partition cannot overwrite the other's success.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::millis;
@@ -24,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 /// A restore leaves it alone, and so never brings back an older certificate.
 const TABLE: Table = Table::new("agent.state.acme");
+const DOMAINS: &str = "domain/";
 const CHALLENGE_TTL: Duration = Duration::from_secs(3600);
 /// How long an attempt or an expired certificate is kept. It exceeds every backoff.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -67,6 +70,15 @@ pub(crate) struct Attempt {
     pub(crate) node: String,
     /// The order that the next attempt resumes, on whichever node.
     pub(crate) order: Option<OpenOrder>,
+    /// The nodes that did not serve the domain when its validation failed.
+    pub(crate) unready: Vec<String>,
+}
+
+/// A domain of the whole cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Added {
+    /// Identifies the directory that it was added for.
+    pub(crate) authority: String,
 }
 
 /// An order at the authority, and the key for its certificate.
@@ -130,6 +142,28 @@ impl Store {
 
     pub(crate) fn changes(&self) -> Changes {
         self.records.changes(TABLE)
+    }
+
+    pub(crate) fn added(&self) -> Result<BTreeMap<String, Added>, StoreError> {
+        let all = self
+            .records
+            .with_prefix(TABLE, DOMAINS, |_: &Option<Added>| true)?;
+        let named = |(key, added): (String, Option<Added>)| {
+            Some((key.strip_prefix(DOMAINS)?.to_owned(), added?))
+        };
+        Ok(all.into_iter().filter_map(named).collect())
+    }
+
+    pub(crate) async fn put_added(
+        &self,
+        domain: &str,
+        added: Option<Added>,
+    ) -> Result<(), StoreError> {
+        let key = format!("{DOMAINS}{domain}");
+        match added {
+            Some(_) => Ok(self.records.put(TABLE, &key, &added).await?),
+            None => self.put(&key, &added, RETENTION).await,
+        }
     }
 
     pub(crate) fn progress(&self, domain: &str) -> Result<Progress, StoreError> {

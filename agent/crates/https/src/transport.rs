@@ -4,6 +4,7 @@
 //! library drops `Retry-After`, and expects JSON where a load balancer sends HTML.
 
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use basic_agent_config::HttpsConfig;
@@ -26,7 +27,11 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The way to a certificate authority.
 #[derive(Clone, Debug)]
-pub struct Authority(Client);
+pub struct Authority {
+    config: HttpsConfig,
+    /// Created when it is first needed, because a host without domains needs no root certificates.
+    client: Arc<OnceLock<Client>>,
+}
 
 /// Why the settings for the authority cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -49,12 +54,31 @@ impl Authority {
         if config.domains.is_empty() {
             return Ok(None);
         }
+        let authority = Self::unopened(config);
+        authority.client()?;
+        Ok(Some(authority))
+    }
+
+    /// Like [`Authority::open`], for a node that may get domains later. Errors show then.
+    #[doc(hidden)]
+    pub fn unopened(config: &HttpsConfig) -> Self {
+        Self {
+            config: config.clone(),
+            client: Arc::default(),
+        }
+    }
+
+    pub(crate) fn client(&self) -> Result<&Client, AuthorityError> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let config = &self.config;
         let url = Url::parse(&config.directory).map_err(|_| AuthorityError::Url)?;
         let client = match Self::roots(config)? {
             Some(roots) => Client::with_roots(&url, REQUEST_TIMEOUT, roots)?,
             None => Client::new(&url, REQUEST_TIMEOUT)?,
         };
-        Ok(Some(Self(client)))
+        Ok(self.client.get_or_init(|| client))
     }
 
     /// Reads `[proxy] acme_ca_file`, if it is set.
@@ -67,8 +91,21 @@ impl Authority {
         Account::builder_with_http(Box::new(self.clone()))
     }
 
-    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
-        let target = self.0.target();
+    /// Fetches a resource that needs no account.
+    pub(crate) async fn get_json(&self, url: &str) -> Result<Response<serde_json::Value>, Failure> {
+        let request = Request::get(url).body(Bytes::new());
+        let request = request.map_err(|error| Failure::refusal(error.to_string()))?;
+        let (head, body) = self.send(request).await?.into_parts();
+        let json =
+            serde_json::from_slice(&body).map_err(|error| Failure::outage(error.to_string()))?;
+        Ok(Response::from_parts(head, json))
+    }
+
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
+        let client = self
+            .client()
+            .map_err(|error| Failure::outage(describe(&error)))?;
+        let target = client.target();
         let failed = |error: &dyn std::error::Error| {
             Failure::outage(format!(
                 "the request to {target} failed: {}",
@@ -86,9 +123,8 @@ impl Authority {
         let library = head.headers.remove(USER_AGENT);
         let library = library.as_ref().and_then(|name| name.to_str().ok());
         let agent = [basic_agent_http::USER_AGENT, library.unwrap_or_default()].join(" ");
-        let Ok(body) = body.collect().await;
-        let request = self.0.request(head.method, url).headers(head.headers);
-        let request = request.header(USER_AGENT, agent).body(body.to_bytes());
+        let request = client.request(head.method, url).headers(head.headers);
+        let request = request.header(USER_AGENT, agent.trim_end()).body(body);
         let sent = request.send().await;
         let mut response = sent.map_err(|error| failed(&error.without_url()))?;
         let mut body = Vec::new();
@@ -110,9 +146,9 @@ impl Authority {
             // The library panics if adding it to the time overflows.
             headers.insert(RETRY_AFTER, delay.min(RETRY_AFTER_MAX).as_secs().into());
         }
-        let mut whole = Response::new(Full::new(Bytes::from(body)));
+        let mut whole = Response::new(Bytes::from(body));
         (*whole.status_mut(), *whole.headers_mut()) = (status, headers);
-        Ok(whole.into())
+        Ok(whole)
     }
 }
 
@@ -123,7 +159,12 @@ impl HttpClient for Authority {
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let authority = self.clone();
         Box::pin(async move {
-            let sent = authority.send(request).await;
+            let (head, body) = request.into_parts();
+            let Ok(body) = body.collect().await;
+            let sent = authority
+                .send(Request::from_parts(head, body.to_bytes()))
+                .await;
+            let sent = sent.map(|response| BytesResponse::from(response.map(Full::new)));
             sent.map_err(|failure| Error::Other(Box::new(failure)))
         })
     }
@@ -155,7 +196,7 @@ fn failure(target: &str, status: StatusCode, body: &[u8]) -> Option<Failure> {
 }
 
 /// Seconds or an HTTP date. Unlike for a webhook, a delay of days is normal here.
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+pub(crate) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
     match text.parse() {
         Ok(seconds) => Some(Duration::from_secs(seconds)),

@@ -27,6 +27,8 @@
 //! - [`settings`]: converts the settings to each crate's configuration.
 
 pub mod adoption;
+#[doc(hidden)]
+pub mod budget;
 pub mod choices;
 pub mod database;
 pub mod directories;

@@ -133,6 +133,12 @@ impl Reloader {
         self.startup.check_shared(content)
     }
 
+    /// The keys that the node's file changes now and that need a restart. This blocks, and applies nothing.
+    #[doc(hidden)]
+    pub fn restart_required_by_file(&self) -> Result<Vec<String>, ConfigErrors> {
+        Ok(self.startup.reread()?.restart_required().to_vec())
+    }
+
     /// Replaces the cluster-wide settings.
     pub async fn set_shared(&self, content: Vec<u8>) -> Result<(), ReloadError> {
         self.change(Source::Shared, move |live| live.with_shared(&content))

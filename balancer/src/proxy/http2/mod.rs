@@ -121,7 +121,11 @@ where
                 Poll::Ready(Wakeup::OtherLimit)
             }
         });
-        match timers.idle(limit, turn).for_client(!session.is_busy()).await {
+        match timers
+            .idle(limit, turn)
+            .for_client(!session.is_busy())
+            .await
+        {
             Ok(Wakeup::End) => return,
             Err(Interrupt::Overdue) if is_to_end => return,
             Err(Interrupt::Overdue) => is_to_end = true,

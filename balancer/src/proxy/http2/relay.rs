@@ -50,7 +50,11 @@ enum BufferedFrame {
 }
 
 impl Upload {
-    pub(super) fn new(session: &Rc<Session>, body: Incoming, expected: Option<ExpectedBody>) -> Rc<Self> {
+    pub(super) fn new(
+        session: &Rc<Session>,
+        body: Incoming,
+        expected: Option<ExpectedBody>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             memory: Claim::memory(Arc::clone(&session.worker.resources)),
             expected: Cell::new(expected),

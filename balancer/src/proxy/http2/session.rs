@@ -49,17 +49,19 @@ impl Session {
     /// `None` if the memory budget is used up.
     pub(super) fn new(worker: Rc<Worker>, client: Client) -> Option<Self> {
         let memory = Claim::memory(Arc::clone(&worker.resources));
-        memory.resize(SESSION_BYTES, Share::InProgress).then(|| Self {
-            memory,
-            expected: Cell::new(0),
-            worker,
-            client,
-            tasks: Tasks::default(),
-            requests: Cell::new(0),
-            busy: Cell::new(0),
-            has_moved: Cell::new(false),
-            cut: Cell::new(0),
-        })
+        memory
+            .resize(SESSION_BYTES, Share::InProgress)
+            .then(|| Self {
+                memory,
+                expected: Cell::new(0),
+                worker,
+                client,
+                tasks: Tasks::default(),
+                requests: Cell::new(0),
+                busy: Cell::new(0),
+                has_moved: Cell::new(false),
+                cut: Cell::new(0),
+            })
     }
 
     /// Claims what the client may send unasked, which the connection's window limits.
@@ -175,7 +177,8 @@ impl ExpectedBody {
 
 impl Drop for ExpectedBody {
     fn drop(&mut self) {
-        self.session.set_expected(self.session.expected.get() - self.bytes);
+        self.session
+            .set_expected(self.session.expected.get() - self.bytes);
     }
 }
 
@@ -232,7 +235,10 @@ impl Delivery {
         if !memory.resize(FRAME_BYTES + allocated, Share::InProgress) {
             return Err(exhausted(&self.session));
         }
-        Ok(Bytes::from_owner(Queued { data, _memory: memory }))
+        Ok(Bytes::from_owner(Queued {
+            data,
+            _memory: memory,
+        }))
     }
 
     /// Records progress.

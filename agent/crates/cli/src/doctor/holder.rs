@@ -18,7 +18,7 @@ pub(super) struct Holder {
     /// Its id.
     pub(super) pid: u32,
     /// The name of its program, cut off by the kernel after 15 bytes.
-    program: Option<String>,
+    pub(super) program: Option<String>,
 }
 
 /// A port's transport protocol.

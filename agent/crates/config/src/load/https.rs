@@ -1,13 +1,19 @@
-//! Reads the keys of `[proxy]` for ACME.
+//! Reads the keys of `[proxy]` for ACME and for its buffers.
 
 use super::reader::Reader;
+use crate::buffers::BufferConfig;
 use crate::https::HttpsConfig;
 use crate::schema::proxy as keys;
 
 impl Reader {
-    /// Also reads the next keys, into `application.https`.
+    /// Also reads the next keys, into `application`.
     pub(super) fn sample_and_https(&mut self) -> f64 {
         let sample = self.required(&keys::ACCESS_LOG_SAMPLE);
+        self.application.buffers = BufferConfig {
+            memory_max: self.required(&keys::MEMORY_MAX),
+            buffers_request_bodies: self.required(&keys::BUFFER_REQUEST_BODIES),
+            disk_max: self.required(&keys::BUFFER_DISK_MAX),
+        };
         self.application.https = self.https();
         sample
     }
@@ -15,6 +21,7 @@ impl Reader {
     fn https(&mut self) -> HttpsConfig {
         let has_certificate = (self.effective.iter()).any(|it| it.key.id() == keys::TLS_CERT.id());
         let http_listen = self.optional(&keys::HTTP_LISTEN);
+        let https_listen = self.optional(&keys::HTTPS_LISTEN);
         let mut domains = Vec::new();
         for domain in self.required(&keys::DOMAINS) {
             if !domains.contains(&domain.0) {
@@ -26,15 +33,15 @@ impl Reader {
                 let expected = "possible without [proxy] http_listen, where the authority validates it; set that to \"0.0.0.0:80\"";
                 self.refuse(keys::DOMAINS.id(), domain.clone(), expected);
             }
-            (Some(address), None) if !has_certificate => {
-                let expected =
-                    "possible without [proxy] domains or tls_cert, because it redirects to HTTPS";
+            (Some(address), None) if !has_certificate && https_listen.is_none() => {
+                let expected = "possible without [proxy] domains, tls_cert or https_listen, because it redirects to HTTPS";
                 self.refuse(keys::HTTP_LISTEN.id(), address.to_string(), expected);
             }
             _ => {}
         }
         HttpsConfig {
             http_listen,
+            https_listen,
             domains,
             directory: self.required(&keys::ACME_DIRECTORY).0,
             email: self.optional(&keys::ACME_EMAIL).map(|email| email.0),

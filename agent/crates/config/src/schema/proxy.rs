@@ -38,7 +38,11 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &ACCESS_LOG,
     &ACCESS_LOG_FORMAT,
     &ACCESS_LOG_SAMPLE,
+    &MEMORY_MAX,
+    &BUFFER_REQUEST_BODIES,
+    &BUFFER_DISK_MAX,
     &HTTP_LISTEN,
+    &HTTPS_LISTEN,
     &DOMAINS,
     &ACME_DIRECTORY,
     &ACME_EMAIL,
@@ -224,12 +228,40 @@ pub(crate) static ACCESS_LOG_SAMPLE: Key<f64> = Key::new(
 )
 .within(0.0, 1.0);
 
+pub(crate) static MEMORY_MAX: Key<ByteSize> = Key::new(
+    id("memory_max"),
+    Initial::Default("160MiB"),
+    "Memory for clients' connections and buffers. From three quarters on, new connections wait and stalled ones are closed.",
+)
+.within(ByteSize::mib(8), ByteSize::gib(1024));
+
+pub(crate) static BUFFER_REQUEST_BODIES: Key<bool> = Key::new(
+    id("buffer_request_bodies"),
+    Initial::Default("false"),
+    "Receive a request's whole body before forwarding it, so that a slow client occupies no worker of the app.",
+);
+
+pub(crate) static BUFFER_DISK_MAX: Key<ByteSize> = Key::new(
+    id("buffer_disk_max"),
+    Initial::Default("1GiB"),
+    "Space for those bodies in the data directory. What does not fit is streamed.",
+)
+.within(ByteSize::b(0), ByteSize::gib(1024));
+
 pub(crate) static HTTP_LISTEN: Key<SocketAddr> = Key::new(
     id("http_listen"),
     Initial::Unset {
         example: "0.0.0.0:80",
     },
     "TCP address that answers ACME challenges and redirects other requests to HTTPS.",
+);
+
+pub(crate) static HTTPS_LISTEN: Key<SocketAddr> = Key::new(
+    id("https_listen"),
+    Initial::Unset {
+        example: "0.0.0.0:443",
+    },
+    "A further TCP address for clients, to which http_listen redirects instead of to listen.",
 );
 
 pub(crate) static DOMAINS: Key<Vec<Domain>> = Key::new(

@@ -72,6 +72,9 @@ impl OpenFiles {
     /// connection and one to a server.
     pub const SOFT_AMPLE: u64 = 8192;
 
+    /// The descriptors that the agent needs besides the proxy's.
+    const RESERVE_MIN: u64 = 384;
+
     /// The highest limit to request, because some programs size their own tables by it. macOS
     /// rejects more than its `OPEN_MAX`.
     const RAISED_MAX: u64 = if cfg!(target_os = "macos") {
@@ -135,7 +138,20 @@ impl OpenFiles {
 
     /// The approximate number of concurrent proxy clients that a limit allows.
     pub fn clients(soft: u64) -> u64 {
-        soft / 2
+        Self::share_of_proxy(soft) / 2
+    }
+
+    /// How many descriptors the proxy may use under the current limit.
+    #[doc(hidden)]
+    pub fn proxy_budget() -> usize {
+        let soft = rustix::process::getrlimit(Resource::Nofile).current;
+        let budget = soft.and_then(|soft| usize::try_from(Self::share_of_proxy(soft)).ok());
+        budget.unwrap_or(usize::MAX)
+    }
+
+    /// The rest is reserved for gossip, the writer, replication and the API: a quarter, and more of a low limit.
+    fn share_of_proxy(soft: u64) -> u64 {
+        soft - (soft / 4).max(Self::RESERVE_MIN.min(soft / 2))
     }
 }
 

@@ -118,6 +118,7 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
     for (table, key) in [
         ("proxy", "listen"),
         ("proxy", "http_listen"),
+        ("proxy", "https_listen"),
         ("api", "probe_listen"),
     ] {
         if let Some(listen) = plan.get(table, key).and_then(|it| it.parse().ok()) {

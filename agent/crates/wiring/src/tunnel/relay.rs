@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use basic_balancer::{HttpVersion, Stream, Target};
+use basic_balancer::{Claim, HttpVersion, ResourceBudget, Stream, Target};
 use basic_writer::Threads;
 use bytes::Bytes;
 use h2::RecvStream;
@@ -55,6 +55,7 @@ pub struct Relay {
     app: Target,
     connect_timeout: Duration,
     permits: Arc<Semaphore>,
+    resources: Arc<ResourceBudget>,
     stopping: watch::Receiver<bool>,
     threads_max: Option<NonZeroUsize>,
     holds: Arc<OnceLock<Arc<Holds>>>,
@@ -68,6 +69,7 @@ impl Relay {
             app,
             connect_timeout,
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            resources: Arc::default(),
             stopping,
             threads_max: None,
             holds: Arc::default(),
@@ -78,6 +80,14 @@ impl Relay {
     #[must_use]
     pub fn with_threads(mut self, threads_max: Option<NonZeroUsize>) -> Self {
         self.threads_max = threads_max;
+        self
+    }
+
+    /// Claims a descriptor of `resources` for each connection to the app. The requesting proxy accounts for memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_resources(mut self, resources: Arc<ResourceBudget>) -> Self {
+        self.resources = resources;
         self
     }
 
@@ -161,7 +171,12 @@ impl Relay {
         mut respond: SendResponse<Bytes>,
     ) {
         let version = connection::version_of(&request);
+        let descriptor = Claim::descriptor(Arc::clone(&self.resources));
         let connected = match Arc::clone(&self.permits).try_acquire_owned() {
+            Ok(_) if descriptor.is_none() => {
+                let reason = "no file descriptor is left".to_owned();
+                Err((StatusCode::SERVICE_UNAVAILABLE, reason))
+            }
             Ok(permit) => match self.connect(version).await {
                 Ok(app) => Ok((app, permit)),
                 Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),

@@ -1,0 +1,202 @@
+//! What every node checks before a domain is added: its two ports, and its settings for the authority.
+
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+use crate::describe;
+use crate::duty::Acme;
+use crate::ports::try_bind;
+
+pub(crate) const CHECK: &str = "acme.check.1";
+
+const NGINX_PATHS: &[&str] = &[
+    "/etc/nginx/nginx.conf",
+    "/etc/nginx/sites-enabled",
+    "/etc/nginx/conf.d",
+];
+const APACHE_PATHS: &[&str] = &[
+    "/etc/apache2/ports.conf",
+    "/etc/apache2/sites-enabled",
+    "/etc/httpd/conf/httpd.conf",
+    "/etc/httpd/conf.d",
+];
+const LINES_MAX: usize = 10;
+
+/// What the checks need to know about the host. Both functions may block.
+pub struct HostChecks {
+    /// The process that listens at an address, if it is visible.
+    pub holder: fn(SocketAddr) -> Option<PortHolder>,
+    /// The keys that the node's file has changed since the start, or why it cannot be read.
+    pub changed_settings: Box<dyn Fn() -> Result<Vec<String>, String> + Send + Sync>,
+}
+
+/// A process that listens.
+#[derive(Debug)]
+pub struct PortHolder {
+    /// Its id.
+    pub pid: u32,
+    /// The name of its program.
+    pub program: String,
+}
+
+/// A node's response.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Checked {
+    /// The URL of its authority.
+    pub(crate) directory: String,
+    /// Why it might order from another authority than the operator expects.
+    pub(crate) settings: Option<String>,
+    /// Why it cannot listen.
+    pub(crate) ports: Vec<String>,
+}
+
+impl Acme {
+    /// Responds to the checks from now on.
+    #[doc(hidden)]
+    pub fn serve_checks(&self, host: HostChecks) {
+        let this = self.this.clone();
+        let host = Arc::new(host);
+        self.rpc.handle(CHECK, move |(): ()| {
+            let acme = this.upgrade();
+            let host = Arc::clone(&host);
+            async move {
+                let acme = acme.ok_or("the agent is stopping")?;
+                let checking = spawn_blocking(move || acme.check(&host));
+                checking.await.map_err(|error| error.to_string())
+            }
+        });
+    }
+
+    /// `None` on a witness.
+    fn check(&self, host: &HostChecks) -> Option<Checked> {
+        let ports = self.ports.get().filter(|ports| !ports.is_witness)?;
+        let obstacle = |address| Some(explain(address, &try_bind(address).err()?, host));
+        Some(Checked {
+            directory: self.config.directory.clone(),
+            settings: self.check_settings(host).err(),
+            ports: ports.closed().into_iter().filter_map(obstacle).collect(),
+        })
+    }
+
+    fn check_settings(&self, host: &HostChecks) -> Result<(), String> {
+        let mut changed = (host.changed_settings)()
+            .map_err(|error| format!("its configuration file cannot be checked: {error}"))?;
+        changed.retain(|key| key.contains("acme_"));
+        if !changed.is_empty() {
+            return Err(format!(
+                "its file changes {}, but the running agent would order from {}; restart it first",
+                changed.join(", "),
+                self.config.directory
+            ));
+        }
+        self.authority
+            .client()
+            .map(drop)
+            .map_err(|error| describe(&error))
+    }
+}
+
+fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String {
+    let port = address.port();
+    match error.kind() {
+        io::ErrorKind::AddrInUse => match (host.holder)(address) {
+            Some(PortHolder { pid, program }) => {
+                let advice = advise(&program, port);
+                format!("port {port} is held by {program} (process {pid}). {advice}")
+            }
+            None => format!(
+                "port {port} is held by a process that the agent cannot see; `sudo ss -ltnp 'sport = :{port}'` names it"
+            ),
+        },
+        io::ErrorKind::PermissionDenied => format!(
+            "the agent may not listen on port {port}; give it CAP_NET_BIND_SERVICE, as `init --service` does"
+        ),
+        _ => format!("it cannot listen on {address}: {error}"),
+    }
+}
+
+/// How to move a program behind the proxy.
+fn advise(program: &str, port: u16) -> String {
+    let (paths, line) = match program {
+        "nginx" => (NGINX_PATHS, "`listen 127.0.0.1:8080;`"),
+        "apache2" | "httpd" => (
+            APACHE_PATHS,
+            "`Listen 127.0.0.1:8080` and `<VirtualHost *:8080>`",
+        ),
+        _ => (&[][..], "an address such as 127.0.0.1:8080"),
+    };
+    let mut found = Vec::new();
+    for file in paths.iter().copied().flat_map(files_at) {
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        let lines = (1..)
+            .zip(text.lines())
+            .filter(|(_, line)| listens(line, port));
+        found.extend(
+            lines.map(|(number, line)| format!("`{}` ({}:{number})", line.trim(), file.display())),
+        );
+    }
+    found.truncate(LINES_MAX);
+    let lines = if found.is_empty() {
+        format!("its setting for port {port}")
+    } else {
+        found.join(", ")
+    };
+    if port == 443 {
+        format!("Remove {lines}, and restart {program}")
+    } else {
+        format!("Replace {lines} with {line}, restart {program}, and make [app] url match")
+    }
+}
+
+/// The files in a directory, or else the path itself.
+fn files_at(path: &str) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else {
+        return vec![path.into()];
+    };
+    let mut files = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+    files.sort();
+    files
+}
+
+/// Whether a line of nginx's or Apache's configuration listens on `port`.
+fn listens(line: &str, port: u16) -> bool {
+    let mut words = line
+        .split([' ', '\t', ';', '>'])
+        .filter(|word| !word.is_empty());
+    let directive = words.next().unwrap_or_default().to_ascii_lowercase();
+    let named = words.next().and_then(|address| address.rsplit(':').next());
+    matches!(directive.as_str(), "listen" | "<virtualhost")
+        && named == Some(port.to_string().as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lines_that_listen_on_a_port_are_recognised() {
+        for line in [
+            "listen 80;",
+            "\tlisten [::]:80 default_server;",
+            "Listen 80",
+            "<VirtualHost *:80>",
+        ] {
+            assert!(listens(line, 80), "{line}");
+        }
+        for line in [
+            "listen 8080;",
+            "# listen 80;",
+            "proxy_pass http://app:80;",
+            "listen",
+            "",
+        ] {
+            assert!(!listens(line, 80), "{line}");
+        }
+    }
+}
