@@ -8,6 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::relay::encode;
 use super::{Config, server};
 use crate::Result;
 
@@ -50,13 +51,7 @@ impl Client {
 
     /// Buffers a command until the next read.
     pub(super) async fn send(&mut self, words: &[impl AsRef<[u8]>]) -> Result<()> {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words.iter().map(AsRef::as_ref) {
-            request.extend(format!("${}\r\n", word.len()).as_bytes());
-            request.extend(word);
-            request.extend(b"\r\n");
-        }
-        within(self.0.write_all(&request)).await
+        within(self.0.write_all(&encode(words))).await
     }
 
     pub(super) async fn reply(&mut self) -> Result<Vec<Vec<u8>>> {

@@ -5,28 +5,39 @@
 //! any topology, and its standbys and failures do not affect the database's. Redis hands over to the
 //! cluster's writer whenever that node is in sync.
 //!
-//! Redis replicates asynchronously. So the relay holds whatever the server sends, until an in-sync
+//! Redis replicates asynchronously. So the relay holds a reply that may reveal a write, until an in-sync
 //! standby reports an offset that the writer had reached afterwards.
 //!
 //! - `position`, `status`, `view`, `report`: what the nodes have, and what follows from it. No IO.
-//! - `session`, `server`, `reconciler`: run the server, observe it, and bring it to the view's goal.
-//! - `peers`, `relay`: the connections to other agents, and those of clients.
+//! - `handover`, `restarts`, `terms`, `profile`: the view's rules for a planned change of writer, for several
+//!   restarts, for repeated failovers, and for the settings. No IO.
+//! - `process`, `server`, `files`: start the server, and restart it.
+//! - `session`, `reconciler`, `settings`, `scripts`: observe the server, and bring it to the view's goal.
+//! - `peers`, `relay`, `outside`: the connections to other agents, and those of clients.
 //! - `client`, `snapshot`, `checks`: backups, restores, and what commands do without an agent.
 
 mod checks;
 mod client;
+mod files;
+mod handover;
 mod outside;
 mod peers;
 mod position;
+mod process;
+mod profile;
 mod reconciler;
 mod relay;
 mod report;
+mod restarts;
+mod scripts;
 mod server;
 mod session;
+mod settings;
 #[cfg(test)]
 mod simulation;
 mod snapshot;
 mod status;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -39,15 +50,18 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use basic_sql::{Connect, Failover, Member, Report};
-use basic_writer::{Mesh, Voter, publish};
+use basic_writer::{Mesh, Threads, Voter, publish};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
+use self::handover::Stage;
+use self::relay::Unconfirmed;
+use self::scripts::Scripts;
 use self::view::{Access, Goal, Observation, View};
 use crate::relay::clients;
-use crate::relay::transport::REMOTE_CLIENTS_MAX;
+use crate::relay::transport::{REMOTE_CLIENTS_MAX, thread_count};
 use crate::state::view::Shutdown;
 use crate::{Launcher, Result, TICK, has_left};
 
@@ -93,6 +107,9 @@ struct Shared {
     /// Numbers the observations as they begin.
     observations: AtomicU64,
     observation_wanted: Arc<Notify>,
+    unconfirmed: Unconfirmed,
+    scripts: Scripts,
+    threads: Threads,
     remote_clients: Semaphore,
     admission: outside::Admission,
 }
@@ -110,9 +127,10 @@ impl Redis {
             let goal = watch::Sender::new(Goal::Wait);
             let wanted = observation_wanted.clone();
             move |view: &View| {
-                publish(&access, &view.access());
-                publish(&released, &view.released);
-                if publish(&goal, &view.goal()) {
+                let current = view.access();
+                let is_quiet = publish(&access, &current) && current.stage == Stage::Quiet;
+                publish(&released, &view.released());
+                if publish(&goal, &view.goal()) || is_quiet {
                     wanted.notify_one();
                 }
             }
@@ -128,6 +146,9 @@ impl Redis {
             released,
             observations: AtomicU64::new(0),
             observation_wanted,
+            unconfirmed: Unconfirmed::new(),
+            scripts: Scripts::default(),
+            threads: Threads::new("redis-relay", thread_count()),
             remote_clients: Semaphore::new(REMOTE_CLIENTS_MAX),
             admission: outside::Admission::default(),
         }))
@@ -142,6 +163,7 @@ impl Redis {
             () = self.0.mesh.follow_voter(&self.0.voter, || {}) => {}
             () = self.0.mesh.follow_peers(|peer| self.clone().follow(peer)) => {}
             () = self.follow_cluster(cluster) => {}
+            () = self.fetch_profiles() => {}
             () = clients::run(self) => {}
         }
     }
@@ -199,7 +221,7 @@ impl Redis {
         let mut is_confirmed = false;
         self.0.mesh.update_silently(|view| {
             is_confirmed = view.confirm_again(number, seen);
-            publish(&self.0.released, &view.released);
+            publish(&self.0.released, &view.released());
         });
         if !is_confirmed {
             self.update(|view| view.add_observation(number, seen.clone()));

@@ -1,6 +1,7 @@
 //! Connections between agents. Each begins with a request and its response, framed as those of the database.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basic_sql::Stream;
@@ -14,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::position::Position;
+use super::profile::Profile;
 use super::status::Status;
 use super::view::{View, is_same_term};
 use super::{Redis, server};
@@ -23,6 +25,7 @@ use crate::relay::transport::{BUFFER_BYTES, forward, join};
 use crate::state::status::{HEARTBEAT_INTERVAL, SILENCE_MAX};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+const PROFILE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between the writer's statuses. Standbys notice its writes sooner, in the replication stream.
 const WRITER_STATUS_DELAY: Duration = Duration::from_millis(5);
 
@@ -36,6 +39,8 @@ pub(super) enum Request {
     Client(Option<Version>),
     /// ... or for a replica. The server must still have the position that made it the source.
     Replicate(Version, Position),
+    /// The writer's profile follows, as a frame.
+    Profile,
 }
 
 impl Redis {
@@ -108,6 +113,29 @@ impl Redis {
         }
     }
 
+    /// Fetches the writer's profile whenever it has changed. Never returns.
+    pub(super) async fn fetch_profiles(&self) {
+        loop {
+            let source = self.view().profile_source().cloned();
+            if let Some(source) = source {
+                let fetching = async {
+                    let mut stream = self.open(&source, &Request::Profile).await?;
+                    timeout(PROFILE_TIMEOUT, read::<Profile>(&mut stream)).await?
+                };
+                match fetching.await {
+                    Ok(profile) => self.update(|view| {
+                        if view.profile_source() == Some(&source) {
+                            view.local.profile = Arc::new(profile);
+                        }
+                    }),
+                    Err(error) => debug!(%error, source, "cannot fetch the settings of Redis"),
+                }
+                self.0.observation_wanted.notify_one();
+            }
+            sleep(TICK).await;
+        }
+    }
+
     /// Receives a peer's statuses.
     pub(super) async fn follow(self, peer: String) -> io::Result<()> {
         let stream = self.open(&peer, &Request::Watch).await?;
@@ -138,6 +166,11 @@ impl Redis {
         let access = self.0.access.borrow().clone();
         let is_accepted = match &request {
             Request::Watch => return self.send_statuses(peer, stream).await,
+            Request::Profile => {
+                let profile = self.view().local.profile.clone();
+                write(&mut stream, &true).await?;
+                return timeout(PROFILE_TIMEOUT, write(&mut stream, &*profile)).await?;
+            }
             Request::Client(term) => {
                 is_same_term(*term, access.term)
                     && access.is_open

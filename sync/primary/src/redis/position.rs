@@ -79,6 +79,14 @@ impl Position {
         }
     }
 
+    /// Whether the server has the cluster's data only from its own files.
+    pub(super) fn is_restarted(&self) -> bool {
+        matches!(
+            self.extent,
+            Extent::RestartedStandby | Extent::RestartedWriter
+        )
+    }
+
     /// The replication offset, if the server still has every write that it has confirmed.
     pub(super) fn offset(&self) -> Option<u64> {
         match self.extent {

@@ -1,39 +1,36 @@
-//! Keeps the server running, observes it, and brings it to the view's goal after each observation.
+//! Observes a running server, and brings it to the view's goal after each observation.
 
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Code, Error};
 use basic_writer::Version;
-use tokio::net::TcpListener;
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tokio::time::timeout;
+use tracing::info;
 
+use super::handover::Stage;
 use super::position::{Mark, Position, Stored};
-use super::server::{self, Plan};
+use super::profile::Profile;
 use super::session::{Info, Session};
-use super::view::{Goal, Local, Observation};
-use super::{Redis, blocking};
+use super::settings::Keeper;
+use super::view::{BUSY_MAX, Goal, Observation};
+use super::{Redis, blocking, server};
 use crate::data::directory::Directory;
-use crate::process::server::Process;
-use crate::reconciler::control_loop::{BACKOFF, STABLE_AFTER};
-use crate::state::view::Shutdown;
 use crate::{Result, TICK};
 
 /// How often memory, disk, settings and users are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A server whose script runs for this long is restarted.
-const BUSY_MAX: Duration = Duration::from_secs(60);
-/// How long a server whose session has failed gets to exit by itself.
-const EXIT_TIME: Duration = Duration::from_millis(500);
+/// A restart of a writer without a standby would only lose its command.
+const BUSY_ALONE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// One run of the server.
-struct Reconciler<'a> {
+pub(super) struct Reconciler<'a> {
     redis: &'a Redis,
     session: Session,
+    keeper: Keeper,
     directory: Directory,
     stored: Stored,
     /// The port through which the server replicates.
@@ -41,116 +38,50 @@ struct Reconciler<'a> {
     next_check: Instant,
     /// The position at which the server's own data was saved.
     saved: Option<Position>,
+    /// The server has had a replication backlog.
+    had_backlog: bool,
 }
 
-impl Redis {
-    /// Runs the server. Returns only if no loopback port is available.
-    pub(super) async fn reconcile(self) {
-        // The server keeps connecting to this port, so no other process must get it.
-        let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-        let Ok((port, listener)) = bound.and_then(|it| Ok((it.local_addr()?.port(), it))) else {
-            return tracing::error!("cannot listen on the loopback interface");
-        };
-        let mut process = None;
-        tokio::select! {
-            () = self.until_access(|access| access.is_stopping) => {}
-            () = self.tunnel(&listener) => {}
-            () = self.restart_server(&mut process, port) => {}
-        }
-        self.stop_server(&mut process).await;
-        self.update(|view| view.shutdown = Some(Shutdown::Done));
-        std::future::pending::<()>().await;
-    }
-
-    async fn restart_server(&self, process: &mut Option<Process>, port: u16) {
-        // The system's own service may still have the port, and with it the directory.
-        self.until(|view| view.listening == Some(Ok(()))).await;
-        let mut backoff = BACKOFF;
-        loop {
-            let began = Instant::now();
-            let Err(mut error) = self.run_server(process, port).await;
-            error.next = error.next.replace("[database]", "[redis]");
-            self.update(|view| {
-                if view.failure.as_ref() != Some(&error) {
-                    warn!(%error, next = error.next, "this node's Redis is not available");
-                }
-                view.failure = Some(error);
-            });
-            self.stop_server(process).await;
-            if began.elapsed() >= STABLE_AFTER {
-                backoff.reset();
-            }
-            sleep(backoff.advance()).await;
-        }
-    }
-
-    async fn stop_server(&self, process: &mut Option<Process>) {
-        self.update(|view| view.local = Local::default());
-        if let Some(process) = process {
-            let _ = process.stop().await;
-        }
-        *process = None;
-    }
-
-    async fn run_server(&self, process: &mut Option<Process>, port: u16) -> Result<Infallible> {
-        debug_assert!(process.is_none(), "the last server has stopped");
-        if server::open(&self.0.config).await.is_ok() {
-            let message = format!("another server uses {}", self.0.config.data_dir.display());
-            let next = "give each agent its own [redis] data_dir; the server of a crashed agent exits by itself";
-            return Err(Error::new(Code::Server, message).next(next));
-        }
-        let config = self.0.config.clone();
-        let node = self.view().quorum.node.id;
-        let Plan {
+impl<'a> Reconciler<'a> {
+    pub(super) fn new(
+        redis: &'a Redis,
+        session: Session,
+        keeper: Keeper,
+        directory: Directory,
+        stored: Stored,
+        port: u16,
+    ) -> Self {
+        Self {
+            redis,
+            session,
+            keeper,
             directory,
-            launch,
             stored,
-            password,
-        } = blocking(move || server::plan(&config, node)).await??;
-        let process = process.insert(Process::start(&self.0.launcher, launch));
-        let running = async {
-            let (session, info) = server::connect(&self.0.config, password.as_deref()).await?;
-            self.update(|view| {
-                view.local.position = Position::restarted(&stored, info.keys());
-                view.local.promoted = stored.promoted;
-                view.failure = None;
-            });
-            let reconciler = Reconciler {
-                redis: self,
-                session,
-                directory,
-                stored,
-                port: port.to_string(),
-                next_check: Instant::now(),
-                saved: None,
-            };
-            reconciler.run().await
-        };
-        let failure = tokio::select! {
-            biased;
-            error = process.exit() => return Err(server::advise(error)),
-            Err(error) = running => error,
-        };
-        // A server that exits closes the session first, but only its output has the cause.
-        self.update(|view| view.local = Local::default());
-        let exit = timeout(EXIT_TIME, process.exit()).await;
-        Err(exit.map_or(failure, server::advise))
+            port: port.to_string(),
+            next_check: Instant::now(),
+            saved: None,
+            had_backlog: false,
+        }
     }
-}
 
-impl Reconciler<'_> {
-    async fn run(mut self) -> Result<Infallible> {
+    pub(super) async fn run(mut self) -> Result<Infallible> {
         let mut last_step = Instant::now();
         let mut misses = 0;
         loop {
+            let is_alone = self.redis.view().is_alone();
+            self.session.timeout = if is_alone { BUSY_ALONE_MAX } else { BUSY_MAX };
             match self.step().await {
                 Ok(()) => last_step = Instant::now(),
-                Err(error) if error.code == Code::Busy && last_step.elapsed() < BUSY_MAX => {}
+                Err(error)
+                    if error.code == Code::Busy && last_step.elapsed() < self.session.timeout => {}
                 Err(error) => return Err(error),
             }
-            // The writer waits for this node's report, and the server does not announce its progress.
-            let is_behind = self.redis.view().is_behind();
-            misses = if is_behind { misses + 1 } else { 0 };
+            // Clients wait for this node's report, and the server does not announce its progress.
+            let is_awaited = {
+                let view = self.redis.view();
+                view.is_behind() || view.awaits_log()
+            };
+            misses = if is_awaited { misses + 1 } else { 0 };
             let delay = match misses {
                 0 => TICK,
                 1 => continue,
@@ -163,8 +94,18 @@ impl Reconciler<'_> {
     }
 
     async fn step(&mut self) -> Result<()> {
-        if Instant::now() >= self.next_check {
-            self.check().await?;
+        let is_quiet = self.redis.0.access.borrow().stage == Stage::Quiet;
+        let is_closing = is_quiet && self.redis.view().is_leading();
+        if is_closing {
+            self.unblock_clients().await?;
+        }
+        let is_due = {
+            let view = self.redis.view();
+            is_closing && !view.local.is_profile_final
+                || (view.followed_profile()).is_some_and(|it| it.digest != view.local.adopted)
+        };
+        if is_due || Instant::now() >= self.next_check {
+            self.check(is_closing).await?;
         }
         let Some(seen) = self.observe().await? else {
             return Ok(());
@@ -177,6 +118,7 @@ impl Reconciler<'_> {
             Goal::Follow(source) => self.follow(&seen, term.map(|term| (term, source))).await?,
             Goal::Offer | Goal::Promote(_) if !seen.is_master => {
                 self.session.call(&["REPLICAOF", "NO", "ONE"]).await?;
+                self.set_crash_log("yes").await?;
                 self.redis.0.observation_wanted.notify_one();
             }
             Goal::Promote(term) => self.promote(term, seen.mark.offset).await?,
@@ -187,9 +129,16 @@ impl Reconciler<'_> {
 
     /// Returns `None` while the server replaces its data with a copy.
     async fn observe(&mut self) -> Result<Option<Observation>> {
+        let is_alone = self.redis.view().is_alone();
+        let sections = if is_alone {
+            "replication persistence"
+        } else {
+            "replication"
+        };
         let number = self.redis.0.observations.fetch_add(1, SeqCst) + 1;
         let at = Instant::now();
-        let info = self.session.info("replication").await?;
+        let info = self.session.info(sections).await?;
+        self.had_backlog |= info.number("repl_backlog_active") == 1;
         if info.text("master_link_status") == "down" && self.is_loading_copy().await? {
             return Ok(None);
         }
@@ -198,6 +147,7 @@ impl Reconciler<'_> {
             mark: mark(&info)?,
             is_master: info.text("role") == "master",
             is_linked: info.text("master_link_status") == "up",
+            is_written: info.is_written(),
         };
         let is_promoted = self.redis.view().goal() == Goal::Lead;
         if !seen.is_master && (is_promoted || info.text("master_port") != self.port) {
@@ -210,11 +160,15 @@ impl Reconciler<'_> {
     }
 
     /// A server that has failed to load a copy is empty, but reports its old offset. Only its log, which
-    /// stays suspended, shows that. A restart loads its own files again.
+    /// stays suspended, shows that, or in a cache the backlog that it has freed. A restart loads its own files again.
     async fn is_loading_copy(&mut self) -> Result<bool> {
-        let info = self.session.info("persistence").await?;
+        let info = self.session.info("persistence replication").await?;
         let is_loading = info.number("loading") == 1;
-        if is_loading || info.number("aof_enabled") == 1 {
+        let is_intact = match self.keeper.is_cache() {
+            true => !self.had_backlog || info.number("repl_backlog_active") == 1,
+            false => info.number("aof_enabled") == 1,
+        };
+        if is_loading || is_intact {
             return Ok(is_loading);
         }
         let message = "the Redis server has failed to load a copy of the writer's data";
@@ -222,17 +176,52 @@ impl Reconciler<'_> {
             .next("install the writer's version of the server, and read the agent's output"))
     }
 
-    async fn check(&mut self) -> Result<()> {
+    /// Unlike closing their connections, this cannot lose an element that was just popped. Their relays repeat the commands.
+    async fn unblock_clients(&mut self) -> Result<()> {
+        let clients = self
+            .session
+            .attempt(&["CLIENT", "LIST", "TYPE", "normal"])
+            .await?;
+        for client in clients.unwrap_or_default().lines() {
+            let field = |name: &str| client.split(' ').find_map(|it| it.strip_prefix(name));
+            if let Some(id) =
+                field("id=").filter(|_| field("flags=").is_some_and(|it| it.contains('b')))
+            {
+                let _ = self
+                    .session
+                    .attempt(&["CLIENT", "UNBLOCK", id, "ERROR"])
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `is_final` is true once the writer's clients have stopped for a handover.
+    async fn check(&mut self, is_final: bool) -> Result<()> {
         let info = self.session.info("default").await?;
         // The server suspends its log while it loads a copy.
-        if info.number("aof_enabled") == 0 && info.text("master_link_status") != "down" {
+        let is_copying = info.text("master_link_status") == "down";
+        let profile = self.align_settings().await?;
+        let is_cache = self.keeper.is_cache();
+        if info.number("aof_enabled") == 0 && !is_copying && !is_cache {
             (self.session.call(&["CONFIG", "SET", "appendonly", "yes"])).await?;
         }
         let users = blake3::hash(self.session.call(&["ACL", "LIST"]).await?.as_bytes());
+        let product = info.server();
         let directory = self.directory.clone();
-        let warnings = blocking(move || server::warnings(&directory, &info)).await?;
+        let mut warnings = blocking(move || server::warnings(&directory, &info)).await?;
+        warnings.extend(self.keeper.warnings());
         self.redis.update(|view| {
+            if let Some(profile) = profile {
+                view.local.adopted.clone_from(&profile.digest);
+                if view.is_leading() {
+                    view.local.profile = profile;
+                }
+            }
+            view.local.is_profile_final |= is_final;
+            view.local.is_cache = is_cache;
             view.local.is_full = warnings.iter().any(|it| it.code == Code::Full);
+            view.local.server = product;
             view.local.users = users.to_hex()[..16].to_owned();
             view.local.warnings = warnings;
         });
@@ -240,11 +229,45 @@ impl Reconciler<'_> {
         Ok(())
     }
 
+    /// Returns the profile that the server now has, as the writer or from it.
+    async fn align_settings(&mut self) -> Result<Option<Arc<Profile>>> {
+        let scripts = &self.redis.0.scripts;
+        let is_leading = self.redis.view().is_leading();
+        if is_leading {
+            let settings = self.keeper.lead(&mut self.session).await?;
+            return Ok(Some(Arc::new(Profile::new(settings, scripts.texts()))));
+        }
+        let profile = self.redis.view().followed_profile().cloned();
+        if let Some(profile) = &profile {
+            self.keeper.follow(&mut self.session, profile).await?;
+            scripts.replace(&profile.scripts);
+        }
+        Ok(profile)
+    }
+
+    /// A replica exits when it rejects a command, and a crash report would bury that cause under the command's data.
+    async fn set_crash_log(&mut self, value: &str) -> Result<()> {
+        let words = ["CONFIG", "SET", "crash-log-enabled", value];
+        self.session.call(&words).await.map(drop)
+    }
+
     async fn follow(
         &mut self,
         seen: &Observation,
         upstream: Option<(Version, String)>,
     ) -> Result<()> {
+        let missing = {
+            let view = self.redis.view();
+            let databases = view.source().map(|it| it.databases);
+            databases.filter(|it| *it > view.local.databases)
+        };
+        if let Some(databases) = missing {
+            self.keeper.raise_databases(databases).await?;
+            let message = format!(
+                "the Redis server restarts, to have {databases} databases like the writer's"
+            );
+            return Err(Error::new(Code::Advice, message).next("wait"));
+        }
         let (own_data, is_following) = {
             let view = self.redis.view();
             let own_data = view.has_own_data().then(|| view.local.position.clone());
@@ -257,6 +280,7 @@ impl Reconciler<'_> {
             self.saved = own_data;
         }
         if seen.is_master {
+            self.set_crash_log("no").await?;
             (self.session.call(&["REPLICAOF", "127.0.0.1", &self.port])).await?;
         }
         if !is_following {
@@ -267,7 +291,7 @@ impl Reconciler<'_> {
 
     /// A writer may have no standby, so its append-only file must be complete first.
     async fn promote(&mut self, term: Version, offset: u64) -> Result<()> {
-        if self.session.info("persistence").await?.is_logged() {
+        if self.is_logged().await? {
             let promoted = Some(term);
             self.store(Stored {
                 promoted,
@@ -275,6 +299,7 @@ impl Reconciler<'_> {
             })
             .await?;
             self.redis.update(|view| view.promote(term, offset));
+            self.next_check = Instant::now();
             info!(term = term.term, "this node's Redis is the writer");
         }
         Ok(())
@@ -283,10 +308,14 @@ impl Reconciler<'_> {
     /// Records whose data the append-only file has.
     async fn record_term(&mut self) -> Result<()> {
         let wanted = self.redis.view().to_store(&self.stored);
-        if wanted != self.stored && self.session.info("persistence").await?.is_logged() {
+        if wanted != self.stored && self.is_logged().await? {
             self.store(wanted).await?;
         }
         Ok(())
+    }
+
+    async fn is_logged(&mut self) -> Result<bool> {
+        Ok(self.keeper.is_cache() || server::is_logged(&mut self.session, &self.directory).await?)
     }
 
     async fn store(&mut self, stored: Stored) -> Result<()> {

@@ -1,23 +1,42 @@
-//! The relay of Redis, which holds the replies until a standby has the writes.
+//! The relay of Redis, which has two halves.
 //!
-//! The relay parses nothing. The server counts a write in its offset before it sends any reply that depends on
-//! it, so an observation that begins after some bytes were read covers all that they reveal.
+//! - On the client's node, `connection` drives a `conversation`, which moves the client to the next writer with its `state`.
+//! - On the writer, `held` withholds each reply for as long as its `ledger` and the table of `unconfirmed` keys say.
+//!
+//! Both split the streams with `resp`, and pair replies with commands in a `dialogue`. Plain RESP passes between them. A
+//! connection that they cannot follow is opaque: all of its replies wait, and a handover closes it.
+
+mod buffers;
+mod connection;
+mod conversation;
+mod dialogue;
+mod held;
+mod ledger;
+mod resp;
+mod state;
+#[cfg(test)]
+mod tests;
+mod unconfirmed;
 
 use std::io;
-use std::sync::atomic::Ordering::SeqCst;
 
 use basic_sql::{Error, Stream};
 use basic_writer::Version;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use self::connection::Connection;
+use self::held::Held;
+pub(super) use self::resp::encode;
+pub(super) use self::unconfirmed::Unconfirmed;
 use super::peers::Request;
 use super::view::Access;
 use super::{Redis, server};
 use crate::Result;
 use crate::relay::clients::{Relay, Server, Upstream};
-use crate::relay::transport::{BIND_INTERVAL, BUFFER_BYTES, Listeners, listen};
+use crate::relay::transport::{BIND_INTERVAL, BUFFER_BYTES, Listeners, forward, listen};
 
 impl Relay for Redis {
     const NAME: &'static str = "Redis";
@@ -38,6 +57,10 @@ impl Relay for Redis {
 
     fn set_listening(&self, outcome: Result<()>) -> Option<Result<()>> {
         self.update(|view| view.listening.replace(outcome))
+    }
+
+    fn runtime(&self) -> Handle {
+        self.0.threads.next_runtime()
     }
 
     async fn connect(&self) -> Result<Option<Upstream<UnixStream>>> {
@@ -83,44 +106,39 @@ impl Relay for Redis {
         client: Box<dyn Stream>,
         server: UnixStream,
     ) -> io::Result<()> {
-        let (mut commands, mut to_client) = tokio::io::split(client);
-        let (mut replies, mut to_server) = server.into_split();
+        let (mut commands, to_client) = tokio::io::split(client);
+        let (replies, mut to_server) = tokio::io::split(Held::new(self, term, server));
+        // An older agent does not stop its clients for a handover. A command that waits here has not run.
+        let admits = |access: &Access| access.is_open || access.stage.is_draining();
         let sending = async {
             let mut buffer = vec![0; BUFFER_BYTES];
             while let Ok(length @ 1..) = commands.read(&mut buffer).await {
-                // A command that a handover interrupts has then not run.
-                if !self.0.access.borrow().is_open {
-                    self.until_access(|access| access.is_open).await;
+                if !admits(&self.0.access.borrow()) {
+                    self.until_access(admits).await;
                 }
-                if to_server.write_all(&buffer[..length]).await.is_err() {
+                if to_server.write_all(&buffer[..length]).await.is_err()
+                    || to_server.flush().await.is_err()
+                {
                     break;
                 }
             }
             let _ = to_server.shutdown().await;
             std::future::pending().await
         };
-        let replying = async {
-            let mut buffer = vec![0; BUFFER_BYTES];
-            let mut released = self.0.released.subscribe();
-            while let length @ 1.. = replies.read(&mut buffer).await? {
-                let begun = self.0.observations.load(SeqCst);
-                self.0.observation_wanted.notify_one();
-                let outcome = released.wait_for(|released| *released > begun).await;
-                outcome.map(drop).map_err(io::Error::other)?;
-                to_client.write_all(&buffer[..length]).await?;
-                to_client.flush().await?;
-            }
-            to_client.shutdown().await
-        };
-        let is_over = |access: &Access| {
-            access.term != term || access.writer.as_ref() != Some(&self.0.config.node)
-        };
         tokio::select! {
             biased;
-            () = self.until_access(is_over) => Ok(()),
-            outcome = replying => outcome,
+            () = self.until_access(|access| !access.is_led_by(&self.0.config.node, term)) => Ok(()),
+            outcome = forward(replies, to_client) => outcome,
             never = sending => never,
         }
+    }
+
+    async fn carry(
+        &self,
+        client: Box<dyn Stream>,
+        upstream: Upstream<UnixStream>,
+    ) -> io::Result<()> {
+        Connection::new(self.clone(), client).run(upstream).await
     }
 
     async fn until_deposed(&self, term: Option<Version>) {

@@ -33,6 +33,7 @@ impl View {
         let mut problems = self.local.warnings.clone();
         problems.extend(self.listening.clone().and_then(Result::err));
         problems.extend(self.failure.clone());
+        problems.extend(self.rejection.iter().map(|(error, _)| error.clone()));
         problems.extend(Failover::storage_problem(&self.quorum));
         problems
     }
@@ -78,6 +79,10 @@ impl View {
         let access = self.access();
         let writer = access.writer.as_ref().and_then(|node| self.status(node));
         let is_in_sync = status.is_leading || status.is_streaming;
+        if status.is_stalled {
+            let next = "wait for the slow command, which SLOWLOG GET then shows, or end a script with SCRIPT KILL";
+            warn(Code::Busy, "its server is busy, so clients wait", next);
+        }
         if status.position.is_none() && status.problems.is_empty() {
             let next = "wait while it loads its data; the agent restarts a server that hangs";
             warn(Code::Busy, "its server does not respond", next);
@@ -86,9 +91,24 @@ impl View {
                 let next = "wait while it copies the data; otherwise compare the nodes' passwords and versions, and read the agent's output";
                 warn(Code::Busy, "its server is not in sync", next);
             }
-            if writer.users != status.users {
+            if writer.server != status.server
+                && !writer.server.is_empty()
+                && !status.server.is_empty()
+            {
+                let message = format!(
+                    "its server is {}, and the writer's is {}",
+                    status.server, writer.server
+                );
+                let next =
+                    "install the same server and modules on all hosts, first on the standbys";
+                warn(Code::Advice, &message, next);
+            }
+            // A standby that is about to adopt the writer's users does not differ yet.
+            let is_adopting =
+                status.moves_clients && writer.moves_clients && writer.profile != status.profile;
+            if writer.users != status.users && !is_adopting {
                 let message = "its ACL users or passwords differ from the writer's, so clients may be refused after a failover";
-                let next = "Redis does not replicate them; put the same users in every node's configuration, and restart the agents";
+                let next = "the agent's own user does not follow the writer; put the same users in every node's configuration, and restart the agents";
                 warn(Code::Advice, message, next);
             }
         }
@@ -104,8 +124,14 @@ impl View {
         if node == self.quorum.node.name {
             let others = self.others.values().filter(|member| !member.left).count();
             let warnings = |record| Failover::warnings(record, &self.quorum, others);
-            let refusal = writer.is_none().then(|| self.refusal());
+            let is_handing_over = writer.is_some() && self.handover.is_draining();
+            let refusal = (!access.is_open && !is_handing_over).then(|| self.refusal());
             report.problems.extend(refusal);
+            report.problems.extend(is_handing_over.then(|| {
+                Error::new(Code::Busy, "commands wait for a handover")
+                    .next("wait until the commands in flight have finished")
+            }));
+            report.problems.extend(self.terms.problem());
             (report.problems).extend(self.record().into_iter().flat_map(warnings));
         }
         report

@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 use super::position::Stored;
 use super::session::{Info, Session};
-use super::{Config, blocking};
+use super::settings::Keeper;
+use super::{Config, blocking, files};
 use crate::Result;
 use crate::data::directory::Directory;
 use crate::process::server::Launch;
@@ -21,47 +22,77 @@ use crate::process::tool::{self, Tool};
 
 const STORED_FILE: &str = "basic-agent.json";
 const SOCKET_FILE: &str = "basic-agent.sock";
+/// The name of the log's directory, and the stem of the other files, of a server that only reads its configuration.
+const PROBE: &str = "basic-agent-probe";
 pub(super) const SAVED_PREFIX: &str = "basic-agent-saved-";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Clients and standbys reach the server only through the agents. A copy replaces its data only once it
-/// is complete, and a server without replicas keeps its replication id.
+/// is complete, and a server without replicas keeps its replication id. A replica that cannot run a command exits,
+/// because it would otherwise count the command in its offset, and run the next ones on different data.
 const OPTIONS: &str = "--port 0 --tls-port 0 --bind 127.0.0.1 --unixsocketperm 700 --daemonize no --supervised no \
     --repl-diskless-load disabled --repl-diskless-sync-delay 0 --repl-backlog-ttl 0 --min-replicas-to-write 0 \
-    --replica-serve-stale-data yes --replica-ignore-maxmemory yes --shutdown-on-sigterm now force";
+    --replica-serve-stale-data yes --replica-ignore-maxmemory yes --replica-read-only yes \
+    --propagation-error-behavior panic-on-replicas --rdb-del-sync-files yes";
+/// With these settings of Redis 8 and Valkey 8, a replica would fetch its copy on a second connection.
+const SECOND_CHANNELS: [&str; 2] = ["repl-rdb-channel", "dual-channel-replication-enabled"];
+const REJECTION: &str = "panicked sending an error to its";
 
 /// The checked settings with which the server is started. Preparing them blocks.
 pub(super) struct Plan {
     pub(super) directory: Directory,
     pub(super) launch: Launch,
     pub(super) stored: Stored,
-    pub(super) password: Option<String>,
 }
 
 /// Connects to this node's server.
 pub(super) async fn open(config: &Config) -> io::Result<UnixStream> {
-    let path = config.data_dir.join(SOCKET_FILE);
+    open_socket(config, SOCKET_FILE).await
+}
+
+async fn open_socket(config: &Config, name: &str) -> io::Result<UnixStream> {
+    let path = config.data_dir.join(name);
     if SocketAddr::from_pathname(&path).is_ok() {
         return UnixStream::connect(path).await;
     }
     // A socket's path has at most 107 bytes.
     let directory = tokio::fs::File::open(&config.data_dir).await?;
-    UnixStream::connect(format!(
-        "/proc/self/fd/{}/{SOCKET_FILE}",
-        directory.as_raw_fd()
-    ))
-    .await
+    UnixStream::connect(format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())).await
 }
 
-/// `node` is the id of this node's voter.
-pub(super) fn plan(config: &Config, node: u64) -> Result<Plan> {
+/// A server without data, which shows what the node's own configuration says. Blocks.
+pub(super) fn plan_probe(config: &Config) -> Result<(Directory, Launch)> {
     let directory = Directory::open(&config.data_dir)?;
     if !directory.path.exists() {
         directory.create()?;
     }
+    files::remove_directory(&directory.child(PROBE))?;
+    let (program, arguments) = command(config)?;
+    let tool = tool(&program, arguments, &directory)
+        .args([
+            "--appenddirname",
+            PROBE,
+            "--appendfilename",
+            &format!("{PROBE}.aof"),
+        ])
+        .args([
+            "--dbfilename",
+            &format!("{PROBE}.rdb"),
+            "--unixsocket",
+            &format!("{PROBE}.sock"),
+        ])
+        .args(["--shutdown-on-sigterm", "nosave", "now", "force"]);
+    Ok((directory, Launch::new(tool, false)))
+}
+
+/// `node` is the id of this node's voter.
+pub(super) fn plan(config: &Config, node: u64, databases: u64) -> Result<Plan> {
+    let directory = Directory::open(&config.data_dir)?;
+    files::remove_directory(&directory.child(PROBE))?;
+    files::trim_log(&directory)?;
     let (program, arguments) = command(config)?;
     let found = read_stored(&directory)?;
-    let has_log = has_log(&directory)?;
+    let has_log = files::has_log(&directory)?;
     // With `appendonly yes`, the server ignores its snapshot, even if there is no append-only file.
     let is_ambiguous = found.is_none() && has_log && directory.join("dump.rdb").exists();
     let is_configured = arguments.first().is_some_and(|it| !it.starts_with("--"))
@@ -82,30 +113,93 @@ pub(super) fn plan(config: &Config, node: u64) -> Result<Plan> {
     if !has_log && stored.term.take().is_some() {
         store(&directory, &stored)?;
     }
-    let tool = Tool::new(&program, directory.owner)
-        .args(arguments)
-        .args(OPTIONS.split_whitespace().chain(log_option.iter().copied()))
-        .args(["--pidfile", "", "--logfile", "", "--dir"])
-        .args([directory.path.display().to_string()])
-        .args(["--unixsocket", SOCKET_FILE]);
+    let tool = tool(&program, arguments, &directory)
+        .args(log_option.iter().copied())
+        .args([
+            "--databases",
+            &databases.to_string(),
+            "--unixsocket",
+            SOCKET_FILE,
+        ])
+        .args(["--shutdown-on-sigterm", "now", "force"]);
     Ok(Plan {
         directory,
         launch: Launch::new(tool, false),
         stored,
-        password: password(config)?,
     })
 }
 
-/// Waits until the server has loaded its data and logs it, and refuses one that cannot be used.
-pub(super) async fn connect(config: &Config, password: Option<&str>) -> Result<(Session, Info)> {
+fn tool(program: &Path, arguments: Vec<String>, directory: &Directory) -> Tool {
+    Tool::new(program, directory.owner)
+        .args(arguments)
+        .args(OPTIONS.split_whitespace())
+        .args(["--pidfile", "", "--logfile", "", "--dir"])
+        .args([directory.path.display().to_string()])
+}
+
+/// Connects to the server of [`plan_probe`], and refuses one that cannot be used.
+pub(super) async fn connect_probe(config: &Config, password: Option<&str>) -> Result<Session> {
+    let mut session = log_in(config, &format!("{PROBE}.sock"), password).await?;
+    let info = session.info("default").await?;
+    let refuse = |message: &str, next| Err(Error::new(Code::Invalid, message).next(next));
+    if info.number("cluster_enabled") == 1 {
+        let next = "remove cluster-enabled from its configuration; the agents replicate one whole server, not shards";
+        return refuse("the Redis server is in cluster mode", next);
+    } else if info.text("role") != "master" {
+        let next = "remove replicaof from its configuration, and stop Sentinel; the agents choose the writer";
+        return refuse("the Redis server is configured as a replica", next);
+    }
+    Ok(session)
+}
+
+/// Waits until the server has loaded its data, has its settings, and logs its data unless it is a cache.
+pub(super) async fn connect(
+    config: &Config,
+    password: Option<&str>,
+    directory: &Directory,
+    keeper: &mut Keeper,
+) -> Result<Session> {
+    let mut session = log_in(config, SOCKET_FILE, password).await?;
+    while session.info("persistence").await?.number("loading") == 1 {
+        sleep(POLL_INTERVAL).await;
+    }
+    for (name, value) in [
+        ("masteruser", config.user.as_deref()),
+        ("masterauth", password),
+    ] {
+        (session.call(&["CONFIG", "SET", name, value.unwrap_or_default()])).await?;
+    }
+    for name in SECOND_CHANNELS {
+        if session.setting(name).await? == "yes" {
+            session.call(&["CONFIG", "SET", name, "no"]).await?;
+        }
+    }
+    keeper.restore(&mut session).await?;
+    while !keeper.is_cache() && !is_logged(&mut session, directory).await? {
+        let info = session.info("persistence").await?;
+        if info.text("aof_last_bgrewrite_status") == "err" {
+            return Err(Error::new(
+                Code::Invalid,
+                "the Redis server cannot write its append-only file",
+            )
+            .next("check the free space in [redis] data_dir, and the free memory"));
+        } else if info.number("aof_enabled") == 0 {
+            (session.call(&["CONFIG", "SET", "appendonly", "yes"])).await?;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(session)
+}
+
+async fn log_in(config: &Config, socket: &str, password: Option<&str>) -> Result<Session> {
     let mut session = loop {
-        match open(config).await {
+        match open_socket(config, socket).await {
             Ok(stream) => break Session::new(stream),
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     };
-    let user = config.user.as_deref();
     if let Some(password) = password {
+        let user = config.user.as_deref();
         let login = Vec::from_iter(["AUTH"].into_iter().chain(user).chain([password]));
         match session.call(&login).await {
             Err(error) if error.message.contains("without any password configured") => {
@@ -114,35 +208,49 @@ pub(super) async fn connect(config: &Config, password: Option<&str>) -> Result<(
             outcome => outcome?,
         };
     }
-    for (name, value) in [("masteruser", user), ("masterauth", password)] {
-        (session.call(&["CONFIG", "SET", name, value.unwrap_or_default()])).await?;
-    }
-    loop {
-        let info = session.info("default").await?;
-        let refuse = |message: &str, next| Err(Error::new(Code::Invalid, message).next(next));
-        if info.number("cluster_enabled") == 1 {
-            let next = "remove cluster-enabled from its configuration; the agents replicate one whole server, not shards";
-            return refuse("the Redis server is in cluster mode", next);
-        } else if info.text("role") != "master" {
-            let next = "remove replicaof from its configuration, and stop Sentinel; the agents choose the writer";
-            return refuse("the Redis server is configured as a replica", next);
-        } else if info.is_logged() {
-            return Ok((session, info));
-        } else if info.text("aof_last_bgrewrite_status") == "err" {
-            let next = "check the free space in [redis] data_dir, and the free memory";
-            return refuse("the Redis server cannot write its append-only file", next);
-        } else if info.number("loading") == 0 && info.number("aof_enabled") == 0 {
-            (session.call(&["CONFIG", "SET", "appendonly", "yes"])).await?;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    Ok(session)
 }
 
-/// Adds the next step to the exit of a server that cannot read its files.
-pub(super) fn advise(exit: Error) -> Error {
+/// Whether the append-only file has the data. After a copy, that takes a rewrite.
+pub(super) async fn is_logged(session: &mut Session, directory: &Directory) -> Result<bool> {
+    let info = session.info("persistence").await?;
+    if !info.is_logging() || info.number("aof_rewrite_in_progress") == 0 {
+        return Ok(info.is_logging());
+    }
+    let directory = directory.clone();
+    Ok(!blocking(move || files::is_first_rewrite(&directory)).await??)
+}
+
+/// Whether the process is stopped by a signal or a debugger. Blocks.
+pub(super) fn is_suspended(process: i32) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
+    let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
+    state.is_some_and(|it| it.starts_with(['T', 't']))
+}
+
+/// Whether the server has exited because it cannot read its files.
+pub(super) fn is_unreadable(exit: &Error) -> bool {
     let causes = ["redis-check-aof", "valkey-check-aof", "loading the DB"];
-    if causes.iter().any(|cause| exit.message.contains(cause)) {
-        exit.next("if another node is the writer, move the files out of [redis] data_dir, and this node copies the data; otherwise repair them as the message says")
+    causes.iter().any(|cause| exit.message.contains(cause))
+}
+
+/// The warning about a replica that has exited because it cannot run a command.
+pub(super) fn rejection(exit: &Error) -> Option<Error> {
+    let (_, rest) = exit.message.split_once(REJECTION)?;
+    let command = rest.split('\'').nth(1).unwrap_or_default();
+    let message = format!(
+        "its server has rejected the writer's command {command}, and was restarted for a new copy"
+    );
+    Some(
+        Error::new(Code::Advice, message)
+            .next("give all hosts the same server and modules, and no rename-command"),
+    )
+}
+
+/// Adds the next step to the server's exit.
+pub(super) fn advise(exit: Error) -> Error {
+    if is_unreadable(&exit) {
+        exit.next("start the other nodes, and this one copies their data; if none has it, repair the files in [redis] data_dir as the message says")
     } else {
         exit
     }
@@ -150,9 +258,11 @@ pub(super) fn advise(exit: Error) -> Error {
 
 /// Writes a snapshot that no copy replaces.
 pub(super) async fn save(session: &mut Session, directory: &Directory) -> Result<()> {
-    let setting = session.call(&["CONFIG", "GET", "dbfilename"]).await?;
-    let snapshot = directory.join(setting.lines().nth(1).unwrap_or_default());
-    session.call_within(SAVE_TIMEOUT, &["SAVE"]).await?;
+    let snapshot = directory.join(&session.setting("dbfilename").await?);
+    let usual = std::mem::replace(&mut session.timeout, SAVE_TIMEOUT);
+    let outcome = session.call(&["SAVE"]).await;
+    session.timeout = usual;
+    outcome?;
     let saved = directory.join(&format!("{SAVED_PREFIX}{}.rdb", saved::timestamp()));
     tracing::warn!(
         ?saved,
@@ -186,7 +296,7 @@ pub(super) fn warnings(directory: &Directory, info: &Info) -> Vec<Error> {
         warn(
             Code::Advice,
             message,
-            "delete keys, or raise maxmemory on all nodes",
+            "delete keys, or raise maxmemory with CONFIG SET, which all nodes follow",
         );
     }
     let path = directory.path.display();
@@ -229,19 +339,10 @@ pub(super) fn store(directory: &Directory, stored: &Stored) -> Result<()> {
     directory.write(STORED_FILE, &serde_json::to_vec(stored)?)
 }
 
-fn read_stored(directory: &Directory) -> Result<Option<Stored>> {
+pub(super) fn read_stored(directory: &Directory) -> Result<Option<Stored>> {
     let json = directory.read(STORED_FILE)?;
     // Data without a record is saved before it is replaced, so a corrupt file loses nothing.
     Ok(json.map(|json| serde_json::from_slice(&json).unwrap_or_default()))
-}
-
-/// Whether there is an append-only file, under whatever name the configuration gives it.
-fn has_log(directory: &Directory) -> Result<bool> {
-    Ok(directory.names()?.iter().any(|name| {
-        let inside = directory.child(name).names().unwrap_or_default();
-        let is_manifest = |it: &String| it.ends_with(".manifest") && !it.starts_with("temp-");
-        name == "appendonly.aof" || inside.iter().any(is_manifest)
-    }))
 }
 
 /// The package's server keeps the package's configuration, with its password and limits.

@@ -8,40 +8,53 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::relay::encode;
+use super::view::BUSY_MAX;
 use crate::Result;
 
-/// A server that does not reply for this long is restarted.
-const HANG_MAX: Duration = Duration::from_secs(60);
 const REPLY_BYTES_MAX: u64 = 16 << 20;
 
-pub(super) struct Session(BufReader<UnixStream>);
+pub(super) struct Session {
+    stream: BufReader<UnixStream>,
+    /// A server that does not reply for this long is restarted.
+    pub(super) timeout: Duration,
+}
 
 /// The reply to `INFO`.
-pub(super) struct Info(String);
+pub(super) struct Info(pub(super) String);
 
 impl Session {
     pub(super) fn new(stream: UnixStream) -> Self {
-        Self(BufReader::new(stream))
+        Self {
+            stream: BufReader::new(stream),
+            timeout: BUSY_MAX,
+        }
+    }
+
+    /// The id of the server's process.
+    pub(super) fn process(&self) -> Option<i32> {
+        self.stream.get_ref().peer_cred().ok()?.pid()
     }
 
     /// The elements of an array are returned as lines.
     pub(super) async fn call(&mut self, words: &[&str]) -> Result<String> {
-        self.call_within(HANG_MAX, words).await
+        self.attempt(words).await?
     }
 
-    pub(super) async fn call_within(&mut self, limit: Duration, words: &[&str]) -> Result<String> {
+    /// Like [`Session::call`]. The inner error is a refusal of just this command.
+    pub(super) async fn attempt(&mut self, words: &[&str]) -> Result<Result<String>> {
         let failed = |code, cause: &str| {
             let message = format!("the Redis server failed to run {}: {cause}", words[0]);
             Error::new(code, message)
         };
-        let refusal = match timeout(limit, self.exchange(words)).await {
-            Ok(Ok(Ok(reply))) => return Ok(reply),
+        let refusal = match timeout(self.timeout, self.exchange(words)).await {
+            Ok(Ok(Ok(reply))) => return Ok(Ok(reply)),
             Ok(Ok(Err(refusal))) => refusal,
             Ok(Err(error)) => return Err(failed(Code::Server, &error.to_string())),
             Err(_) => return Err(failed(Code::Server, "it does not respond")),
         };
-        Err(match refusal.split(' ').next() {
-            Some("BUSY" | "LOADING") => failed(Code::Busy, &refusal),
+        Ok(Err(match refusal.split(' ').next() {
+            Some("BUSY" | "LOADING") => return Err(failed(Code::Busy, &refusal)),
             Some("NOAUTH" | "WRONGPASS" | "NOPERM") => failed(Code::Authentication, &refusal).next(
                 "correct the user and password in [redis] url or password_file; the user must be allowed every command",
             ),
@@ -49,20 +62,24 @@ impl Session {
             _ if refusal.starts_with("ERR unknown command") => failed(Code::Server, "it has no such command")
                 .next("remove rename-command for it from the server's configuration; restrict the app with an ACL user instead"),
             _ => failed(Code::Server, &refusal),
-        })
+        }))
     }
 
-    pub(super) async fn info(&mut self, section: &str) -> Result<Info> {
-        self.call(&["INFO", section]).await.map(Info)
+    /// The value of a setting.
+    pub(super) async fn setting(&mut self, name: &str) -> Result<String> {
+        let reply = self.call(&["CONFIG", "GET", name]).await?;
+        Ok(reply.lines().nth(1).unwrap_or_default().to_owned())
+    }
+
+    /// `sections` are separated by spaces.
+    pub(super) async fn info(&mut self, sections: &str) -> Result<Info> {
+        let words = Vec::from_iter(["INFO"].into_iter().chain(sections.split(' ')));
+        self.call(&words).await.map(Info)
     }
 
     async fn exchange(&mut self, words: &[&str]) -> io::Result<Result<String, String>> {
-        let mut request = format!("*{}\r\n", words.len());
-        for word in words {
-            request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-        }
-        self.0.write_all(request.as_bytes()).await?;
-        let mut input = (&mut self.0).take(REPLY_BYTES_MAX);
+        self.stream.write_all(&encode(words)).await?;
+        let mut input = (&mut self.stream).take(REPLY_BYTES_MAX);
         let mut reply = Vec::new();
         let mut remaining = 1_u64;
         while remaining > 0 {
@@ -106,12 +123,38 @@ impl Info {
         self.0.lines().filter_map(keys).sum()
     }
 
-    /// Whether the append-only file has the data. After a copy, that takes a rewrite.
-    pub(super) fn is_logged(&self) -> bool {
+    /// Whether the append-only file has the data, unless its first rewrite is running.
+    pub(super) fn is_logging(&self) -> bool {
         self.number("aof_enabled") == 1
             && self.number("loading") == 0
-            && self.number("aof_rewrite_in_progress") == 0
             && self.number("aof_rewrite_scheduled") == 0
             && self.text("aof_last_bgrewrite_status") == "ok"
+    }
+
+    /// Whether a crash of the server would lose nothing that it has run. The server writes its log before it replies,
+    /// except that it postpones the write for up to 2 s while a sync is running.
+    pub(super) fn is_written(&self) -> bool {
+        let is_postponed =
+            self.number("aof_buffer_length") > 0 && self.number("aof_pending_bio_fsync") > 0;
+        !self.text("aof_enabled").is_empty() && !is_postponed
+    }
+
+    /// The product, its version without the patch level, and its modules. They decide which commands it has.
+    pub(super) fn server(&self) -> String {
+        let (product, version) = match self.text("valkey_version") {
+            "" => ("Redis", self.text("redis_version")),
+            version => ("Valkey", version),
+        };
+        let version = version.rsplit_once('.').map_or(version, |(it, _)| it);
+        let modules = self
+            .0
+            .lines()
+            .filter_map(|it| it.strip_prefix("module:name=")?.split(',').next());
+        let mut modules = Vec::from_iter(modules);
+        modules.sort_unstable();
+        match modules.is_empty() {
+            true => format!("{product} {version}"),
+            false => format!("{product} {version} with {}", modules.join(", ")),
+        }
     }
 }

@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use basic_writer::simulation::{Model, RESUMPTION_MAX, index, seconds};
+use basic_writer::simulation::{Entry, Model, RESUMPTION_MAX, index, seconds};
 use basic_writer::{Quorum, TICK, Version};
 
+use super::handover::{Role, Stage};
 use super::position::{Mark, Position, Stored};
 use super::view::{Access, Goal, Local, Observation, View, is_same_term};
 use crate::simulation::other_members;
@@ -25,6 +26,11 @@ struct Node {
     /// How many observations have begun.
     observations: u64,
     server: Option<Server>,
+    /// The role of the clients' connections, and how many of their commands have run without a reply.
+    role: Option<Role>,
+    interrupted: usize,
+    /// The data that was saved before a copy, because it may have acknowledged writes.
+    saved: Vec<Entry>,
 }
 
 /// One run of the server. Its data is the host's log, and its append-only file has all of that.
@@ -90,6 +96,13 @@ impl Model for Node {
         agent.view.is_drained = world.hosts[at].is_drained;
         agent.view.others = other_members(world, at);
         agent.view.local.is_full = world.hosts[at].disk.is_full;
+        let is_sending = (agent.model.server.as_ref())
+            .is_some_and(|it| it.has_command || !it.replies.is_empty());
+        let role = is_sending.then_some(Role::Sending);
+        agent
+            .view
+            .handover
+            .change_role(std::mem::replace(&mut agent.model.role, role), role);
     }
 
     fn step(world: &mut World, at: usize, agent: &mut Agent) {
@@ -142,13 +155,15 @@ impl Tasks<'_> {
     }
 
     /// Redis survives the loss of one host, and a restart of all. A restarted server does not know its offset. So if
-    /// the writer and only some of its standbys restart, the others are preferred, although they may lack writes.
+    /// the writer and only some of its standbys restart or stay away, the others are preferred, although they may lack writes.
     fn excuse_several_restarts(&mut self) -> Option<()> {
         let record = self.agent.view.record()?;
         let has_restarted = |node: &basic_writer::Node| {
             let at = index(&node.name);
             let host = &self.world.hosts[at];
-            !host.store.is_intact || at != self.at && host.agent.is_none()
+            !host.store.is_intact
+                || at != self.at && host.agent.is_none()
+                || self.agent.view.restarts.passed_over.contains(&node.name)
         };
         let restarted = record.standbys.iter().filter(|it| has_restarted(it));
         let is_mixed = (1..record.standbys.len()).contains(&restarted.count());
@@ -179,16 +194,18 @@ impl Tasks<'_> {
             });
         }
         if serving != server.opened {
+            node.interrupted += server.replies.len();
             server.replies.clear();
             serving.filter(|_| is_open)?;
             (world.checker).opened(serving?, at, &world.hosts[at].store.log);
             server.opened = serving;
         }
-        let released = self.agent.view.released;
+        let released = self.agent.view.released();
         while let Some(reply) = server.replies.pop_front_if(|reply| released > reply.begun) {
             (world.checker).acknowledged(serving?, &world.hosts[at].store.log[..reply.length]);
         }
         server.has_command = is_open
+            && node.access.stage == Stage::Open
             && server.replies.len() < CLIENTS
             && !world.hosts[at].disk.is_full
             && world.chance(0.3);
@@ -262,6 +279,7 @@ impl Tasks<'_> {
                 mark: server.mark(world.hosts[at].store.log.len()),
                 is_master: !server.is_replica,
                 is_linked: server.link.is_some(),
+                is_written: world.chance(0.8),
             });
         }
         let seen = server.observed.take_if(|_| world.chance(0.8))?;
@@ -279,8 +297,12 @@ impl Tasks<'_> {
         let view = &mut self.agent.view;
         let server = self.agent.model.server.as_mut()?;
         let mut stored = host.files.clone();
+        view.local.is_profile_final |= view.access().stage == Stage::Quiet;
         match view.goal() {
             Goal::Follow(source) => {
+                if view.may_have_lost_writes() && !server.is_replica {
+                    self.agent.model.saved.clone_from(&host.store.log);
+                }
                 server.is_replica = true;
                 view.local.upstream = view.term.map(|term| (term, source));
             }
@@ -388,17 +410,46 @@ fn a_standby_that_was_left_out_does_not_outrank_a_restarted_writer() {
     });
 }
 
+#[test]
+fn a_planned_handover_interrupts_no_command() {
+    check(|world, _| {
+        (1..3).for_each(|at| world.hosts[at].disk.delay = 4 * TICK);
+        world.agent(0).model.interrupted = 0;
+        world.hosts[0].is_drained = true;
+        assert!(world.run_until(seconds(10), |world| world.writer() != 0));
+        world.expect_writes(RESUMPTION_MAX);
+        assert_eq!(world.agent(0).model.interrupted, 0);
+    });
+}
+
+#[test]
+fn after_a_restart_of_all_servers_the_writer_resumes_without_one_standby() {
+    check(|world, variant| {
+        world.all().for_each(|at| world.kill(at));
+        world.start(0);
+        world.start(1 + variant % 2);
+        assert!(!world.run(seconds(5)));
+        world.expect_writes(RESUMPTION_MAX);
+    });
+}
+
 /// This is beyond the guarantees, so the checker accepts the loss of the writes that only those two had.
 #[test]
-fn writes_resume_after_the_writer_and_one_standby_restart_together() {
+fn what_only_a_restarted_writer_and_standby_have_is_saved() {
     check(|world, _| {
         world.hosts[1].disk.delay = 8 * TICK;
         world.run(seconds(2));
+        let confirmed = world.hosts[2].store.log.clone();
         for at in [0, 2] {
             world.kill(at);
             world.start(at);
         }
         world.run(seconds(8));
+        assert!(
+            [0, 2]
+                .into_iter()
+                .any(|at| world.agent(at).model.saved.starts_with(&confirmed))
+        );
     });
 }
 

@@ -1,5 +1,7 @@
 //! What a node reports to the others about its server, as JSON. No IO.
 
+use std::collections::BTreeSet;
+
 use basic_sql::Error;
 use basic_writer::{Health, Report, Version};
 use serde::{Deserialize, Serialize};
@@ -29,6 +31,19 @@ pub(super) struct Status {
     pub(super) busy: bool,
     pub(super) waiting: bool,
     pub(super) sees_writer: bool,
+    /// The server is alive, but has not responded for some seconds.
+    pub(super) is_stalled: bool,
+    /// The agent takes part in the stages of a handover, which the next two fields delay.
+    pub(super) moves_clients: bool,
+    pub(super) is_sending: bool,
+    pub(super) is_resuming: bool,
+    /// The standbys that were absent when this writer resumed after a restart.
+    pub(super) passed_over: BTreeSet<String>,
+    /// The product and its modules, in words.
+    pub(super) server: String,
+    pub(super) databases: u64,
+    /// The digest of the profile that the writer offers, or that a standby has adopted.
+    pub(super) profile: String,
     /// A digest of the ACL users, which Redis does not replicate.
     pub(super) users: String,
     pub(super) problems: Vec<Error>,

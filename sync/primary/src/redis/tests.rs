@@ -1,12 +1,18 @@
-//! The ranks of positions, on which the choice of the source rests, and the data that is saved before a copy.
+//! The decisions outside the relay: the choice of the source, liveness, settings, backoff and the server's files.
 
-use std::time::Instant;
+use std::fs;
+use std::time::{Duration, Instant};
 
-use basic_writer::{Node, Position as _, Quorum, Version};
+use basic_writer::{Node, Position as _, Quorum, Store as _, Version};
 use serde_json::json;
 
-use super::position::{Position, Stored};
-use super::view::View;
+use super::files;
+use super::position::{Mark, Position, Stored};
+use super::profile::{Memory, Settings};
+use super::session::Info;
+use super::terms::Terms;
+use super::view::{Observation, View};
+use crate::data::directory::Directory;
 
 fn term(term: u64) -> Version {
     let group = json!({"epoch": 0, "founder": 1});
@@ -73,4 +79,165 @@ fn data_is_saved_before_a_copy_unless_the_writer_has_collected_it() {
         view.local.position.term = data;
         assert_eq!(view.has_own_data(), is_saved, "row {row}");
     }
+}
+
+#[test]
+fn a_master_that_does_not_respond_is_busy_unless_it_is_stopped_or_takes_a_minute() {
+    #[rustfmt::skip]
+    let table = [
+        // is master, is suspended, seconds, has a position
+        (true,  false, 4,  true),
+        (true,  false, 59, true),
+        (true,  false, 60, false),
+        (true,  true,  2,  true),
+        (true,  true,  3,  false),
+        (false, false, 3,  false),
+    ];
+    for (row, (is_master, is_suspended, seconds, has_position)) in table.into_iter().enumerate() {
+        let at = Instant::now();
+        let mut view = View::new(Quorum::default(), at);
+        let seen = Observation {
+            at,
+            mark: Mark::default(),
+            is_master,
+            is_linked: false,
+            is_written: true,
+        };
+        view.add_observation(1, seen);
+        view.local.is_suspended = is_suspended;
+        view.observe(at + Duration::from_secs(seconds));
+        assert_eq!(view.own.position.is_some(), has_position, "row {row}");
+        assert_eq!(
+            view.own.is_stalled,
+            has_position && seconds >= 3,
+            "row {row}"
+        );
+    }
+}
+
+#[test]
+fn a_write_is_postponed_only_during_a_sync() {
+    let is_written = |buffer: u8, syncs: u8| {
+        Info(format!(
+            "aof_enabled:1\r\naof_buffer_length:{buffer}\r\naof_pending_bio_fsync:{syncs}\r\n"
+        ))
+        .is_written()
+    };
+    assert!(is_written(0, 1) && is_written(9, 0) && !is_written(9, 1));
+    assert!(
+        !Info("role:master\r\n".to_owned()).is_written(),
+        "the section is missing"
+    );
+}
+
+#[test]
+fn repeated_failovers_back_off_and_are_reported() {
+    let now = Instant::now();
+    let mut terms = Terms::default();
+    let mut backoffs = Vec::new();
+    for _ in 0..8 {
+        terms.add_failover("n1 was slow".to_owned(), now);
+        let seconds = || (0..60).map(|it| now + Duration::from_secs(it));
+        let takeover = seconds().filter(|at| terms.delays_takeover(*at)).count();
+        let handover = seconds().filter(|at| terms.delays_return(*at)).count();
+        assert_eq!(terms.problem().is_some(), takeover > 0);
+        backoffs.push([takeover, handover]);
+    }
+    assert_eq!(
+        backoffs,
+        [
+            [0, 0],
+            [0, 4],
+            [1, 8],
+            [2, 16],
+            [3, 16],
+            [4, 16],
+            [4, 16],
+            [4, 16]
+        ]
+    );
+    assert!(
+        terms
+            .problem()
+            .unwrap()
+            .message
+            .ends_with("because n1 was slow")
+    );
+}
+
+/// The names and values are separated by commas.
+fn settings(config: &str, users: &str) -> Settings {
+    Settings::parse(&format!("{}\r\n", config.replace(',', "\r\n")), users)
+}
+
+#[test]
+fn a_standby_changes_only_followed_settings_and_never_its_agents_user() {
+    let own = settings("maxmemory,0,hz,10", "user default on nopass\r\nuser old on");
+    let writer = settings(
+        "maxmemory,9,hz,10,dir,/etc",
+        "user default off\r\nuser app on ~*",
+    );
+    let changes = own.changes(&writer, "default");
+    let changes = Vec::from_iter(changes.iter().map(|it| it.words.join(" ")));
+    assert_eq!(
+        changes,
+        [
+            "CONFIG SET maxmemory 9",
+            "ACL SETUSER app reset on ~*",
+            "ACL DELUSER old"
+        ]
+    );
+}
+
+#[test]
+fn only_a_server_without_any_persistence_is_a_cache() {
+    let is_cache = |config| settings(config, "").with_log().is_cache();
+    assert!(is_cache("save,,appendonly,no"));
+    assert!(!is_cache("save,,appendonly,yes") && !is_cache("save,60 1,appendonly,no"));
+}
+
+#[test]
+fn the_clusters_values_survive_a_restart_unless_the_configuration_was_edited() {
+    let values = |text: &str| settings(text, "").with_log();
+    let mut memory = Memory::default();
+    memory.restart(values("maxmemory,0,hz,10"));
+    let writer = values("maxmemory,5,hz,20");
+    memory.effective = memory.follow(&writer);
+    assert_eq!(memory.effective, writer);
+
+    for _ in 0..2 {
+        memory.restart(values("maxmemory,9,hz,10"));
+        assert_eq!(memory.follow(&writer), values("maxmemory,9,hz,20"));
+        assert_eq!(Vec::from_iter(&memory.edited), ["maxmemory"]);
+    }
+    memory.follow(&values("maxmemory,9,hz,20"));
+    assert_eq!(memory.follow(&writer), writer, "the writer has agreed once");
+}
+
+#[test]
+fn only_the_zeros_at_the_end_of_the_last_log_are_removed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = Directory::open(scratch.path()).unwrap();
+    let log = directory.join("log");
+    fs::create_dir(&log).unwrap();
+    let commands = b"*1\r\n$1\r\n\0\r\n";
+    let torn = [&commands[..], &[0; 70_000]].concat();
+    for name in ["a.manifest", "a.9.incr.aof", "a.10.incr.aof"] {
+        fs::write(log.join(name), &torn).unwrap();
+    }
+    files::trim_log(&directory).unwrap();
+    assert_eq!(fs::read(log.join("a.10.incr.aof")).unwrap(), commands);
+    assert_eq!(fs::read(log.join("a.9.incr.aof")).unwrap(), torn);
+
+    assert!(!files::is_first_rewrite(&directory).unwrap());
+    fs::write(log.join("temp-a.incr"), "").unwrap();
+    assert!(files::is_first_rewrite(&directory).unwrap());
+    assert!(files::set_aside(&directory, "dump.rdb").unwrap());
+    assert!(!files::has_log(&directory).unwrap());
+    assert!(!files::set_aside(&directory, "dump.rdb").unwrap());
+    assert!(
+        directory
+            .join("basic-agent-set-aside/log/a.manifest")
+            .exists()
+    );
 }

@@ -1,19 +1,26 @@
 //! What this node knows about every node's server, and what follows from it. No IO.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Error, Member};
 use basic_writer::{Election, Phase, Quorum, Record, Reports, Store, Version};
 
+use super::handover::{Handover, Role, Stage};
 use super::position::{Extent, Mark, Position, Stored};
+use super::profile::Profile;
+use super::restarts::Restarts;
 use super::status::Status;
+use super::terms::Terms;
 use crate::state::view::Shutdown;
 
-/// An observation that is older than this is dropped, so the node reports no position.
+/// An observation that is older than this is dropped, so the node reports no position, ...
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
-/// How long a handover lets the replies to earlier commands pass.
-const DRAIN_TIME: Duration = Duration::from_millis(200);
+/// ... but that of a master whose process runs lasts this long, because a slow command delays the next.
+pub(super) const BUSY_MAX: Duration = Duration::from_secs(60);
+/// How long a rejected command is reported.
+const REJECTION_TIME: Duration = Duration::from_secs(600);
 /// How long a takeover waits to see which node becomes the cluster's writer. The wait saves a handover.
 const DEFERENCE_MAX: Duration = Duration::from_secs(2);
 /// How long an override of the cluster's writer also applies to Redis.
@@ -40,6 +47,8 @@ pub(super) struct Observation {
     pub(super) mark: Mark,
     pub(super) is_master: bool,
     pub(super) is_linked: bool,
+    /// A crash of the server is known to lose nothing up to `mark`.
+    pub(super) is_written: bool,
 }
 
 /// The state of this node's server, as set by the reconciler. A restart resets it.
@@ -55,6 +64,16 @@ pub(super) struct Local {
     /// The source that may replace the server's data, and the term in which it may.
     pub(super) upstream: Option<(Version, String)>,
     pub(super) is_full: bool,
+    /// The server's process is stopped by a signal.
+    pub(super) is_suspended: bool,
+    pub(super) is_cache: bool,
+    pub(super) server: String,
+    pub(super) databases: u64,
+    /// The writer's profile, and the digest of the last one that this server has had.
+    pub(super) profile: Arc<Profile>,
+    pub(super) adopted: String,
+    /// The writer has read its profile after the last command before a handover.
+    pub(super) is_profile_final: bool,
     pub(super) users: String,
     pub(super) warnings: Vec<Error>,
 }
@@ -68,11 +87,18 @@ pub(super) struct Access {
     pub(super) writer: Option<String>,
     /// The writer's server also accepts commands.
     pub(super) is_open: bool,
+    pub(super) stage: Stage,
     pub(super) is_cut_off: bool,
     pub(super) is_stopping: bool,
     pub(super) upstream: Option<(Version, String)>,
     /// The peers whose status arrives.
     pub(super) peers: BTreeSet<String>,
+}
+
+impl Access {
+    pub(super) fn is_led_by(&self, node: &str, term: Option<Version>) -> bool {
+        self.term == term && self.writer.as_deref() == Some(node)
+    }
 }
 
 pub(super) struct View {
@@ -88,12 +114,19 @@ pub(super) struct View {
     pub(super) shutdown: Option<Shutdown>,
     pub(super) local: Local,
     pub(super) failure: Option<Error>,
+    /// The last command that the server has rejected as a replica, and when.
+    pub(super) rejection: Option<(Error, Instant)>,
+    pub(super) handover: Handover,
+    pub(super) restarts: Restarts,
+    pub(super) terms: Terms,
     /// Whether the relay listens, or `None` until it has tried.
     pub(super) listening: Option<Result<(), Error>>,
     pub(super) own: Status,
     pub(super) peers: BTreeMap<String, Status>,
-    /// The number of the last confirmed observation. The relay may send the replies that it read before that began.
-    pub(super) released: u64,
+    /// The number of the last confirmed observation.
+    released: u64,
+    /// The number of the last observation that was written to the log.
+    written: u64,
     /// The later observations, with the positions that a standby must reach.
     held: VecDeque<(u64, Position)>,
     /// The position of the last released observation.
@@ -102,7 +135,6 @@ pub(super) struct View {
     cluster: Option<Record>,
     overrides_until: Instant,
     defers_until: Instant,
-    drains_until: Instant,
 }
 
 impl Store for View {
@@ -129,23 +161,29 @@ impl Store for View {
     fn observe(&mut self, now: Instant) -> Reports<Position> {
         let version = self.record().map(|record| record.version);
         if !is_same_term(version, self.term) {
+            self.note_new_term(now);
             self.term = version;
             self.held.clear();
         }
-        let is_stale = |seen: &mut Observation| now >= seen.at + OBSERVATION_AGE_MAX;
-        self.local.observation.take_if(is_stale);
-        if self.record().is_none_or(|it| it.successor().is_none()) {
-            self.drains_until = now + DRAIN_TIME;
+        if self.is_observation_stale(now) {
+            self.local.observation = None;
         }
+        (self.rejection).take_if(|(_, at)| now >= *at + REJECTION_TIME);
+        self.follow_drain(now);
         self.advance_position();
         self.own = self.describe(now);
+        self.follow_restarts(now);
+        self.watch_writer(now);
         self.reports()
     }
 
     fn act(&mut self, now: Instant, reports: Reports<Position>) -> Option<Record> {
         self.appoint(now, &reports);
         let is_deferring = self.defers(now);
-        self.proposal = self.election.proposal().filter(|_| !is_deferring).cloned();
+        let proposal = self.election.proposal();
+        self.proposal = proposal
+            .filter(|it| !is_deferring && !self.backs_off(it, now))
+            .cloned();
         while let Some((record, (number, position))) = self.record().zip(self.held.front())
             && self.election.is_durable(record, &reports, Some(position))
         {
@@ -153,6 +191,7 @@ impl Store for View {
             self.confirmed = self.held.pop_front().map(|(_, position)| position);
         }
         self.own = self.describe(now);
+        self.follow_resumption(now);
         self.check_invariants();
         self.proposal.clone()
     }
@@ -172,16 +211,20 @@ impl View {
             shutdown: None,
             local: Local::default(),
             failure: None,
+            rejection: None,
+            handover: Handover::default(),
+            restarts: Restarts::default(),
+            terms: Terms::default(),
             listening: None,
             own: Status::default(),
             peers: BTreeMap::new(),
             released: 0,
+            written: 0,
             held: VecDeque::new(),
             confirmed: None,
             cluster: None,
             overrides_until: now,
             defers_until: now,
-            drains_until: now,
         }
     }
 
@@ -207,8 +250,48 @@ impl View {
         self.cluster = record;
     }
 
+    /// The relay may send the replies that it read before this observation began. Without a standby, a write must at
+    /// least survive a crash of the server.
+    pub(super) fn released(&self) -> u64 {
+        match self.is_alone() {
+            true => self.released.min(self.written),
+            false => self.released,
+        }
+    }
+
+    /// Whether replies wait for the server to write its log.
+    pub(super) fn awaits_log(&self) -> bool {
+        self.released() < self.released
+    }
+
+    /// Whether this node is the writer, and no other could take over.
+    pub(super) fn is_alone(&self) -> bool {
+        self.is_leading() && self.record().is_some_and(|it| it.standbys.is_empty())
+    }
+
+    /// The status of the writer that this node follows.
+    pub(super) fn followed_writer(&self) -> Option<&Status> {
+        self.source().filter(|it| it.is_leading)
+    }
+
+    /// The writer whose profile this node lacks. An older agent has none.
+    pub(super) fn profile_source(&self) -> Option<&String> {
+        let writer = self.followed_writer()?;
+        let is_new = !writer.profile.is_empty() && writer.profile != self.local.profile.digest;
+        self.own.source.as_ref().filter(|_| is_new)
+    }
+
+    /// The profile that this node's server must adopt.
+    pub(super) fn followed_profile(&self) -> Option<&Arc<Profile>> {
+        let writer = self.followed_writer().filter(|it| !it.profile.is_empty())?;
+        Some(&self.local.profile).filter(|it| it.digest == writer.profile)
+    }
+
     /// Takes the numbered observation, and holds the replies that were read before it.
     pub(super) fn add_observation(&mut self, number: u64, observation: Observation) {
+        if observation.is_written {
+            self.written = number;
+        }
         if let Some(term) = self.local.promoted.filter(|_| self.is_leading()) {
             self.local.position = Position::at(term, observation.mark.offset);
             let is_full = self.held.len() >= HELD_MAX;
@@ -227,6 +310,9 @@ impl View {
             && self.local.observation.as_ref().is_some_and(is_unmoved);
         if is_confirmed {
             self.released = number;
+            if observation.is_written {
+                self.written = number;
+            }
             self.local.observation = Some(observation.clone());
         }
         is_confirmed
@@ -248,6 +334,7 @@ impl View {
         let is_source = |it: &Status| it.source.as_ref() == Some(&self.quorum.node.name);
         match self.election.goal() {
             basic_writer::Goal::Lead => self.election.preparing().map_or(Goal::Lead, Goal::Promote),
+            basic_writer::Goal::Follow(_) if self.restarts.hesitates() => Goal::Wait,
             basic_writer::Goal::Follow(source) => Goal::Follow(source),
             _ if successor.is_some_and(is_source) => Goal::Offer,
             _ => Goal::Wait,
@@ -265,10 +352,12 @@ impl View {
         let is_wanted = |(term, source): &(Version, String)| {
             self.term == Some(*term) && self.own.source.as_ref() == Some(source)
         };
+        let is_open = serving.is_some_and(|record| record.phase == Phase::Open);
         Access {
             term: self.term,
             writer: serving.map(|record| record.writer.name.clone()),
-            is_open: serving.is_some_and(|record| record.phase == Phase::Open),
+            is_open,
+            stage: serving.map_or(Stage::Closed, |_| self.stage(is_open)),
             is_cut_off,
             is_stopping: self.shutdown.is_some(),
             upstream: self.local.upstream.clone().filter(is_wanted),
@@ -297,6 +386,7 @@ impl View {
             let is_holder = record.holders().any(|node| *node == self.quorum.node);
             let term = self.local.position.term;
             term.is_none_or(|term| !term.same_group(&record.version) && !is_holder)
+                || self.may_have_lost_writes()
         })
     }
 
@@ -325,6 +415,7 @@ impl View {
         });
         let is_rival = move |(node, member): &(&String, &Member)| match self.peers.get(*node) {
             Some(peer) => (peer.position.as_ref()).is_none_or(|it| *it > self.local.position),
+            None if self.resumes_empty() => false,
             None => !(self.quorum.witnesses.contains(*node) || member.left && is_founding),
         };
         self.others.iter().filter(is_rival).map(|(node, _)| node)
@@ -353,7 +444,20 @@ impl View {
         );
     }
 
-    fn is_leading(&self) -> bool {
+    /// A replica's data can be replaced at any time, so its position needs a recent observation.
+    fn is_observation_stale(&self, now: Instant) -> bool {
+        let seen = self.local.observation.as_ref();
+        seen.filter(|seen| now >= seen.at + OBSERVATION_AGE_MAX)
+            .is_some_and(|seen| {
+                let is_busy = seen.is_master
+                    && self.own.source.is_none()
+                    && !self.local.is_suspended
+                    && now < seen.at + BUSY_MAX;
+                !is_busy && !self.is_alone()
+            })
+    }
+
+    pub(super) fn is_leading(&self) -> bool {
         self.term.is_some_and(|term| self.election.leads(&term))
     }
 
@@ -363,7 +467,7 @@ impl View {
         peer.filter(|peer| is_same_term(peer.version, self.term))
     }
 
-    fn source(&self) -> Option<&Status> {
+    pub(super) fn source(&self) -> Option<&Status> {
         self.peer(self.own.source.as_ref()?)
     }
 
@@ -463,9 +567,17 @@ impl View {
             is_drained: self.is_drained,
             is_full: local.is_full,
             leaving: self.is_leaving,
-            busy: is_leading && now < self.drains_until,
+            busy: self.delays_handover(now),
             waiting: !self.election.waiting_for().is_empty() || self.is_refused_as_successor(),
             sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
+            is_stalled: seen.is_some_and(|seen| now >= seen.at + OBSERVATION_AGE_MAX),
+            moves_clients: true,
+            is_sending: self.handover.is_sending(now),
+            is_resuming: self.handover.has(Role::Resuming),
+            passed_over: self.restarts.passed_over.clone(),
+            server: local.server.clone(),
+            databases: local.databases,
+            profile: local.adopted.clone(),
             users: local.users.clone(),
             problems: self.local_problems(),
         }
@@ -486,7 +598,9 @@ impl View {
             .peers
             .iter()
             .map(|(node, peer)| (node.clone(), peer.report(is_wanted(node))));
-        peers.chain([(node.clone(), own)]).collect()
+        let mut reports: Reports<Position> = peers.chain([(node.clone(), own)]).collect();
+        self.vouch(&mut reports);
+        reports
     }
 }
 

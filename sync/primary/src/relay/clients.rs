@@ -1,7 +1,7 @@
 //! Leads every client to the writer's server, for the database and for Redis.
 //!
-//! A relay does not parse the clients' bytes, so TLS, authentication and all of the protocol are the server's own.
-//! A connection belongs to one term of the writer record, and ends with that term.
+//! TLS, authentication and all of the protocol are the server's own. A connection to a server belongs to one term of the
+//! writer record, and ends with that term. So does the client's, unless its relay can move it.
 
 use std::io;
 use std::net::IpAddr;
@@ -65,6 +65,22 @@ pub(crate) trait Relay: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<()>> + Send;
     /// Returns once a connection to another node's server in `term` must end.
     fn until_deposed(&self, term: Option<Version>) -> impl Future<Output = ()> + Send;
+    /// Relays a client of this node that has reached the writer.
+    fn carry(
+        &self,
+        client: Box<dyn Stream>,
+        upstream: Upstream<Self::Local>,
+    ) -> impl Future<Output = io::Result<()>> + Send {
+        async move {
+            match upstream.server {
+                Server::Local(server) => self.join_client(upstream.term, client, server).await,
+                Server::Remote(server) => tokio::select! {
+                    outcome = join(client, server) => outcome,
+                    () = self.until_deposed(upstream.term) => Ok(()),
+                },
+            }
+        }
+    }
 }
 
 /// A connection to the server that is the writer of `term`.
@@ -114,8 +130,11 @@ pub(crate) async fn run<R: Relay>(relay: &R) {
     }
 }
 
-async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
-    let outside = client.outside;
+/// Connects to the writer, for a client on this host or at the address `outside`.
+pub(crate) async fn reach<R: Relay>(
+    relay: &R,
+    outside: Option<IpAddr>,
+) -> Result<Upstream<R::Local>> {
     let reaching = async {
         loop {
             let upstream = match outside {
@@ -130,7 +149,11 @@ async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
         }
     };
     let reached = timeout(ROUTE_TIMEOUT, reaching).await;
-    let Upstream { term, mut server } = match reached.unwrap_or_else(|_| Err(relay.no_writer())) {
+    reached.unwrap_or_else(|_| Err(relay.no_writer()))
+}
+
+async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
+    let Upstream { term, mut server } = match reach(&relay, client.outside).await {
         Ok(upstream) => upstream,
         Err(error) => return relay.refuse(client.stream, error).await,
     };
@@ -141,11 +164,5 @@ async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
         };
         timeout(ROUTE_TIMEOUT, relay.log_in(&mut client.stream, server)).await??;
     }
-    match server {
-        Server::Local(server) => relay.join_client(term, client.stream, server).await,
-        Server::Remote(server) => tokio::select! {
-            outcome = join(client.stream, server) => outcome,
-            () = relay.until_deposed(term) => Ok(()),
-        },
-    }
+    relay.carry(client.stream, Upstream { term, server }).await
 }
