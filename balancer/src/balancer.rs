@@ -163,6 +163,14 @@ impl Balancer {
         has_capacity.then(|| Picked::new(Arc::clone(entry), self.shared.queue.as_ref()))
     }
 
+    /// The age of the oldest request to `id` whose upload or download has moved since the last call, or zero.
+    #[doc(hidden)]
+    pub fn take_transfer_age(&self, id: &EndpointId) -> Duration {
+        let roster = self.lock_roster();
+        let take = |entry: &Arc<Entry>| entry.learned.transfer_age_ms.swap(0, Ordering::Relaxed);
+        Duration::from_millis(roster.entry(id).map_or(0, take))
+    }
+
     /// Whether `id` is one of the endpoints.
     pub(crate) fn knows(&self, id: &EndpointId) -> bool {
         self.lock_roster().entry(id).is_some()
@@ -346,6 +354,16 @@ impl Picked {
     /// A handle to the endpoint's state, for deciding whether to keep waiting or retry.
     pub(crate) fn endpoint_watch(&self) -> EndpointWatch {
         EndpointWatch(Arc::clone(&self.entry.learned))
+    }
+
+    /// Notes that a streamed body has moved, of a request that began at `started`.
+    pub(crate) fn record_transfer(&self, started: Instant) {
+        let age = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let oldest = &self.entry.learned.transfer_age_ms;
+        // Most calls only read, so the workers do not contend.
+        if age > oldest.load(Ordering::Relaxed) {
+            oldest.fetch_max(age, Ordering::Relaxed);
+        }
     }
 
     /// A gauge of one pool's idle connections to the endpoint, starting at zero.

@@ -60,6 +60,13 @@ pub trait WriteGate: Debug + Send + Sync {
         false
     }
 
+    /// Why a request must not be sent to this writer yet. It then waits as it does for an unreachable one.
+    #[doc(hidden)]
+    fn delay(&self, writer: &EndpointId) -> Option<String> {
+        let _ = writer;
+        None
+    }
+
     /// How long a request that was not sent waits for a reachable writer.
     fn failover_timeout(&self) -> std::time::Duration {
         std::time::Duration::from_secs(10)

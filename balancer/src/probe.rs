@@ -134,6 +134,40 @@ enum CheckError {
     Call(#[from] call::CallError),
 }
 
+/// Why [`check_once`] failed.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct FailedCheck {
+    pub message: String,
+    /// The status of the response, if there was one.
+    pub status: Option<u16>,
+}
+
+impl FailedCheck {
+    /// The failure of a check that got no response within `limit`.
+    pub fn timed_out(limit: Duration) -> Self {
+        CheckError::TimedOut(limit).into()
+    }
+}
+
+impl From<CheckError> for FailedCheck {
+    fn from(error: CheckError) -> Self {
+        Self {
+            message: error.to_string(),
+            status: match error {
+                CheckError::Status(status) => Some(status.as_u16()),
+                _ => None,
+            },
+        }
+    }
+}
+
+/// Makes one check, for a caller that has its own timeout and thresholds.
+#[doc(hidden)]
+pub async fn check_once(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), FailedCheck> {
+    Ok(check(config, options).await?)
+}
+
 /// Constructors for a running probe.
 #[derive(Debug)]
 pub struct Probe;

@@ -5,7 +5,7 @@
 //! here can fail.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
 
 use crate::balancer::Ask;
@@ -33,6 +33,8 @@ pub(crate) struct EndpointState {
     pub(crate) is_abandoned: AtomicBool,
     /// Whether membership has declared its node failed.
     pub(crate) has_failed: AtomicBool,
+    /// The age in milliseconds of the oldest request whose streamed body has moved since this was last taken.
+    pub(crate) transfer_age_ms: AtomicU64,
 }
 
 /// An endpoint with its observed state.

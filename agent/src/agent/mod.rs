@@ -23,7 +23,6 @@ use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::systemd;
 use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
-use basic_balancer::probe::ProbeHandle;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
 use basic_sql::Database;
@@ -150,7 +149,6 @@ struct Agent {
     files: Files,
     events: Events,
     proxy: RunningProxy,
-    probe: ProbeHandle,
     requests_cut: Arc<AtomicBool>,
     tasks: Tasks,
     /// Told to finish what is under way: requests for the app from other nodes' proxies.
@@ -188,7 +186,6 @@ impl Agent {
             roles.writer.redis().started().await;
             supervisor.start().await;
             if supervisor.is_running() {
-                // The node's own probe is slower, and still reports the time before the launch.
                 health::announced_healthy(&cluster).await;
             }
             roles.placement.inspect(|placement| placement.start());
@@ -251,7 +248,10 @@ impl Agent {
             sleep(CUT_NOTICE).await;
         }
         // First, or the planned stop of the app would be reported as a failure.
-        self.probe.stop().await;
+        self.apps.supervisor().freeze_health();
+        self.apps
+            .finish_requests(limit.saturating_sub(drain_began.elapsed()))
+            .await;
         if let Some(placement) = &self.roles.placement {
             placement.stop().await;
         }

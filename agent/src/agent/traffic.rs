@@ -13,7 +13,6 @@ use basic_agent_wiring::budget::{self, ProxyBudget};
 use basic_agent_wiring::hold::Holds;
 use basic_agent_wiring::primary::OpenedPrimary;
 use basic_agent_wiring::{adoption, directories, primary, witnesses};
-use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_directories::Directories;
 use basic_primary::Primary;
@@ -55,7 +54,6 @@ pub(super) struct Traffic {
     pub(super) roles: Roles,
     pub(super) supervisor: Arc<Supervisor>,
     pub(super) registry: Registry,
-    pub(super) probe: ProbeHandle,
     pub(super) balancer: Balancer,
     pub(super) operations: Operations,
     pub(super) splits: Arc<Splits>,
@@ -155,20 +153,13 @@ impl Traffic {
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
             .with_holds(holds.clone());
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
-        let is_probed = roles
-            .placement
-            .as_ref()
-            .map(|placement| placement.is_probed());
-        let is_probed = is_probed.filter(|is_probed| !*is_probed.borrow());
-        let (registry, probe) = start_routing(
-            reloaded,
-            &core,
-            &proxy,
-            &balancer,
-            (app, is_probed),
-            &database,
-            tasks,
-        );
+        if !config.node.is_witness() {
+            tasks.spawn(
+                "app health",
+                health::announce(cluster.clone(), supervisor.health()),
+            );
+        }
+        let registry = start_routing(reloaded, &core, &proxy, &balancer, app, &database, tasks);
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(config, core.advertised, cluster, replica).await;
         let operations = Operations::new(
@@ -232,7 +223,7 @@ impl Traffic {
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
-        let proxy = match roles.gate(database.as_ref(), settings).await {
+        let proxy = match roles.gate(database.as_ref(), settings, cluster).await {
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };
@@ -251,7 +242,6 @@ impl Traffic {
             roles,
             supervisor,
             registry,
-            probe,
             balancer,
             operations,
             splits,
@@ -356,16 +346,16 @@ fn start_guards(
     Ok((latch, clock, scrub))
 }
 
-/// Probes the apps and keeps the balancer's endpoints current.
+/// Probes the servers without an agent, and keeps the balancer's endpoints current.
 fn start_routing(
     reloaded: &watch::Receiver<Arc<Config>>,
     core: &Core,
     proxy: &Proxy,
     balancer: &Balancer,
-    (app, is_probed): (Target, Option<watch::Receiver<bool>>),
+    app: Target,
     database: &Option<Database>,
     tasks: &mut Tasks,
-) -> (Registry, ProbeHandle) {
+) -> Registry {
     let Core {
         cluster,
         replica,
@@ -388,7 +378,7 @@ fn start_routing(
             "witness record",
             witnesses::announce(cluster.clone(), records.clone()),
         );
-        return (registry, Probe::idle());
+        return registry;
     }
     tasks.spawn(
         "probes of servers without an agent",
@@ -403,7 +393,7 @@ fn start_routing(
             balancer.clone(),
             replica.clone(),
             Targets::new(
-                app.clone(),
+                app,
                 reloaded.borrow().proxy.app_networks.clone(),
                 core.connector.clone(),
                 tokio::runtime::Handle::current(),
@@ -411,12 +401,5 @@ fn start_routing(
             database.clone(),
         ),
     );
-
-    let (probe, following) = probes::app_while(reloaded.clone(), app, is_probed);
-    tasks.spawn("probe settings", following);
-    tasks.spawn(
-        "app health",
-        health::announce(cluster.clone(), probe.watch()),
-    );
-    (registry, probe)
+    registry
 }

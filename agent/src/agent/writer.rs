@@ -1,20 +1,19 @@
 //! Starts what chooses the writer besides row replication, and what runs only on the writer.
 
 use std::sync::Arc;
-use std::{fs, io};
 
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
 use basic_agent_autopilot::placement::Placement;
 use basic_agent_autopilot::process::User;
 use basic_agent_autopilot::supervisor::{Supervisor, Surroundings};
-use basic_agent_config::{Config, ProcessSettings, RunOn, Settings};
-use basic_agent_rollout::files::parse_env;
+use basic_agent_config::{Config, RunOn, Settings};
 use basic_agent_wiring::redis::RedisNode;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::{Target, WriteGate};
 use basic_directories::Directories;
+use basic_membership::Cluster;
 use basic_primary::Primary;
 use basic_sql::Database;
 use basic_writer::Voter;
@@ -130,6 +129,7 @@ impl Roles {
         &self,
         database: Option<&Database>,
         settings: &Settings,
+        cluster: &Cluster,
     ) -> Option<Arc<dyn WriteGate>> {
         let gate = match self.primary.clone() {
             Some(primary) if self.only_on_writer => writer::admitting_gate(primary),
@@ -139,7 +139,7 @@ impl Roles {
             None => return None,
         };
         Some(if self.only_on_writer {
-            writer::only_on_writer(gate)
+            writer::only_on_ready_writer(gate, cluster.clone())
         } else {
             gate
         })
@@ -157,22 +157,11 @@ pub(super) fn start_supervisor(
     let process = &settings.process;
     let user = process.user.as_deref().map(User::find).transpose();
     let user = user.map_err(RunError::feature("the app's user"))?.flatten();
-    let surroundings = Surroundings {
-        unit: process.unit.clone(),
-        directory: process.working_dir.clone(),
-        variables: read_variables(process).map_err(RunError::feature("[app] environment_file"))?,
-    };
+    let surroundings =
+        Surroundings::new(settings).map_err(RunError::feature("[app] environment_file"))?;
     let node = core.cluster.identity().id.as_str();
     let (supervisor, supervising) =
         Supervisor::with_surroundings(reloaded.clone(), node, app, user, Some(surroundings));
     tasks.spawn("app supervision", supervising);
     Ok(supervisor)
-}
-
-fn read_variables(process: &ProcessSettings) -> io::Result<Vec<(String, String)>> {
-    let Some(path) = &process.environment_file else {
-        return Ok(Vec::new());
-    };
-    let read = fs::read(path).and_then(|content| parse_env(&content).map_err(io::Error::other));
-    read.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }

@@ -18,9 +18,10 @@ use crate::tasks::Tasks;
 pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
     let Context { settings, core, .. } = *context;
     let config = settings.config();
-    if !config.launch.command.words().is_empty() {
+    if !config.launch.command.words().is_empty() || !settings.services.is_empty() {
         features.monitored.push(context.apps.supervisor().clone());
     }
+    features.monitored.push(context.apps.clone());
     let (jobs, writer) = (context.roles.jobs.clone(), context.roles.writer.clone());
     if settings.launches_processes() {
         follow_environment(context, tasks);

@@ -240,6 +240,18 @@ pub(super) async fn send_with_retries<A: Requester>(
             now = Instant::now();
         }
         let pinned = write.zip(writer.as_ref());
+        if let Some((write, writer)) = pinned
+            && let Some(detail) = gate.and_then(|gate| gate.delay(writer))
+        {
+            if time_left(now) == Some(Duration::ZERO) {
+                return Err(Failure::Deadline);
+            }
+            if !write.awaits_failover(now) {
+                return Err(conclude(Failure::NoWriter(detail)));
+            }
+            write.back_off(requester.client()).await?;
+            continue;
+        }
         let next = {
             let search = Search {
                 worker,

@@ -275,7 +275,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 self.payload,
                 self.buffer,
             ));
-            with_upload(upload, responded, self.timers, &progress).await
+            let on_move = || picked.record_transfer(started);
+            with_upload(upload, responded, self.timers, &progress, on_move).await
         };
         match relayed {
             Ok(Relayed::Whole {
@@ -502,12 +503,16 @@ async fn with_upload(
     mut responded: Pin<&mut impl Future<Output = Result<Relayed, RelayError>>>,
     timers: &Timers,
     progress: &Progress,
+    on_move: impl Fn(),
 ) -> Result<Relayed, RelayError> {
     let mut is_uploading = true;
     poll_fn(|cx| {
         if is_uploading {
             match upload.as_mut().poll(cx) {
-                Poll::Pending => timers.restart(Lane::Response),
+                Poll::Pending => {
+                    on_move();
+                    timers.restart(Lane::Response);
+                }
                 Poll::Ready(Ok(())) => {
                     progress.is_sent.set(true);
                     timers.restart(Lane::Response);

@@ -452,7 +452,10 @@ impl ResponseRelay<'_> {
                     return Ok(());
                 }
                 Ok(0) => return Err(self.cut("it closed the connection")),
-                Ok(read @ 1..) => self.backlog.record_read(read),
+                Ok(read @ 1..) => {
+                    self.backlog.record_read(read);
+                    self.picked.record_transfer(self.started);
+                }
                 Err(TransferError::Stopped) => return Err(RelayError::Client(Failure::Stopped)),
                 Err(TransferError::ClientLeft) => {
                     return Err(RelayError::Client(Failure::ClientLeft));

@@ -3,7 +3,7 @@
 //!
 //! - `program`: the only way to run another program, and `account`: as whom it runs.
 //! - `process`: a long-lived program whose descendants cannot outlive the agent. `lines` splits its output.
-//! - `unit`: services of systemd. `systemd` reports the agent's own state to it.
+//! - `unit`: services of systemd, `timer`: its timers, and `journal`: a unit's output. `systemd` reports the agent's own state to it.
 //! - `paths`: file access where another account can put a link. `credentials` gives a thread that account's rights.
 //! - `atomic`: files that are replaced atomically, and the only sync of a directory.
 //! - `saved`: copies of data that the agent has replaced.
@@ -22,6 +22,8 @@ pub mod backoff;
 #[cfg(test)]
 mod boundary;
 mod credentials;
+#[doc(hidden)]
+pub mod journal;
 pub mod lines;
 #[doc(hidden)]
 pub mod paths;
@@ -33,5 +35,7 @@ pub mod saved;
 pub mod systemd;
 #[doc(hidden)]
 pub mod text;
+#[doc(hidden)]
+pub mod timer;
 #[doc(hidden)]
 pub mod unit;

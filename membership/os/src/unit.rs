@@ -21,6 +21,35 @@ pub struct Unit {
     sockets: Vec<String>,
 }
 
+/// Some properties of a unit, as the `NAME=value` lines of `systemctl show`.
+#[derive(Clone, Debug)]
+pub struct Properties(pub(crate) String);
+
+impl Properties {
+    /// `names` are separated by commas. A unit that does not exist has properties too.
+    pub async fn of(unit: &str, names: &str) -> io::Result<Self> {
+        let words = ["show", "--property", names, "--", unit];
+        Ok(Self(timeout(RESPONSE_TIMEOUT, call(&words)).await??))
+    }
+
+    /// The value of a property, or the empty text.
+    pub fn get(&self, name: &str) -> &str {
+        self.all(name).next().unwrap_or_default()
+    }
+
+    /// `None` for `infinity`.
+    pub fn duration(&self, name: &str) -> Option<Duration> {
+        humantime::parse_duration(self.get(name)).ok()
+    }
+
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        let lines = self.0.lines().filter_map(|line| line.split_once('='));
+        lines
+            .filter(move |(key, _)| *key == name)
+            .map(|(_, value)| value)
+    }
+}
+
 impl Unit {
     pub async fn find(name: &str) -> Self {
         let triggers = query(name, "TriggeredBy").await.unwrap_or_default();
@@ -52,8 +81,28 @@ impl Unit {
         while self.is_active().await.unwrap_or(true) {
             sleep(POLL_INTERVAL).await;
         }
-        let code = query(&self.name, "ExecMainStatus").await;
-        code.ok().and_then(|code| code.parse().ok()).unwrap_or(1)
+        self.exit_code().await
+    }
+
+    pub(crate) async fn exit_code(&self) -> i32 {
+        let Ok(ended) = Properties::of(&self.name, "ExecMainStatus,Result").await else {
+            return 1;
+        };
+        // The unit may count other codes than 0 as a success.
+        match ended.get("Result") {
+            "success" => 0,
+            _ => ended.get("ExecMainStatus").parse().unwrap_or(1).max(1),
+        }
+    }
+
+    /// Keeps it from starting at boot.
+    pub async fn disable(&self) -> io::Result<()> {
+        timeout(4 * RESPONSE_TIMEOUT, self.change(&["disable"])).await?
+    }
+
+    /// Its own name, and those of its sockets.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.sockets.iter().chain([&self.name]).map(String::as_str)
     }
 
     /// Stops it in its own way, and kills it after `limit`.
@@ -74,8 +123,7 @@ impl Unit {
     }
 
     async fn change(&self, words: &[&str]) -> io::Result<()> {
-        let units = self.sockets.iter().chain([&self.name]).map(String::as_str);
-        let words = Vec::from_iter(words.iter().copied().chain(["--"]).chain(units));
+        let words = Vec::from_iter(words.iter().copied().chain(["--"]).chain(self.names()));
         call(&words).await.map(drop)
     }
 }

@@ -76,9 +76,15 @@ impl Lease {
         self.held.is_some()
     }
 
-    /// Renews the lease if this node is certainly still the writer. Call it several times a second.
+    /// Renews the lease if certainly no other writer has opened. Call it several times a second.
+    ///
+    /// A successor asks for a [`Clearance`] only once it has opened. So the processes may use their whole time to stop,
+    /// however long its promotion takes.
     pub fn renew(&mut self, now: Instant, quorum: &Quorum, age: Duration) {
-        if age < QUORUM_AGE_MAX && self.is_valid(now, quorum) {
+        let is_vacant = quorum.has_majority()
+            && (quorum.record.as_ref()).is_some_and(|it| matches!(it.phase, Phase::Fencing { .. }));
+        let may_stop_slowly = is_vacant && self.is_held() && !self.has_expired(now);
+        if age < QUORUM_AGE_MAX && (self.is_valid(now, quorum) || may_stop_slowly) {
             self.renewed = now;
         }
     }
@@ -152,5 +158,59 @@ impl Clearance {
             self.heard = now;
         }
         has_stopped.unwrap_or(now >= self.heard + Self::SILENCE_MIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::record::{Node, Record};
+
+    #[test]
+    fn processes_may_stop_slowly_until_the_successor_opens_or_the_majority_is_lost() {
+        let own = Node::new("n1", 1);
+        let successor = Node::new("n2", 2);
+        let nodes = BTreeSet::from([own.clone(), successor.clone()]);
+        let open = Record {
+            version: Version::founded(None, &own, 1),
+            standbys: [successor.clone()].into(),
+            phase: Phase::Open,
+            writer: own.clone(),
+        };
+        let mut quorum = Quorum {
+            node: own.clone(),
+            voters: nodes.clone(),
+            connected: nodes,
+            ..Quorum::default()
+        };
+        let mut now = Instant::now();
+        let mut lease = Lease::new(now, &quorum);
+        quorum.record = Some(open.clone());
+        assert!(lease.acquire(open.version, now, &quorum, Duration::ZERO));
+
+        let fencing = open.taken_over(successor, 2);
+        quorum.record = Some(fencing.clone());
+        for _ in 0..10 {
+            now += Duration::from_secs(1);
+            lease.renew(now, &quorum, Duration::ZERO);
+            assert!(lease.renewed() == now && !lease.is_valid(now, &quorum));
+        }
+
+        let cut_off = Quorum {
+            connected: [own].into(),
+            ..quorum.clone()
+        };
+        let opened = Quorum {
+            record: Some(fencing.next(Phase::Open)),
+            ..quorum.clone()
+        };
+        let soon = now + Duration::from_secs(1);
+        lease.renew(soon, &cut_off, Duration::ZERO);
+        lease.renew(soon, &opened, Duration::ZERO);
+        lease.renew(soon, &quorum, QUORUM_AGE_MAX);
+        lease.renew(now + Lease::DURATION, &quorum, Duration::ZERO);
+        assert_eq!(lease.renewed(), now);
     }
 }

@@ -38,11 +38,7 @@ pub struct AppProcess {
 impl AppProcess {
     /// The error together with the last output.
     pub fn failure(&self) -> Option<String> {
-        let error = self.error.clone()?;
-        Some(match self.last_lines.as_slice() {
-            [] => error,
-            lines => format!("{error}; its last lines: {lines:?}"),
-        })
+        Some(with_lines(self.error.as_deref()?, &self.last_lines))
     }
 }
 
@@ -70,6 +66,111 @@ pub enum ProcessState {
     #[default]
     #[serde(other)]
     Unknown,
+}
+
+/// An app's reason begins with this while requests for it must wait, as on a standby and after a launch.
+///
+/// The metadata in gossip cannot gain a field. Earlier releases ignore the reason of a healthy app.
+#[doc(hidden)]
+pub const NOT_SERVING: &str = "not serving: ";
+
+/// The reason of an app that counts as unhealthy because of a service begins with this.
+#[doc(hidden)]
+pub const SERVICE_FAILS: &str = "its service ";
+
+/// Everything that the agents launch.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AppList {
+    /// The app of each node.
+    pub nodes: Vec<AppProcess>,
+    /// Each node's launched app, services and jobs.
+    pub services: Vec<ServiceProcess>,
+}
+
+/// The app, a service or a job on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServiceProcess {
+    /// The node's id.
+    pub node: String,
+    /// The name of its table, or `app`.
+    pub name: String,
+    /// What it is.
+    pub kind: ServiceKind,
+    /// Its systemd service or timer.
+    pub unit: Option<String>,
+    /// Whether it runs only on the writer.
+    pub on_writer: bool,
+    /// Whether it has a health check.
+    pub is_checked: bool,
+    /// Where it is in its life cycle.
+    pub phase: Phase,
+    /// The id of its main process.
+    pub pid: Option<i32>,
+    /// Automatic restarts since its agent started.
+    pub restarts: u64,
+    /// What is wrong with it.
+    pub error: Option<String>,
+    /// Its last output, if something is wrong.
+    pub last_lines: Vec<String>,
+}
+
+impl ServiceProcess {
+    /// The error together with the last output.
+    pub fn failure(&self) -> Option<String> {
+        Some(with_lines(self.error.as_deref()?, &self.last_lines))
+    }
+}
+
+/// The table that describes a launched process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ServiceKind {
+    /// `[app]`.
+    App,
+    /// `[services.NAME]`.
+    Service,
+    /// `[jobs.NAME]`.
+    Job,
+    /// A kind of a newer version.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// The life cycle of the app, a service or a job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schema(as = ServicePhase)]
+#[non_exhaustive]
+pub enum Phase {
+    /// It is not meant to run on this node now.
+    Stopped,
+    /// It waits for its next due time.
+    Scheduled,
+    /// It has not passed a health check since its launch.
+    Starting,
+    /// It runs, and passes its health check if it has one.
+    Ready,
+    /// Its health check waits behind requests.
+    Busy,
+    /// It keeps exiting, or fails its health check.
+    Failing,
+    /// A phase of a newer version.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+fn with_lines(error: &str, last_lines: &[String]) -> String {
+    match last_lines {
+        [] => error.to_owned(),
+        lines => format!("{error}; its last lines: {lines:?}"),
+    }
 }
 
 /// A request to restart an app.

@@ -40,11 +40,11 @@ kinds! {
     StrangeAgent: AddressTaken, OldIncarnation;
     MemberFailed;
     AppCrashLoop;
-    AppNotRunning: AppAwaitsFile, JobFailed, JobMissed;
-    AppUnhealthy: ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppOnStandby;
+    AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, JobFailed, JobMissed;
+    AppUnhealthy: ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
+    AppMistaken: AppOnStandby, UnitEnabled;
     AppUnreachable;
-    NoEndpoint: ServerUnresolved;
+    NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:
         DatabaseConnection, DatabaseAuthentication, DatabasePrivilege, DatabaseReadOnly, DatabaseFull,
         DatabaseBusy, DatabaseConstraint, DatabaseTooLarge, DatabaseSameDatabase, DatabaseSchemaChanged,

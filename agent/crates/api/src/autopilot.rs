@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use basic_agent_api_types::autopilot::{
-    AppProcess, AppProcesses, AppRestart, BackupReport, ScalingAdvice,
+    AppList, AppProcess, AppRestart, BackupReport, ScalingAdvice,
 };
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::safety::{Drill, Safety};
@@ -86,15 +86,13 @@ async fn drill(State(drills): State<Arc<Drills>>, caller: Caller) -> Reply<Drill
     Ok(Json(drills.request().await.map_err(refusal)?))
 }
 
-/// Lists the app process of every node.
-#[utoipa::path(get, path = "/v1/apps", responses((status = 200, body = AppProcesses)))]
-async fn list_apps(State(apps): State<Arc<Apps>>) -> Json<AppProcesses> {
-    Json(AppProcesses {
-        nodes: apps.list().await,
-    })
+/// Lists the app, the services and the jobs of every node.
+#[utoipa::path(get, path = "/v1/apps", responses((status = 200, body = AppList)))]
+async fn list_apps(State(apps): State<Arc<Apps>>) -> Json<AppList> {
+    Json(apps.list_all().await)
 }
 
-/// Drains a node, restarts its app, and waits until it serves again.
+/// Takes a node's app out of rotation, restarts it with its services and workers, and waits until it serves again.
 #[utoipa::path(post, path = "/v1/apps/{node}/restart", params(("node" = String, Path)), request_body = AppRestart,
     responses((status = 200, body = AppProcess)))]
 async fn restart(
@@ -108,7 +106,7 @@ async fn restart(
         request.why.as_deref().or(Some("app restart")),
     )?;
     let limit = Duration::from_millis(request.timeout_ms.unwrap_or(RESTART_TIMEOUT_MS).into());
-    // A client that disconnects must not leave the node drained.
+    // A client that disconnects must not leave the node out of rotation.
     let restarting =
         tokio::spawn(async move { apps.restart(&node, &actor, limit, request.force).await });
     Ok(Json(restarting.await??))

@@ -1,31 +1,34 @@
-//! The supervised apps of all nodes: their state, and restarts that fail no request.
-//!
-//! Proxies may connect straight to another node's app, so only all of them together know when it is idle.
+//! The supervised apps and services of all nodes: their state, and restarts that fail no request.
 
-use std::sync::Arc;
+use std::fmt;
+use std::future::ready;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
+use basic_agent_api_types::autopilot::{
+    AppList, AppProcess, Phase, ProcessState, ServiceKind, ServiceProcess,
+};
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::{Action, Actor, AuditEntry, OperationError, Operations};
 use basic_agent_control::records::Batch;
 use basic_agent_control::rpc::Rpc;
-use basic_balancer::{Admission, Balancer, EndpointSnapshot};
+use basic_balancer::Balancer;
 use basic_membership::{Cluster, Member};
 use basic_sql::{Database, Topology};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use crate::CALL_TIMEOUT;
+use crate::proxies::{DRAIN_MAX, LocalProxy, Proxies, Traffic};
 use crate::supervisor::Supervisor;
 
 const STATUS: &str = "app.status";
+const SERVICES: &str = "app.services";
 const LAUNCH: &str = "app.launch";
-const TRAFFIC: &str = "app.traffic";
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Exceeds the largest `[app] stop_timeout`.
+/// Exceeds the largest `stop_timeout`.
 const STOP_MAX: Duration = Duration::from_secs(660);
 
 /// The apps of the cluster, seen from this agent.
@@ -35,8 +38,16 @@ pub struct Apps {
     cluster: Cluster,
     rpc: Rpc,
     operations: Operations,
-    traffic: LocalTraffic,
+    proxy: LocalProxy,
+    proxies: Proxies,
     restarting: Mutex<()>,
+}
+
+/// What a node's agent launches.
+struct Supervised {
+    member: Member,
+    app: AppProcess,
+    services: Vec<ServiceProcess>,
 }
 
 /// Why an app was not restarted. Only after `Failed` has its process been replaced.
@@ -45,8 +56,8 @@ pub enum RestartError {
     /// There is no such node.
     #[error("unknown node {0:?}")]
     Unknown(String),
-    /// Its agent does not launch the app.
-    #[error("{0} has no [app] command")]
+    /// Its agent launches nothing.
+    #[error("{0} has no [app] command, [app] unit or [services]")]
     Unsupervised(String),
     /// Its agent does not respond, or is starting or stopping.
     #[error("the agent on {0} is not ready: {1}")]
@@ -72,22 +83,34 @@ impl Apps {
         balancer: Balancer,
         database: Option<Database>,
     ) -> Arc<Self> {
-        let traffic = LocalTraffic { balancer, database };
-        let (reporter, launcher, local) = (supervisor.clone(), supervisor.clone(), traffic.clone());
-        rpc.handle(STATUS, move |()| std::future::ready(Ok(reporter.status())));
-        rpc.handle(TRAFFIC, move |node: String| {
-            std::future::ready(Ok(local.to(&node)))
+        let proxy = LocalProxy {
+            cluster: cluster.clone(),
+            balancer,
+            database,
+        };
+        let proxies = Proxies::new(rpc.clone(), &proxy);
+        let _ = supervisor.context.proxies.set(proxies.clone());
+        // The supervisor now has the handlers, so they must not keep it alive in turn.
+        let asked = Arc::downgrade(&supervisor);
+        rpc.handle(STATUS, move |()| {
+            ready(running(&asked).map(|it| it.status()))
         });
+        let asked = Arc::downgrade(&supervisor);
+        rpc.handle(SERVICES, move |()| {
+            ready(running(&asked).map(|it| it.describe()))
+        });
+        let asked = Arc::downgrade(&supervisor);
         rpc.handle(LAUNCH, move |limit| {
-            let launcher = launcher.clone();
-            async move { Ok(launcher.launch(limit).await) }
+            let supervisor = running(&asked);
+            async move { Ok(supervisor?.launch(limit).await) }
         });
         Arc::new(Self {
             supervisor,
             cluster,
             rpc,
             operations,
-            traffic,
+            proxy,
+            proxies,
             restarting: Mutex::default(),
         })
     }
@@ -102,7 +125,7 @@ impl Apps {
         let responses = self.rpc.call_all(STATUS, &(), CALL_TIMEOUT).await;
         let apps = responses.into_iter().map(|(node, response)| AppProcess {
             node: node.to_string(),
-            serving: self.traffic.to(node.as_str()).serving,
+            serving: self.proxy.traffic(node.as_str()).serving,
             ..response.unwrap_or_else(|error| AppProcess {
                 error: Some(error.to_string()),
                 ..AppProcess::default()
@@ -111,26 +134,45 @@ impl Apps {
         apps.collect()
     }
 
-    /// Stops the app of this node, which is draining, once it is idle or `limit` has passed.
+    /// Like [`Apps::list`], with the services and jobs. A node of an earlier release reports none.
+    #[doc(hidden)]
+    pub async fn list_all(&self) -> AppList {
+        let asking = self
+            .rpc
+            .call_all::<Vec<ServiceProcess>>(SERVICES, &(), CALL_TIMEOUT);
+        let (nodes, services) = tokio::join!(self.list(), asking);
+        let mut list = AppList::default();
+        list.nodes = nodes;
+        list.services = services
+            .into_iter()
+            .flat_map(|(_, it)| it.unwrap_or_default())
+            .collect();
+        list
+    }
+
+    /// Lets the app of this writer, which is draining, finish the requests that other proxies have sent straight to it.
+    #[doc(hidden)]
+    pub async fn finish_requests(&self, limit: Duration) {
+        if self.supervisor.follows_writer() && self.supervisor.is_running() {
+            let node = &self.supervisor.context.node;
+            (self.proxies)
+                .await_all(node, limit.min(DRAIN_MAX), |it| it.in_flight == 0)
+                .await;
+        }
+    }
+
+    /// Stops the app and the services of this node, which is draining, once it is idle or `limit` has passed.
     pub async fn stop_local(&self, limit: Duration) {
-        let app = self.supervisor.status();
-        if app.state == ProcessState::Running && !self.supervisor.follows_writer() {
-            // A database server's role moves only afterwards, and does not depend on the app.
-            let report = self.traffic.database.as_ref().map(Database::report);
-            match report.is_some_and(|report| report.mode == Topology::Primary) {
-                true => {
-                    self.await_idle(&app.node, limit, |it| it.idle || it.unused)
-                        .await;
-                }
-                false => self.await_idle(&app.node, limit, |it| it.idle).await,
-            }
+        if self.supervisor.is_running() && !self.supervisor.follows_writer() {
+            self.await_idle(&self.supervisor.context.node, limit).await;
         }
         self.supervisor.stop().await;
     }
 
-    /// Drains a node, replaces its app, and waits until every proxy uses it again. Each step may take `limit`.
+    /// Takes a node's app out of rotation, replaces its processes and those of its services, and waits until every
+    /// proxy uses it again. Each step may take `limit`.
     ///
-    /// Cancelling this leaves the node drained.
+    /// Cancelling this leaves the node with the weight 0.
     pub async fn restart(
         &self,
         node: &str,
@@ -138,51 +180,47 @@ impl Apps {
         limit: Duration,
         force: bool,
     ) -> Result<AppProcess, RestartError> {
-        let (member, before) = self.supervised(node).await?;
+        let Supervised {
+            member,
+            app: before,
+            services,
+        } = self.supervised(node).await?;
         let _restarting = self.restarting.try_lock().map_err(|_| RestartError::Busy)?;
-        // Requests for an app that runs only on the writer wait for it, and a standby has none to restart.
-        let in_place = self.supervisor.follows_writer();
-        if in_place && before.state == ProcessState::Stopped {
-            return Ok(before);
+        // Requests for an app on the writer wait instead, which that node arranges itself.
+        let in_place = self.supervisor.context.is_app_on_writer();
+        let has_app = before.state != ProcessState::Unsupervised;
+        let leaves_rotation = !in_place && (has_app || services.iter().any(|it| it.is_checked));
+        let was_used = member.weight() > 0 && !member.directive.drain;
+        // A drain would also move the writers of the database and of Redis, and so break their connections.
+        let is_taken_out = leaves_rotation && was_used;
+        if is_taken_out {
+            let action = Action::Weight(Some(0));
+            self.operations.decide(node, action, actor, force).await?;
         }
-        let drained = !in_place
-            && self
-                .operations
-                .decide(node, Action::Drain, actor, force)
-                .await?
-                .changed;
-        if !in_place {
-            self.await_idle(node, limit, |traffic| traffic.idle).await;
+        if leaves_rotation {
+            self.await_idle(node, limit).await;
         }
-        let launched = self
-            .rpc
-            .call::<AppProcess>(&member, LAUNCH, &limit, limit + STOP_MAX)
-            .await;
-        let outcome = launched
-            .map_err(|error| error.to_string())
-            .and_then(|app| match app.state {
-                ProcessState::Running => Ok(app),
-                _ => Err(app
-                    .failure()
-                    .unwrap_or_else(|| format!("it is not healthy after {limit:?}"))),
-            });
-        self.record(&before, outcome.as_ref().ok(), actor).await;
-        if drained {
+        let is_standby = in_place && before.state == ProcessState::Stopped;
+        let outcome = self.launch(&member, limit, is_standby).await;
+        if !is_standby || services.iter().any(|it| it.phase != Phase::Stopped) {
+            self.record(&before, outcome.as_ref().ok(), actor).await;
+        }
+        let failure = self.failed_service(&member).await;
+        if is_taken_out {
             if outcome.is_err() {
                 self.await_unhealthy(&member).await;
             }
-            self.operations
-                .decide(node, Action::Undrain, actor, force)
-                .await?;
+            let action = Action::Weight(member.directive.weight);
+            self.operations.decide(node, action, actor, force).await?;
         }
         let failed = |reason| RestartError::Failed(node.to_owned(), reason);
         let app = outcome.map_err(failed)?;
-        let serving = (drained || in_place) && member.weight() > 0 && !member.directive.failed;
-        if serving
-            && !self
-                .await_proxies(node, limit, |traffic| traffic.serving)
-                .await
-        {
+        if let Some(reason) = failure {
+            return Err(failed(reason));
+        }
+        let runs_in_place = in_place && app.state == ProcessState::Running;
+        let serving = (is_taken_out || runs_in_place && was_used) && !member.directive.failed;
+        if serving && !self.proxies.await_all(node, limit, |it| it.serving).await {
             return Err(failed(format!(
                 "it is not back in rotation after {limit:?}"
             )));
@@ -190,7 +228,7 @@ impl Apps {
         Ok(AppProcess { serving, ..app })
     }
 
-    async fn supervised(&self, node: &str) -> Result<(Member, AppProcess), RestartError> {
+    async fn supervised(&self, node: &str) -> Result<Supervised, RestartError> {
         let members = self.cluster.members();
         let member = members.iter().find(|member| member.id.as_str() == node);
         let member =
@@ -201,13 +239,57 @@ impl Apps {
             .call::<AppProcess>(member, STATUS, &(), CALL_TIMEOUT)
             .await;
         let app = app.map_err(|error| not_ready(error.to_string()))?;
+        let services = self.services(member).await;
         match app.state {
-            ProcessState::Unsupervised => Err(RestartError::Unsupervised(node.to_owned())),
-            ProcessState::Stopped if !self.supervisor.follows_writer() => {
+            ProcessState::Unsupervised if services.is_empty() => {
+                Err(RestartError::Unsupervised(node.to_owned()))
+            }
+            ProcessState::Stopped if !self.supervisor.context.is_app_on_writer() => {
                 Err(not_ready(format!("it is {}", member.state)))
             }
-            _ => Ok((member.clone(), app)),
+            _ => Ok(Supervised {
+                member: member.clone(),
+                app,
+                services,
+            }),
         }
+    }
+
+    async fn launch(
+        &self,
+        member: &Member,
+        limit: Duration,
+        is_standby: bool,
+    ) -> Result<AppProcess, String> {
+        let launching = self
+            .rpc
+            .call::<AppProcess>(member, LAUNCH, &limit, limit + STOP_MAX);
+        let app = launching.await.map_err(|error| error.to_string())?;
+        match app.state {
+            ProcessState::Running | ProcessState::Unsupervised => Ok(app),
+            ProcessState::Stopped if is_standby => Ok(app),
+            _ => Err(app
+                .failure()
+                .unwrap_or_else(|| format!("it is not healthy after {limit:?}"))),
+        }
+    }
+
+    /// An agent of an earlier release has none.
+    async fn services(&self, member: &Member) -> Vec<ServiceProcess> {
+        let services = self.rpc.call(member, SERVICES, &(), CALL_TIMEOUT).await;
+        services.unwrap_or_default()
+    }
+
+    /// Describes a service or a worker that has not come back from its restart.
+    async fn failed_service(&self, member: &Member) -> Option<String> {
+        let has_failed = |service: &ServiceProcess| {
+            service.kind != ServiceKind::App
+                && matches!(service.phase, Phase::Starting | Phase::Failing)
+        };
+        let service = self.services(member).await.into_iter().find(has_failed)?;
+        let cause = service.failure();
+        let cause = cause.unwrap_or_else(|| "it is not ready".to_owned());
+        Some(format!("its service {} fails: {cause}", service.name))
     }
 
     async fn record(&self, before: &AppProcess, after: Option<&AppProcess>, actor: &Actor) {
@@ -236,67 +318,50 @@ impl Apps {
         let _ = timeout(2 * CALL_TIMEOUT, unhealthy).await;
     }
 
-    async fn await_idle(&self, node: &str, limit: Duration, is_idle: fn(&Traffic) -> bool) {
-        if !self.await_proxies(node, limit, is_idle).await {
+    async fn await_idle(&self, node: &str, limit: Duration) {
+        // The role of a database server does not depend on the app.
+        let report = self.proxy.database.as_ref().map(Database::report);
+        let is_idle: fn(&Traffic) -> bool = if report.is_some_and(|it| it.mode == Topology::Primary)
+        {
+            |it| it.idle || it.unused
+        } else {
+            |it| it.idle
+        };
+        if !self.proxies.await_all(node, limit, is_idle).await {
             warn!(node, "stopping the app although it still has requests");
         }
     }
-
-    /// Whether all reachable proxies met the condition in time.
-    async fn await_proxies(
-        &self,
-        node: &str,
-        limit: Duration,
-        condition: fn(&Traffic) -> bool,
-    ) -> bool {
-        let polling = async {
-            loop {
-                let views = self.rpc.call_all(TRAFFIC, &node, CALL_TIMEOUT).await;
-                if views.iter().flat_map(|(_, view)| view).all(condition) {
-                    return;
-                }
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(limit, polling).await.is_ok()
-    }
 }
 
-/// One proxy's use of one app.
-#[derive(Serialize, Deserialize)]
-struct Traffic {
-    /// The app is healthy, its node has caught up, and it gets requests.
-    serving: bool,
-    /// It has no requests and will get none.
-    idle: bool,
-    /// The same, if being the writer brings it no requests.
-    #[serde(default)]
-    unused: bool,
-}
-
-#[derive(Debug, Clone)]
-struct LocalTraffic {
-    balancer: Balancer,
-    database: Option<Database>,
-}
-
-impl LocalTraffic {
-    fn to(&self, node: &str) -> Traffic {
-        let accepts = |known: &EndpointSnapshot| known.endpoint.admission == Admission::Accepting;
-        let writer = self
-            .database
-            .as_ref()
-            .and_then(|database| database.report().writer);
-        let endpoints = self.balancer.snapshot(Instant::now());
-        let app = endpoints
-            .iter()
-            .find(|known| known.endpoint.id.as_str() == node);
-        let handover_due = writer.as_deref() == Some(node) && endpoints.iter().any(accepts);
-        let unused = app.is_none_or(|app| !accepts(app) && app.in_flight == 0);
-        Traffic {
-            serving: app.is_some_and(|app| accepts(app) && app.ejected_for.is_none()),
-            idle: !handover_due && unused,
-            unused,
+impl Monitored for Apps {
+    fn exact_findings(&self) -> Vec<Finding> {
+        let endpoints = self.proxy.balancer.snapshot(Instant::now());
+        // The writer's app gets its requests whatever its weight.
+        if self.supervisor.context.is_app_on_writer()
+            || endpoints.is_empty()
+            || endpoints.iter().any(|known| known.endpoint.weight > 0)
+        {
+            return Vec::new();
         }
+        let finding = Finding::error(
+            Kind::AllWeightsZero,
+            "no node receives requests, so the proxy responds with 503",
+        )
+        .cause("every node has the weight 0")
+        .evidence("`basic-agent proxy` shows the weights")
+        .next(
+            "raise [app] weight and run `basic-agent reload`, or run `basic-agent weight NODE 100`",
+        );
+        vec![finding]
     }
+
+    fn metrics(&self, _: &mut Encoder<'_>) -> fmt::Result {
+        Ok(())
+    }
+}
+
+fn running(supervisor: &Weak<Supervisor>) -> Result<Arc<Supervisor>, String> {
+    supervisor
+        .upgrade()
+        .ok_or_else(|| "the agent is stopping".to_owned())
 }

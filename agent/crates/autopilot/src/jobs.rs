@@ -1,10 +1,12 @@
-//! `[jobs.NAME]`: commands on a schedule, and workers. [`crate::placement`] decides where they run.
+//! `[jobs.NAME]`: commands on a schedule, and workers. Also the timers of `[services]`. [`crate::placement`] decides where they run.
 //!
 //! Each job's last runs are one record of the replicated store, so a new writer goes on from them.
 
+mod timer;
+
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, Write as _};
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,8 +16,6 @@ use basic_agent_config::JobSettings;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
-use basic_agent_http::retry::RetryPolicy;
-use basic_agent_observe::logs;
 use basic_directories::Directories;
 use basic_membership::Cluster;
 use futures_util::future::join_all;
@@ -26,7 +26,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
-use crate::process::{Lease, Options, Process};
+use crate::life_cycle::STABLE_AFTER;
+use crate::service::{Ending, Service};
 use crate::supervisor::Supervisor;
 
 const HISTORY: Table = Table::new("agent.state.jobs");
@@ -34,10 +35,8 @@ const HISTORY: Table = Table::new("agent.state.jobs");
 const SCHEDULES: Table = Table::new("agent.state.job-schedules");
 const RUN: &str = "jobs.run";
 const RUNS_MAX: usize = 20;
-const BACKOFF: RetryPolicy =
-    RetryPolicy::unlimited(Duration::from_millis(500), Duration::from_secs(60));
-/// A worker that has run for this long has recovered.
-const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// A scheduled run is not interrupted before it is this old, so that a handover does not cost a short one.
+const RUN_GRACE: Duration = Duration::from_secs(3);
 /// The wall clock is read this often, because it may be set.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// As in cron, a clock that is set back further has been corrected, and the schedule follows it at once.
@@ -58,7 +57,11 @@ pub struct Jobs {
 
 #[derive(Debug)]
 struct Entry {
-    settings: JobSettings,
+    /// `None` for a timer.
+    settings: Option<JobSettings>,
+    service: Arc<Service>,
+    /// When a timer that this node follows is due next.
+    timer_due: watch::Sender<Option<Timestamp>>,
     state: watch::Sender<State>,
     requested: Notify,
 }
@@ -108,18 +111,22 @@ impl Jobs {
         app: Arc<Supervisor>,
         directories: Option<Directories>,
     ) -> Arc<Self> {
-        let entry = |(name, settings): (&String, &JobSettings)| {
-            let (state, requested) = (watch::Sender::new(State::Elsewhere), Notify::new());
-            (
-                name.clone(),
-                Entry {
-                    settings: settings.clone(),
-                    state,
-                    requested,
-                },
-            )
+        let entry = |service: Arc<Service>, settings: Option<JobSettings>| Entry {
+            settings,
+            service,
+            timer_due: watch::Sender::new(None),
+            state: watch::Sender::new(State::Elsewhere),
+            requested: Notify::new(),
         };
-        let jobs = settings.iter().map(entry).collect();
+        let mut jobs = BTreeMap::new();
+        for (name, settings) in settings {
+            let service = Arc::new(Service::job(app.context.clone(), name, settings));
+            jobs.insert(name.clone(), entry(service, Some(settings.clone())));
+        }
+        app.add_jobs(jobs.values().map(|job| job.service.clone()).collect());
+        for timer in app.timers() {
+            jobs.insert(timer.name.clone(), entry(timer.clone(), None));
+        }
         let this = Arc::new(Self {
             cluster,
             rpc,
@@ -140,13 +147,19 @@ impl Jobs {
     /// The jobs of this node's settings, with their runs on any node.
     pub fn list(&self) -> Vec<Job> {
         let describe = |(name, entry): (&String, &Entry)| {
-            let (mut job, settings) = (Job::default(), &entry.settings);
-            (job.name, job.runs) = (name.clone(), self.history(name));
-            job.schedule = settings.schedule.as_ref().map(ToString::to_string);
-            job.time_zone = settings.time_zone.to_string();
-            job.next_due = settings
-                .due_after(Timestamp::now())
-                .map(|due| due.to_string());
+            let mut job = Job::default();
+            job.name.clone_from(name);
+            job.runs = self.history(name);
+            let due = if let Some(settings) = &entry.settings {
+                job.schedule = settings.schedule.as_ref().map(ToString::to_string);
+                job.time_zone = settings.time_zone.to_string();
+                settings.due_after(Timestamp::now())
+            } else {
+                job.schedule = entry.service.unit().map(str::to_owned);
+                job.time_zone = "local".to_owned();
+                *entry.timer_due.borrow()
+            };
+            job.next_due = due.map(|due| due.to_string());
             job
         };
         self.jobs.iter().map(describe).collect()
@@ -166,16 +179,33 @@ impl Jobs {
     }
 
     /// Runs all jobs until `over`, and returns once their processes are gone.
-    pub(crate) async fn run(&self, lease: Lease, over: &CancellationToken) {
-        let keep = async |(name, entry): (&String, &Entry)| {
-            match entry.settings.schedule {
-                Some(_) => self.follow_schedule(name, entry, &lease, over).await,
-                None => self.keep_running(name, entry, &lease, over).await,
-            }
-            entry.state.send_replace(State::Elsewhere);
-        };
-        let running: Vec<_> = self.jobs.iter().map(keep).collect();
+    pub(crate) async fn run(&self, over: &CancellationToken) {
+        let running = Vec::from_iter(self.jobs.values().map(|entry| self.run_job(entry, over)));
         join_all(running).await;
+    }
+
+    async fn run_job(&self, entry: &Entry, over: &CancellationToken) {
+        let service = &entry.service;
+        match &entry.settings {
+            Some(settings) if settings.schedule.is_some() => {
+                service
+                    .follow(self.follow_schedule(entry, settings, over))
+                    .await;
+            }
+            Some(_) => {
+                let run = |stop: CancellationToken| async move {
+                    let ending = self.run_once(entry, None, &stop).await;
+                    entry.state.send_replace(State::Waiting);
+                    ending
+                };
+                service.keep_running(over, run).await;
+            }
+            None => {
+                let timer = service.unit().unwrap_or_default();
+                service.follow(self.follow_timer(entry, timer, over)).await;
+            }
+        }
+        entry.state.send_replace(State::Elsewhere);
     }
 
     fn request_here(&self, name: &str) -> Result<(), RunError> {
@@ -185,7 +215,11 @@ impl Jobs {
             State::Elsewhere => Err(RunError::NoWriter),
             State::Running(_) => Err(RunError::Running),
             State::Waiting => {
-                entry.requested.notify_one();
+                if entry.service.has_schedule() {
+                    entry.requested.notify_one();
+                } else {
+                    entry.service.restart();
+                }
                 Ok(())
             }
         }
@@ -194,35 +228,41 @@ impl Jobs {
     /// The first due time that has passed without a writer.
     async fn missed(&self, name: &str, settings: &JobSettings) -> Option<Timestamp> {
         let schedule = format!("{} {}", settings.schedule.as_ref()?, settings.time_zone);
-        let stored: Option<(String, String)> = self.records.get(SCHEDULES, name).ok()?;
-        let Some((_, since)) = stored.filter(|(stored, _)| *stored == schedule) else {
-            let first = (schedule, now());
-            let stored = timeout(CALL_TIMEOUT, self.records.put(SCHEDULES, name, &first)).await;
-            if !matches!(stored, Ok(Ok(()))) {
-                warn!(?stored, job = name, "cannot store a job's schedule");
-            }
-            return None;
-        };
+        let since = self.followed_since(name, schedule).await?;
         let runs = self.history(name).into_iter();
         let times = runs.flat_map(|run| [run.due, Some(run.started), run.ended]);
-        let times = times.flatten().chain([since]);
-        let last = times.filter_map(|time| time.parse().ok()).max()?;
+        let times = times.flatten().filter_map(|time| time.parse().ok());
+        let last = times.fold(since, Timestamp::max);
         (settings.due_after(last)).filter(|due| *due <= Timestamp::now())
+    }
+
+    /// When a writer first followed this schedule. `None` if that is now.
+    async fn followed_since(&self, name: &str, schedule: String) -> Option<Timestamp> {
+        let stored: Option<(String, String)> = self.records.get(SCHEDULES, name).ok()?;
+        if let Some((_, since)) = stored.filter(|(stored, _)| *stored == schedule) {
+            return since.parse().ok();
+        }
+        let first = (schedule, now());
+        let stored = timeout(CALL_TIMEOUT, self.records.put(SCHEDULES, name, &first)).await;
+        if !matches!(stored, Ok(Ok(()))) {
+            warn!(?stored, job = name, "cannot store a job's schedule");
+        }
+        None
     }
 
     /// A due time that passes during a run is left out. Those without a writer lead to one run or one skip. None is run twice, also
     /// if the clock is set back or is behind the last writer's, unless by more than [`SETBACK_MAX`].
     async fn follow_schedule(
         &self,
-        name: &str,
         entry: &Entry,
-        lease: &Lease,
+        settings: &JobSettings,
         over: &CancellationToken,
     ) {
-        let missed = over.run_until_cancelled(self.missed(name, &entry.settings));
+        let name = entry.service.name.as_str();
+        let missed = over.run_until_cancelled(self.missed(name, settings));
         let mut last = missed.await.flatten();
-        if last.is_some() && entry.settings.catch_up {
-            self.run_once(name, entry, last, lease, over).await;
+        if last.is_some() && settings.catch_up {
+            self.run_once(entry, last, over).await;
         } else if let Some(due) = last {
             info!(job = name, %due, "skipping a due time that passed without a writer");
             let mut run = JobRun::default();
@@ -236,7 +276,7 @@ impl Jobs {
             let waiting = async {
                 tokio::select! {
                     () = entry.requested.notified() => None,
-                    due = next_due(&entry.settings) => Some(due),
+                    due = next_due(settings) => Some(due),
                 }
             };
             let Some(due) = over.run_until_cancelled(waiting).await else {
@@ -255,89 +295,77 @@ impl Jobs {
                 }
                 last = Some(due);
             }
-            self.run_once(name, entry, due, lease, over).await;
+            self.run_once(entry, due, over).await;
         }
     }
 
-    async fn keep_running(
-        &self,
-        name: &str,
-        entry: &Entry,
-        lease: &Lease,
-        over: &CancellationToken,
-    ) {
-        let mut failures = 0;
-        while !over.is_cancelled() {
-            let began = Instant::now();
-            self.run_once(name, entry, None, lease, over).await;
-            entry.state.send_replace(State::Waiting);
-            failures = if began.elapsed() >= STABLE_AFTER {
-                1
-            } else {
-                failures + 1
-            };
-            let backoff = timeout(BACKOFF.backoff(failures), entry.requested.notified());
-            over.run_until_cancelled(backoff).await;
-        }
-    }
-
+    /// Makes one run, and records it in the history.
     async fn run_once(
         &self,
-        name: &str,
         entry: &Entry,
         due: Option<Timestamp>,
-        lease: &Lease,
         over: &CancellationToken,
-    ) {
-        let Some(variables) = over.run_until_cancelled(self.app.variables()).await else {
-            return;
-        };
+    ) -> Ending {
+        let service = &entry.service;
+        let name = service.name.as_str();
+        if over
+            .run_until_cancelled(self.app.context.variables())
+            .await
+            .is_none()
+        {
+            return Ending::Stopped(None);
+        }
         entry.state.send_replace(State::Running(Instant::now()));
-        let (mut run, settings) = (JobRun::default(), &entry.settings);
-        (run.node, run.started) = (self.cluster.identity().id.to_string(), now());
-        (run.due, run.outcome) = (due.map(|due| due.to_string()), JobOutcome::Running);
+        let mut run = JobRun::default();
+        run.node = self.cluster.identity().id.to_string();
+        run.started = now();
+        run.due = due.map(|due| due.to_string());
+        run.outcome = JobOutcome::Running;
         let began = Timestamp::now();
         self.record(name, &run, false).await;
-        let source = format!("job:{name}");
-        let on_line = move |line: &[u8]| {
-            logs::append(&source, line);
-            let _ = io::stdout().write_all(&[line, b"\n"].concat());
-        };
-        let options = Options {
-            lease: Some(lease.clone()),
-            ..self.app.options()
-        };
-        let limit = settings
-            .schedule
-            .as_ref()
-            .map_or(Duration::MAX, |_| settings.timeout);
-        let running = self.directories.get().map(Directories::begin_job);
-        // Storing the record may have outlasted this node's time as the writer.
-        let spawned = (!over.is_cancelled())
-            .then(|| Process::spawn_with(settings.command.words(), variables, options, on_line));
-        (run.outcome, run.exit_code) = match spawned {
-            None => (JobOutcome::Interrupted, None),
-            Some(Err(error)) => {
-                warn!(%error, job = name, "cannot start a job");
-                (JobOutcome::Failed, None)
+        let scheduled = entry.settings.as_ref().filter(|it| it.schedule.is_some());
+        let limit = scheduled.map_or(Duration::MAX, |settings| settings.timeout);
+        let interrupted = async {
+            if service.has_schedule() {
+                sleep(RUN_GRACE).await;
             }
-            Some(Ok(mut process)) => match over
-                .run_until_cancelled(timeout(limit, process.wait()))
-                .await
-            {
-                Some(Ok(0)) => (JobOutcome::Succeeded, Some(0)),
-                Some(Ok(code)) => (JobOutcome::Failed, Some(code)),
-                Some(Err(_)) => (JobOutcome::TimedOut, Some(process.end().await)),
-                None => (JobOutcome::Interrupted, Some(process.end().await)),
-            },
+            over.cancelled().await;
         };
-        drop(running);
+        let writing = self.directories.get().map(Directories::begin_job);
+        let stop = CancellationToken::new();
+        let mut running = pin!(service.run_once(&stop));
+        let mut has_timed_out = false;
+        let ending = tokio::select! {
+            biased;
+            waited = timeout(limit, interrupted) => {
+                has_timed_out = waited.is_err();
+                stop.cancel();
+                running.await
+            }
+            ending = &mut running => ending,
+        };
+        drop(writing);
+        run.outcome = match &ending {
+            Ending::Exited(0) => JobOutcome::Succeeded,
+            Ending::Exited(_) => JobOutcome::Failed,
+            Ending::Stopped(_) if has_timed_out => JobOutcome::TimedOut,
+            Ending::Stopped(_) => JobOutcome::Interrupted,
+            Ending::NotStarted(_) if over.is_cancelled() => JobOutcome::Interrupted,
+            Ending::NotStarted(error) => {
+                warn!(%error, job = name, "cannot start a job");
+                JobOutcome::Failed
+            }
+        };
+        if let Ending::Exited(code) | Ending::Stopped(Some(code)) = &ending {
+            run.exit_code = Some(*code);
+        }
         run.ended = Some(now());
-        run.was_overdue = due
-            .and_then(|due| settings.due_after(due.max(began)))
+        run.was_overdue = (due.zip(scheduled))
+            .and_then(|(due, settings)| settings.due_after(due.max(began)))
             .is_some_and(|next| next <= Timestamp::now());
         info!(job = name, outcome = ?run.outcome, exit_code = run.exit_code, "a job has ended");
         self.record(name, &run, true).await;
+        ending
     }
 
     /// Newest first.
@@ -375,7 +403,7 @@ impl Jobs {
             let has_recovered = match *entry.state.borrow() {
                 State::Elsewhere => true,
                 State::Running(since) => {
-                    entry.settings.schedule.is_none() && since.elapsed() >= STABLE_AFTER
+                    !entry.service.has_schedule() && since.elapsed() >= STABLE_AFTER
                 }
                 State::Waiting => false,
             };
@@ -411,11 +439,12 @@ impl Monitored for Jobs {
                 JobOutcome::TimedOut | JobOutcome::Failed => Kind::JobFailed,
                 _ => Kind::JobMissed,
             };
+            let source = self.jobs[name].service.source();
             Finding::warning(kind, format!("the job {name} {fact}"))
                 .subject(format!("job {name}"))
                 .cause(cause)
                 .evidence(format!("it started on {} at {}", run.node, run.started))
-                .next(format!("`basic-agent logs --all --source job:{name}` shows its output, and `basic-agent jobs run {name}` runs it again"))
+                .next(format!("`basic-agent logs --all --source {source}` shows its output, and `basic-agent jobs run {name}` runs it again"))
         };
         self.failures().map(finding).collect()
     }

@@ -1,15 +1,21 @@
-//! What runs without an operator: the supervised app, its jobs and scaling advice.
+//! What runs without an operator: the supervised app, its services and jobs, and scaling advice.
 //!
-//! [`process`] knows nothing of the cluster. [`supervisor`] uses it to run this node's app, and [`apps`] drains and
-//! restarts the app of any node. [`database_server`] and [`jobs`] use it too, and [`placement`] keeps the jobs
-//! and the app on the writer.
+//! [`process`] knows nothing of the cluster. A `service` uses it to run the app, a service or a job, and its
+//! `life_cycle` decides what state that is in. The [`supervisor`] has all of one node, and derives its `health`.
+//! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
+//! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
 //! The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
+mod context;
 pub mod database_server;
+mod health;
 pub mod jobs;
+mod life_cycle;
 pub mod placement;
+mod proxies;
 pub mod scaling;
+mod service;
 pub mod supervisor;
 
 pub use basic_os::{process, systemd};

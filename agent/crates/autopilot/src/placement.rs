@@ -1,11 +1,12 @@
-//! Runs the jobs, and with `run_on = "writer"` the app, only while this node is the writer.
+//! Runs the jobs, and the app and the services with `run_on = "writer"`, only while this node is the writer.
 //!
 //! Two nodes never run them together: [`Lease`] has the rules.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_api_types::autopilot::Phase;
 use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
 use basic_membership::{Cluster, Member, MemberState};
@@ -13,9 +14,9 @@ use basic_primary::Primary;
 use basic_writer::{Clearance, Lease, Quorum, Version, Voter};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::jobs::Jobs;
 use crate::supervisor::Supervisor;
@@ -27,8 +28,6 @@ const HAS_STOPPED: &str = "placement.has-stopped";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After this long, a starting app's health checks count against the writer.
-const STARTUP_MAX: Duration = Duration::from_secs(120);
 
 /// What runs only on the writer.
 #[derive(Debug)]
@@ -39,8 +38,7 @@ pub struct Placement {
     quorum: watch::Receiver<Quorum>,
     /// With SQLite, the app must also stop before a handover.
     pages: Option<Primary>,
-    /// `None` if the app runs on every node, or is not launched by the agent.
-    app: Option<Arc<Supervisor>>,
+    supervisor: Arc<Supervisor>,
     jobs: Arc<Jobs>,
     lease: watch::Sender<Lease>,
     /// When it was last renewed, for the processes' reapers.
@@ -64,12 +62,13 @@ impl Placement {
         let (quorum, now) = (voter.quorum(), Instant::now());
         let lease = watch::Sender::new(Lease::new(now.into_std(), &quorum.borrow()));
         let renewed = watch::Sender::new(now);
-        let app = Some(supervisor.clone())
-            .filter(|app| app_follows && app.status().state != ProcessState::Unsupervised);
-        app.iter()
-            .for_each(|app| app.follow_writer(renewed.subscribe()));
+        let _ = supervisor.context.lease.set(renewed.subscribe());
+        supervisor
+            .context
+            .is_app_on_writer
+            .store(app_follows, SeqCst);
         let this = Arc::new(Self {
-            is_probed: watch::Sender::new(app.is_none()),
+            is_probed: watch::Sender::new(!supervisor.follows_writer()),
             started: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cluster,
@@ -77,7 +76,7 @@ impl Placement {
             voter: voter.clone(),
             quorum,
             pages,
-            app,
+            supervisor: supervisor.clone(),
             jobs,
             lease,
             renewed,
@@ -261,9 +260,13 @@ impl Placement {
             };
             tokio::join!(
                 watching,
-                self.run_app(&over),
-                self.jobs.run(self.renewed.subscribe(), &over)
+                self.run_services(&over),
+                self.jobs.run(&over),
+                self.report_start(&over)
             );
+            if self.renewed.borrow().elapsed() >= Lease::DURATION {
+                warn!("the writer's lease has expired, so what still ran under it was killed");
+            }
             info!("stopped what runs only on the writer");
             self.pages
                 .as_ref()
@@ -271,17 +274,31 @@ impl Placement {
         }
     }
 
-    async fn run_app(&self, over: &CancellationToken) {
-        let Some(app) = &self.app else {
+    async fn run_services(&self, over: &CancellationToken) {
+        let services = self.supervisor.kept(true);
+        // A service may empty a directory, as a job may.
+        let has_workers = services.iter().any(|service| !service.is_app());
+        let directories = self.jobs.directories.get().filter(|_| has_workers);
+        let _writing = directories.map(Directories::begin_job);
+        join_all(services.iter().map(|service| service.run(over))).await;
+    }
+
+    /// Keeps the released [`Placement::is_probed`] current.
+    async fn report_start(&self, over: &CancellationToken) {
+        if !self.supervisor.follows_writer() {
             return;
-        };
-        let running = async {
-            let _ = timeout(STARTUP_MAX, app.promote()).await;
+        }
+        let starting = async {
+            while matches!(
+                self.supervisor.app().phase(),
+                Phase::Stopped | Phase::Starting
+            ) {
+                sleep(RENEWAL_INTERVAL).await;
+            }
             self.is_probed.send_replace(true);
-            std::future::pending::<()>().await;
         };
-        over.run_until_cancelled(running).await;
+        over.run_until_cancelled(starting).await;
+        over.cancelled().await;
         self.is_probed.send_replace(false);
-        app.stand_by().await;
     }
 }

@@ -1,6 +1,6 @@
 //! `apps`, `backup list` and `scaling`.
 
-use basic_agent_api_types::autopilot::{AppProcesses, BackupReport, ScalingAdvice};
+use basic_agent_api_types::autopilot::{AppList, BackupReport, Phase, ScalingAdvice, ServiceKind};
 use basic_agent_config::{Environment, Printable};
 use basic_agent_control::os::resources::bytes;
 use clap::Args;
@@ -41,19 +41,47 @@ impl Show {
     }
 }
 
-pub(super) fn apps(apps: AppProcesses, output: &Output) -> String {
+pub(super) fn apps(apps: AppList, output: &Output) -> String {
     let mut table = Table::new(&["NODE", "STATE", "SERVING", "PID", "RESTARTS", "ERROR"]);
     for app in apps.nodes {
+        // A process that has been healthy once stays `running`.
+        let described =
+            (apps.services.iter()).find(|it| it.node == app.node && it.kind == ServiceKind::App);
+        let state = match described.map(|it| it.phase) {
+            Some(phase @ (Phase::Busy | Phase::Failing)) if app.pid.is_some() => json!(phase),
+            _ => json!(app.state),
+        };
         table.row(vec![
             Cell::new(&app.node),
-            Cell::optional(json!(app.state).as_str()),
+            Cell::optional(state.as_str()),
             Cell::new(if app.serving { "yes" } else { "no" }),
             Cell::optional(app.pid.map(|pid| pid.to_string())),
             Cell::new(app.restarts.to_string()),
             Cell::optional(app.failure()),
         ]);
     }
-    table.render(output)
+    let text = table.render(output);
+    let mut services = apps.services;
+    services.retain(|service| service.kind != ServiceKind::App);
+    if services.is_empty() {
+        return text;
+    }
+    let mut table = Table::new(&[
+        "NODE", "SERVICE", "UNIT", "RUNS ON", "STATE", "PID", "RESTARTS", "ERROR",
+    ]);
+    for service in services {
+        table.row(vec![
+            Cell::new(&service.node),
+            Cell::new(&service.name),
+            Cell::optional(service.unit.as_deref()),
+            Cell::new(if service.on_writer { "writer" } else { "all" }),
+            Cell::optional(json!(service.phase).as_str()),
+            Cell::optional(service.pid.map(|pid| pid.to_string())),
+            Cell::new(service.restarts.to_string()),
+            Cell::optional(service.failure()),
+        ]);
+    }
+    format!("{text}\n{}", table.render(output))
 }
 
 pub(super) fn backups(schedule: BackupReport, output: &Output) -> String {

@@ -1,8 +1,10 @@
-//! `restart`: restarts supervised apps one node at a time.
+//! `restart`: restarts supervised apps and their services one node at a time.
 
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::{AppProcess, AppProcesses, ProcessState};
+use basic_agent_api_types::autopilot::{
+    AppList, AppProcess, AppProcesses, Phase, ProcessState, ServiceKind,
+};
 use basic_agent_config::Printable;
 use basic_agent_config::durations::parse_duration;
 use clap::Args;
@@ -41,12 +43,13 @@ impl Restart {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let mut apps: AppProcesses = client.get(Target::new("/v1/apps")).await?.json()?;
+        let mut apps: AppList = client.get(Target::new("/v1/apps")).await?.json()?;
         if self.rolling {
             // A node that is likely to fail comes first, so that the restart halts before it costs capacity.
             apps.nodes
                 .sort_by_key(|app| (app.state == ProcessState::Running, app.serving));
             self.nodes = apps.nodes.iter().map(|app| app.node.clone()).collect();
+            self.leave_out_unsupervised(&apps, output);
         }
         let timeout_ms = self.timeout.as_millis().try_into().unwrap_or(u32::MAX);
         let client =
@@ -58,8 +61,12 @@ impl Restart {
         for (index, node) in self.nodes.iter().enumerate() {
             let name = Printable::plain(node);
             let is_stopped = |app: &AppProcess| app.state == ProcessState::Stopped;
-            if !(apps.nodes.iter()).any(|app| app.node == *node && is_stopped(app)) {
-                output.remark(format!("restarting the app on {name}"));
+            let parts = restarted_parts(&apps, node);
+            if !parts.is_empty() {
+                output.remark(format!(
+                    "restarting {} on {name}",
+                    Printable::plain(&parts.join(", "))
+                ));
             }
             let target = Target::new("/v1/apps").segment(node).segment("restart");
             let response = client.post(target, request.clone()).await;
@@ -80,6 +87,47 @@ impl Restart {
         if self.change.format.json {
             return output.document(json!(restarted).to_string().as_bytes());
         }
-        output.text(&crate::autopilot::apps(restarted, output))
+        let mut list = AppList::default();
+        list.nodes = restarted.nodes;
+        output.text(&crate::autopilot::apps(list, output))
     }
+
+    /// A witness must not halt a rolling restart. If no node launches anything, the agent's refusal explains that.
+    fn leave_out_unsupervised(&mut self, apps: &AppList, output: &mut Output) {
+        let launches_nothing = |app: &&AppProcess| {
+            app.state == ProcessState::Unsupervised
+                && !apps.services.iter().any(|it| it.node == app.node)
+        };
+        let idle = Vec::from_iter(apps.nodes.iter().filter(launches_nothing));
+        if idle.len() == apps.nodes.len() {
+            return;
+        }
+        for app in idle {
+            let name = Printable::plain(&app.node);
+            output.remark(format!(
+                "{name} is left out, because its agent launches nothing"
+            ));
+            self.nodes.retain(|node| *node != app.node);
+        }
+    }
+}
+
+/// The names of what a restart replaces on a node.
+fn restarted_parts<'a>(apps: &'a AppList, node: &str) -> Vec<&'a str> {
+    let has_none = |app: &AppProcess| {
+        app.node == node
+            && matches!(
+                app.state,
+                ProcessState::Stopped | ProcessState::Unsupervised
+            )
+    };
+    let services = apps.services.iter().filter(|service| {
+        service.node == node
+            && service.kind != ServiceKind::App
+            && !matches!(service.phase, Phase::Stopped | Phase::Scheduled)
+    });
+    let app = (!apps.nodes.iter().any(has_none)).then_some("the app");
+    app.into_iter()
+        .chain(services.map(|service| service.name.as_str()))
+        .collect()
 }

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::access::AccessPolicy;
+use basic_agent_api_types::autopilot::NOT_SERVING;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
@@ -208,6 +209,11 @@ fn members(status: &Report) -> String {
 fn app(status: &Report, now: SystemTime) -> Option<String> {
     let app = reported(&status.app)?;
     let url = shown(&app.url);
+    if let (Some(true), Some(reason)) = (app.healthy, &app.reason)
+        && reason.starts_with(NOT_SERVING)
+    {
+        return Some(format!("{url} is {}", shown(reason)));
+    }
     let health = match app.healthy {
         Some(true) => "is healthy",
         Some(false) => "is not healthy",

@@ -11,6 +11,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use toml_edit::{InlineTable, Value};
 
 use crate::hook::{CommandLine, strings, texts};
+use crate::service::{ProcessOverrides, ServiceSettings};
 use crate::value::{Choice, FlagShape, Setting, ValueError};
 
 /// Further keys of `[app]` and `[backup]`, and `[jobs]`. Most are read only at startup.
@@ -52,6 +53,12 @@ pub struct ApplicationConfig {
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
+    /// The services, by name.
+    pub services: BTreeMap<String, ServiceSettings>,
+    /// How long the app and the services may take to pass a health check after a launch.
+    pub start_timeout: Duration,
+    /// How long a probe may wait behind requests that make no progress.
+    pub busy_timeout: Duration,
     /// The keys of `[backup]` for off-site storage.
     pub offsite: crate::OffsiteConfig,
 }
@@ -59,7 +66,9 @@ pub struct ApplicationConfig {
 impl ApplicationConfig {
     /// Whether something runs only on the writer, which must then be chosen by majority.
     pub fn needs_writer(&self) -> bool {
-        self.run_on == RunOn::Writer || !self.jobs.is_empty()
+        self.run_on == RunOn::Writer
+            || !self.jobs.is_empty()
+            || (self.services.values()).any(|it| it.run_on == RunOn::Writer)
     }
 }
 
@@ -128,6 +137,8 @@ pub struct JobSettings {
     pub timeout: Duration,
     /// Whether it runs once after due times have passed without a writer.
     pub catch_up: bool,
+    /// Where it differs from the app.
+    pub process: ProcessOverrides,
 }
 
 impl JobSettings {

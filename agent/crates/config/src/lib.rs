@@ -50,6 +50,7 @@ mod render;
 mod route;
 mod schema;
 mod secrets;
+mod service;
 mod settings;
 pub mod sink;
 mod sources;
@@ -109,6 +110,9 @@ pub use schema::KEYS;
 pub use schema::files::{FileSettings, ReloadSignal};
 pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
+#[doc(hidden)]
+pub use service::ServiceLaunch;
+pub use service::{ProcessOverrides, ServiceSettings};
 #[doc(hidden)]
 pub use settings::{DatabaseSettings, DirectorySettings, ProcessSettings, Settings};
 pub use sources::Sources;

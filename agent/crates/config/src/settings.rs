@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use basic_sql::DatabaseUrl;
 
 use crate::{
     ApplicationConfig, Config, HttpsConfig, JobSettings, Loaded, OffsiteConfig, PrimaryConfig,
-    RedisConfig, RunOn, Topology,
+    RedisConfig, RunOn, ServiceSettings, Topology,
 };
 
 /// Every setting of one agent. It dereferences to [`Config`] for the sections that are complete there.
@@ -32,6 +33,8 @@ pub struct Settings {
     pub buffers: crate::BufferConfig,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
+    /// The services, by name.
+    pub services: BTreeMap<String, ServiceSettings>,
     /// The replicated directories.
     pub directories: DirectorySettings,
     /// Which nodes run the app. [`DatabaseSettings::Pages`] implies the writer.
@@ -91,6 +94,10 @@ pub struct ProcessSettings {
     pub working_dir: Option<PathBuf>,
     /// A file of this host with variables for them.
     pub environment_file: Option<PathBuf>,
+    /// How long the app and the services may take to pass a health check after a launch.
+    pub start_timeout: Duration,
+    /// How long a probe may wait behind requests that make no progress.
+    pub busy_timeout: Duration,
 }
 
 impl Settings {
@@ -104,6 +111,7 @@ impl Settings {
             https: application.https,
             buffers: application.buffers,
             jobs: application.jobs,
+            services: application.services,
             directories: DirectorySettings {
                 paths: application.directories,
                 ignore: application.ignore,
@@ -115,6 +123,8 @@ impl Settings {
                 unit: application.unit,
                 working_dir: application.working_dir,
                 environment_file: application.environment_file,
+                start_timeout: application.start_timeout,
+                busy_timeout: application.busy_timeout,
             },
             dismiss: application.dismiss,
             offsite: application.offsite,
@@ -127,14 +137,29 @@ impl Settings {
         &self.config
     }
 
-    /// Whether the app or a job runs only on the writer, which must then be chosen by majority.
+    /// Whether the app, a service or a job runs only on the writer, which must then be chosen by majority.
     pub fn needs_writer(&self) -> bool {
-        self.run_on == RunOn::Writer || !self.jobs.is_empty()
+        self.run_on == RunOn::Writer
+            || !self.jobs.is_empty()
+            || (self.services.values()).any(|it| it.run_on == RunOn::Writer)
     }
 
-    /// Whether the agent launches the app or a job.
+    /// Whether the agent launches the app, a service or a job.
     pub fn launches_processes(&self) -> bool {
-        !self.launch.command.words().is_empty() || !self.jobs.is_empty()
+        !self.launch.command.words().is_empty()
+            || !self.jobs.is_empty()
+            || !self.services.is_empty()
+    }
+
+    /// The systemd units of the app and the services.
+    pub fn units(&self) -> Vec<&str> {
+        let services = self.services.values().filter_map(ServiceSettings::unit);
+        self.process
+            .unit
+            .as_deref()
+            .into_iter()
+            .chain(services)
+            .collect()
     }
 
     /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use basic_agent_api_types::autopilot::NOT_SERVING;
 pub use basic_agent_api_types::millis;
 use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Cluster, Member};
@@ -18,7 +19,8 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) {
     loop {
         let found = health.borrow_and_update().clone();
-        let reason = found.last_error.as_deref().filter(|_| !found.is_healthy());
+        let reason = (found.last_error.as_deref())
+            .filter(|it| !found.is_healthy() || it.starts_with(NOT_SERVING));
         let since_ms = millis(found.since);
         let announced = cluster.set_metadata(|metadata| {
             metadata
@@ -36,6 +38,35 @@ pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) 
                 _ => break,
             }
         }
+    }
+}
+
+/// Why a request that only `node` may serve must wait, if it must.
+///
+/// A web server in front of the app accepts connections while the app is down, and keeps them open while its agent
+/// stops. So the proxies go by what that agent announces. A standby announces it in advance, which makes the delay of
+/// gossip harmless.
+#[doc(hidden)]
+pub fn delay(cluster: &Cluster, node: &str) -> Option<String> {
+    let members = cluster.members();
+    let writer = members
+        .iter()
+        .find(|it| it.id.as_str() == node && it.live)?;
+    let is_stopping = |member: &Member| {
+        matches!(
+            member.metadata.announced,
+            AnnouncedState::Draining | AnnouncedState::Leaving
+        )
+    };
+    match &writer.metadata.app.reason {
+        Some(reason) if reason.starts_with(NOT_SERVING) => {
+            Some(format!("the app on {node} is {reason}"))
+        }
+        // A proxy that is stopping too finishes its requests while it can.
+        _ if is_stopping(writer) && !members.iter().any(|it| it.is_self && is_stopping(it)) => {
+            Some(format!("the agent on {node} is stopping"))
+        }
+        _ => None,
     }
 }
 

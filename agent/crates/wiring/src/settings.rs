@@ -20,7 +20,7 @@ use super::{clock, health};
 use crate::error::RunError;
 use basic_agent_config::{
     AccessLogFormat, Affinity, AppConfig, AppUrl, CollectionSettings, Config, HostPort, Preference,
-    Strategy,
+    Strategy, WebhookUrl,
 };
 use basic_agent_control::servers::prober::Pace;
 
@@ -189,6 +189,29 @@ pub fn probe(config: &Config, app: Target) -> ProbeConfig {
     let path = PathAndQuery::try_from(config.app.health.as_str())
         .unwrap_or_else(|_| PathAndQuery::from_static("/health"));
     pace(config).probe(app, path)
+}
+
+/// The probe of a service, which has the app's pace.
+#[doc(hidden)]
+pub fn service_probe(config: &Config, target: Target, health: &WebhookUrl) -> ProbeConfig {
+    let path = PathAndQuery::try_from(health.path_and_query());
+    pace(config).probe(
+        target,
+        path.unwrap_or_else(|_| PathAndQuery::from_static("/")),
+    )
+}
+
+/// The target of a service's health check.
+#[doc(hidden)]
+pub async fn service(health: &WebhookUrl) -> Result<Target, RunError> {
+    let host = health.host_port();
+    let addresses = resolve(host).await?;
+    if health.is_https() {
+        return Ok(tls::target(host, addresses, None)?);
+    }
+    Ok(Target::Via(
+        Way::new(host.to_string(), addresses).with_host(health.authority()),
+    ))
 }
 
 /// The probe settings for servers without an agent, which are the same as the app's.

@@ -10,6 +10,7 @@ use basic_agent_api_types::finding::Severity;
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
+use basic_membership::Cluster;
 use basic_primary::{Permit, Primary};
 use basic_sql::{Database, Error, Primary as _, Topology};
 
@@ -169,7 +170,17 @@ impl Monitored for Writer {
 
 /// Sends every request through `gate`, which must pin it to the writer.
 pub fn only_on_writer(gate: Arc<dyn WriteGate>) -> Arc<dyn WriteGate> {
-    Arc::new(OnlyOnWriter(gate))
+    Arc::new(OnlyOnWriter {
+        gate,
+        cluster: None,
+    })
+}
+
+/// Like [`only_on_writer`], and makes requests wait while the writer announces that its app cannot serve.
+#[doc(hidden)]
+pub fn only_on_ready_writer(gate: Arc<dyn WriteGate>, cluster: Cluster) -> Arc<dyn WriteGate> {
+    let cluster = Some(cluster);
+    Arc::new(OnlyOnWriter { gate, cluster })
 }
 
 /// Pins writes to the writer, and with SQLite holds their responses until a standby has them.
@@ -189,7 +200,10 @@ pub fn admitting_gate(primary: Primary) -> Arc<dyn WriteGate> {
 }
 
 #[derive(Debug)]
-struct OnlyOnWriter(Arc<dyn WriteGate>);
+struct OnlyOnWriter {
+    gate: Arc<dyn WriteGate>,
+    cluster: Option<Cluster>,
+}
 
 #[derive(Debug)]
 struct Pinning {
@@ -205,7 +219,11 @@ struct Pinned {
 
 impl WriteGate for OnlyOnWriter {
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
-        self.0.admit()
+        self.gate.admit()
+    }
+
+    fn delay(&self, writer: &EndpointId) -> Option<String> {
+        crate::health::delay(self.cluster.as_ref()?, writer.as_str())
     }
 
     fn covers_reads(&self) -> bool {

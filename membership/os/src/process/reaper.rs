@@ -71,7 +71,9 @@ pub async fn run_with(
         code = running => return Ok(code),
         () = lease => {}
     }
-    Ok(children.stop(Signal::KILL, KILL_TIMEOUT).await)
+    let code = children.stop(Signal::KILL, KILL_TIMEOUT).await;
+    report_expiry("the command");
+    Ok(code)
 }
 
 /// Like [`run_with`], for a systemd service.
@@ -82,7 +84,13 @@ pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io
     let stop = Notify::new();
     let running = async {
         let lifetime = async {
-            let pid = unit.start().await?;
+            let pid = match unit.start().await {
+                Ok(pid) => pid,
+                Err(error) => {
+                    let _ = writeln!(io::stderr(), "{error}");
+                    return Ok(unit.exit_code().await.max(1));
+                }
+            };
             let _ = writer.write_i32(pid).await;
             Ok(unit.exit().await)
         };
@@ -99,7 +107,16 @@ pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io
         () = lease(&mut reader, is_leased, &stop) => {}
     }
     unit.kill().await;
+    report_expiry(name);
     Ok(KILLED)
+}
+
+/// Call it after the kill, because the pipe to a frozen agent may be full.
+fn report_expiry(name: &str) {
+    let _ = writeln!(
+        io::stderr(),
+        "basic-agent: killed {name}, because the writer's lease has expired"
+    );
 }
 
 fn caller() -> io::Result<UnixStream> {

@@ -7,7 +7,9 @@ use http::StatusCode;
 
 use super::holder::{Half, Holder};
 use super::report::Check;
+use super::running::AtApi;
 use super::{Subject, blocking};
+use basic_agent_api_types::autopilot::NOT_SERVING;
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
 use basic_agent_setup::fetch::{self, GetError, HttpResponse};
 use basic_agent_wiring::settings;
@@ -24,6 +26,9 @@ const BASIC_NODE: &str = "basic-node";
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     if subject.config.node.is_witness() {
         return vec![Check::ok(NAME, "this node is a witness, and has no app")];
+    }
+    if let Some(check) = stopped_by_agent(subject).await {
+        return vec![check];
     }
     let app = &subject.config.app;
     let own = match settings::app(&subject.config).await {
@@ -49,6 +54,31 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         checks.push(examine_at(ADVERTISED, address.into(), &url, app).await);
     }
     checks
+}
+
+/// An app that the agent launches is meant to be down on a standby, during its start, and without the agent.
+async fn stopped_by_agent(subject: &Subject) -> Option<Check> {
+    if subject.config.launch.command.words().is_empty() {
+        return None;
+    }
+    if matches!(subject.at_api, AtApi::Nobody) {
+        let target = settings::app(&subject.config).await.ok()?;
+        let is_down = target.connect(HttpVersion::Http1).await.is_err();
+        return is_down.then(|| Check::ok(NAME, "not running: the agent launches it"));
+    }
+    let app = &subject.own_agent()?.status.app;
+    let reason = app.reason.as_deref()?.strip_prefix(NOT_SERVING)?;
+    Some(match app.healthy {
+        Some(true) => Check::ok(
+            NAME,
+            format!("it runs only on the writer, and is {reason} on this node"),
+        ),
+        _ => Check::failure(
+            NAME,
+            format!("this standby may be unable to run it: {reason}"),
+            "`basic-agent status` has the details",
+        ),
+    })
 }
 
 async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -> Check {

@@ -1,12 +1,15 @@
-//! Reads the keys of `[app]` that launch and place it, and `[jobs]`.
+//! Reads the keys of `[app]` that launch and place it, `[services]` and `[jobs]`.
 
 use super::reader::Reader;
 use crate::application::{JobSettings, Wipes};
 use crate::autopilot::LaunchConfig;
 use crate::hook::CommandLine;
+use crate::key::KeyId;
 use crate::origin::Origin;
 use crate::problem::Problem;
-use crate::schema::{app, job};
+use crate::schema::process::ProcessKeys;
+use crate::schema::{app, job, service};
+use crate::service::{ProcessOverrides, ServiceLaunch, ServiceSettings};
 use crate::value::ValueError;
 
 impl Reader {
@@ -18,6 +21,8 @@ impl Reader {
             stop_timeout: self.required(&app::STOP_TIMEOUT),
             restarts_max: self.required(&app::RESTARTS_MAX),
         };
+        self.application.start_timeout = self.required(&app::START_TIMEOUT);
+        self.application.busy_timeout = self.required(&app::BUSY_TIMEOUT);
         if let Some(unit) = self.optional(&app::UNIT) {
             if !launch.command.words().is_empty() {
                 let expected = "possible together with [app] command; remove one of them";
@@ -57,6 +62,8 @@ impl Reader {
             .filter(|entry| !entry.is_empty())
             .collect();
         self.application.jobs = self.tables(&job::JOBS, Self::job);
+        self.application.services = self.tables(&service::SERVICES, Self::service);
+        self.refuse_shared_names();
         launch
     }
 
@@ -67,22 +74,102 @@ impl Reader {
             time_zone: self.required(&job::TIME_ZONE),
             timeout: self.required(&job::TIMEOUT),
             catch_up: self.required(&job::CATCH_UP),
+            process: self.process(&job::PROCESS),
         };
-        if job.command.words().is_empty() && !self.faulty.contains(&job::COMMAND.id()) {
+        if job.command.words().is_empty() {
             let expected = "a program with its arguments, which every job needs";
-            self.problems.push(Problem {
-                origin: self
-                    .assignments
-                    .first()
-                    .map_or(Origin::Default, |given| given.origin.clone()),
-                subject: Some(self.subject(job::COMMAND.id())),
-                fault: ValueError::Malformed {
-                    value: String::new(),
-                    expected,
-                }
-                .into(),
-            });
+            self.refuse_in_table(job::COMMAND.id(), "", expected);
         }
         job
+    }
+
+    fn service(&mut self) -> ServiceSettings {
+        let unit = self.optional(&service::UNIT);
+        let command = self.optional(&service::COMMAND).unwrap_or_default();
+        let has_command = !command.words().is_empty();
+        let settings = ServiceSettings {
+            launch: unit.map_or(ServiceLaunch::Command(command), |unit| {
+                ServiceLaunch::Unit(unit.0)
+            }),
+            run_on: self.required(&service::RUN_ON),
+            health: self.optional(&service::HEALTH),
+            process: self.process(&service::PROCESS),
+        };
+        let process = &settings.process;
+        let is_for_command = process.user.is_some()
+            || process.working_dir.is_some()
+            || process.environment_file.is_some();
+        let expected = match settings.unit() {
+            None if !has_command => "a systemd unit; every service needs either unit or command",
+            Some(_) if has_command => "possible together with command; remove one of them",
+            Some(_) if is_for_command => {
+                "possible together with user, working_dir or environment_file; set those in the unit"
+            }
+            Some(unit) if unit.ends_with(".timer") && settings.health.is_some() => {
+                "possible together with health, because a timer's service does not keep running"
+            }
+            _ => return settings,
+        };
+        self.refuse_in_table(
+            service::UNIT.id(),
+            settings.unit().unwrap_or_default(),
+            expected,
+        );
+        settings
+    }
+
+    fn process(&mut self, keys: &'static ProcessKeys) -> ProcessOverrides {
+        ProcessOverrides {
+            user: self.optional(&keys.user).map(|user| user.0),
+            working_dir: self.optional(&keys.working_dir),
+            environment_file: self.optional(&keys.environment_file),
+            stop_timeout: self.optional(&keys.stop_timeout),
+        }
+    }
+
+    /// Two supervisors of one unit would stop each other's process, and the commands find each by its name.
+    fn refuse_shared_names(&mut self) {
+        let application = &self.application;
+        let mut units = Vec::from_iter(application.unit.as_deref());
+        for (name, settings) in &application.services {
+            let fault = if name == "app" || application.jobs.contains_key(name) {
+                ValueError::Malformed {
+                    value: name.clone(),
+                    expected: "a name that differs from \"app\" and from those of the jobs",
+                }
+            } else if let Some(unit) = settings.unit().filter(|unit| units.contains(unit)) {
+                ValueError::Malformed {
+                    value: unit.to_owned(),
+                    expected: "a unit that neither [app] nor another service names",
+                }
+            } else {
+                units.extend(settings.unit());
+                continue;
+            };
+            let table = (service::SERVICES.name, name.clone());
+            let first = self
+                .effective_of_named
+                .get(&table)
+                .and_then(|keys| keys.first());
+            self.problems.push(Problem {
+                origin: first.map_or(Origin::Default, |given| given.origin.clone()),
+                subject: Some(service::SERVICES.header(name)),
+                fault: fault.into(),
+            });
+        }
+    }
+
+    /// Reports a fault of the whole named table under one of its keys, unless it already has an invalid value.
+    fn refuse_in_table(&mut self, key: KeyId, value: &str, expected: &'static str) {
+        if !self.faulty.is_empty() {
+            return;
+        }
+        let value = value.to_owned();
+        let first = self.assignments.first();
+        self.problems.push(Problem {
+            origin: first.map_or(Origin::Default, |given| given.origin.clone()),
+            subject: Some(self.subject(key)),
+            fault: ValueError::Malformed { value, expected }.into(),
+        });
     }
 }

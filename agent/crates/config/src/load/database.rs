@@ -99,7 +99,7 @@ self.application.run_on = RunOn::Writer;
         config.require_majority = true;
         config.id_stride &= has_own_stride || self.application.run_on != RunOn::Writer;
         if config.writes == Writes::Anywhere {
-            let expected = "possible with [jobs] or run_on = \"writer\", which need one writer";
+            let expected = "possible with [jobs] or any run_on = \"writer\", which need one writer";
             self.refuse(keys::WRITES.id(), "anywhere".to_owned(), expected);
         }
     }

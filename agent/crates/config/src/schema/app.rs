@@ -32,6 +32,8 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &WORKING_DIR,
     &ENVIRONMENT,
     &ENVIRONMENT_FILE,
+    &START_TIMEOUT,
+    &BUSY_TIMEOUT,
     &STOP_TIMEOUT,
     &RESTARTS_MAX,
     &USER,
@@ -173,7 +175,7 @@ pub(crate) static ENVIRONMENT_FILE: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/app.env",
     },
-    "A file of this host whose NAME=value lines are added to the environment of the command and the jobs. It is read when the agent starts. With it, config show hides the command's arguments.",
+    "A file of this host whose NAME=value lines are added to the environment of the command and the jobs. It is read at each launch. With it, config show hides the command's arguments.",
 );
 
 pub(crate) static ENVIRONMENT: Key<FileId> = Key::new(
@@ -183,6 +185,20 @@ pub(crate) static ENVIRONMENT: Key<FileId> = Key::new(
     },
     "Shared file whose NAME=value lines are added to the command's environment at each launch.",
 );
+
+pub(crate) static START_TIMEOUT: Key<Duration> = Key::new(
+    id("start_timeout"),
+    Initial::Default("2m"),
+    "Time that a launched app or service has to pass its health check before it counts as failing.",
+)
+.within(Duration::from_secs(1), Duration::from_secs(3600));
+
+pub(crate) static BUSY_TIMEOUT: Key<Duration> = Key::new(
+    id("busy_timeout"),
+    Initial::Default("30s"),
+    "With run_on = \"writer\", how long a probe may wait behind requests that make no progress before the app counts as failing.",
+)
+.within(Duration::from_secs(1), Duration::from_secs(3600));
 
 pub(crate) static STOP_TIMEOUT: Key<Duration> = Key::new(
     id("stop_timeout"),

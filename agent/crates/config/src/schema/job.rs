@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::process::ProcessKeys;
 use crate::application::{Schedule, Zone};
 use crate::family::Family;
 use crate::hook::CommandLine;
@@ -9,7 +10,17 @@ use crate::key::{Initial, Key, KeyId};
 
 pub(crate) static JOBS: Family = Family {
     name: "jobs",
-    keys: &[&COMMAND, &SCHEDULE, &TIME_ZONE, &TIMEOUT, &CATCH_UP],
+    keys: &[
+        &COMMAND,
+        &SCHEDULE,
+        &TIME_ZONE,
+        &TIMEOUT,
+        &CATCH_UP,
+        &PROCESS.user,
+        &PROCESS.working_dir,
+        &PROCESS.environment_file,
+        &PROCESS.stop_timeout,
+    ],
     tables_max: 64,
     check_name: crate::sink::check_name,
     example: "mailer",
@@ -28,7 +39,7 @@ pub(crate) static COMMAND: Key<CommandLine> = Key::new(
     Initial::Unset {
         example: "./send-mail",
     },
-    "Program and arguments, run without a shell, with the app's user and environment. Required.",
+    "Program and arguments, run without a shell. Required.",
 );
 
 pub(crate) static SCHEDULE: Key<Schedule> = Key::new(
@@ -57,3 +68,5 @@ pub(crate) static CATCH_UP: Key<bool> = Key::new(
     Initial::Default("false"),
     "Run once on the next writer if due times have passed without one, as during a failover.",
 );
+
+pub(crate) static PROCESS: ProcessKeys = ProcessKeys::of("jobs.NAME");

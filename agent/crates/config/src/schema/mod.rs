@@ -17,11 +17,13 @@ pub(super) mod job;
 pub(super) mod log;
 pub(super) mod node;
 pub(super) mod peer;
+pub(super) mod process;
 pub(super) mod proxy;
 pub(super) mod redis;
 pub(super) mod replication;
 mod route;
 pub(super) mod scaling;
+pub(super) mod service;
 pub(super) mod sink;
 pub(super) mod sync;
 pub(super) mod traces;
@@ -71,11 +73,12 @@ pub static KEYS: &[&dyn AnyKey] = &{
 };
 
 /// All families, in display order.
-pub(super) static FAMILIES: [&Family; 7] = [
+pub(super) static FAMILIES: [&Family; 8] = [
     &COLLECTIONS,
     &ROUTES,
     &files::FILES,
     &sink::SINKS,
+    &service::SERVICES,
     &job::JOBS,
     &alerts::RULES,
     &alerts::RECEIVERS,

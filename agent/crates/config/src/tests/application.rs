@@ -21,6 +21,28 @@ fn a_schedule_follows_its_time_zone_and_is_due_once_when_the_clocks_go_back() {
 }
 
 #[test]
+fn only_a_service_on_the_writer_needs_one() {
+    let file = "[app]\nunit = \"shop\"\n[services.auth]\nunit = \"auth\"\nrun_on = \"all\"\nhealth = \"http://127.0.0.1:8207/health\"\n";
+    assert!(
+        !Given::nothing()
+            .file(file)
+            .load()
+            .unwrap()
+            .settings()
+            .needs_writer()
+    );
+    let file = format!("{file}[services.mail]\nunit = \"mail.timer\"");
+    let loaded = Given::nothing().file(file).load().unwrap();
+    assert!(loaded.settings().needs_writer() && loaded.config.database.require_majority);
+    assert_eq!(
+        loaded.settings().units(),
+        ["shop.service", "auth.service", "mail.timer"]
+    );
+    let written = Given::nothing().file(loaded.to_file()).load().unwrap();
+    assert_eq!(written.application(), loaded.application());
+}
+
+#[test]
 fn sqlite_with_topology_primary_runs_on_the_writer_without_a_stride() {
     let file = "[database]\ntopology = \"primary\"\nurl = \"sqlite:app.db\"";
     let loaded = Given::nothing().file(file).load().unwrap();
@@ -56,6 +78,29 @@ fn settings_that_cannot_work_are_refused_with_the_reason() {
             "only directory with its name",
         ),
         ("[jobs.a]\nschedule = \"@daily\"", "every job needs"),
+        ("[services.a]\nrun_on = \"all\"", "either unit or command"),
+        (
+            "[services.a]\nunit = \"a\"\ncommand = [\"a\"]",
+            "remove one of them",
+        ),
+        (
+            "[services.a]\nunit = \"a\"\nuser = \"b\"",
+            "set those in the unit",
+        ),
+        ("[services.a]\nunit = \"a.socket\"", "service or timer"),
+        (
+            "[services.a]\nunit = \"a.timer\"\nhealth = \"http://localhost/\"",
+            "does not keep running",
+        ),
+        ("[services.app]\nunit = \"a\"", "a name that differs"),
+        (
+            "[services.a]\nunit = \"a\"\n[jobs.a]\ncommand = [\"a\"]",
+            "a name that differs",
+        ),
+        (
+            "[app]\nunit = \"a\"\n[services.b]\nunit = \"a.service\"",
+            "nor another service",
+        ),
         (
             "[jobs.a]\ncommand = [\"a\"]\nschedule = \"0 0 31 2 *\"",
             "cron expression",

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::autopilot::{NOT_SERVING, SERVICE_FAILS};
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
 use basic_membership::{Member, MemberState};
@@ -45,6 +46,14 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
     );
     let error = facts.health.last_error.as_deref();
     let error = error.unwrap_or("it does not respond");
+    // The supervisor describes what it launches, with the last output.
+    let is_supervised = !facts.config.launch.command.words().is_empty()
+        || error
+            .trim_start_matches(NOT_SERVING)
+            .starts_with(SERVICE_FAILS);
+    if is_supervised && !error.starts_with(CLIENT_ERROR) {
+        return None;
+    }
     let finding = if error.starts_with(CLIENT_ERROR) {
         Finding::error(
             Kind::AppMistaken,

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
+use basic_agent_api_types::autopilot::NOT_SERVING;
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
@@ -159,7 +160,8 @@ impl Monitor {
                 _ => Some(health.is_healthy()),
             },
             since: rfc3339(health.since),
-            reason: health.last_error.clone().filter(|_| !health.is_healthy()),
+            reason: (health.last_error.clone())
+                .filter(|it| !health.is_healthy() || it.starts_with(NOT_SERVING)),
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         };
         let is_witness = config.node.is_witness();

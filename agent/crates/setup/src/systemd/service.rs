@@ -139,7 +139,12 @@ impl Service {
         let needs_root = server.is_some()
             || settings.redis.is_some()
             || settings.process.user.is_some()
-            || settings.process.unit.is_some()
+            || !settings.units().is_empty()
+            || settings
+                .services
+                .values()
+                .any(|it| it.process.user.is_some())
+            || settings.jobs.values().any(|it| it.process.user.is_some())
             || owners.len() > 1;
         let user = match owners.first() {
             _ if needs_root => "0".to_owned(),

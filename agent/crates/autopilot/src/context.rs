@@ -1,0 +1,157 @@
+//! What the app, the services and the jobs of one node have in common.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use basic_agent_config::{
+    ApplicationConfig, Config, LaunchConfig, RunOn, ServiceSettings, Settings,
+};
+use basic_agent_rollout::files::parse_env;
+use basic_balancer::Target;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use crate::process::{Lease, Options, User};
+use crate::proxies::Proxies;
+
+/// These apply to a supervisor that was given no [`Surroundings`].
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) type Variables = Vec<(String, String)>;
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) node: String,
+    pub(crate) launch: LaunchConfig,
+    pub(crate) app: Target,
+    /// The health check can be reloaded.
+    pub(crate) settings: watch::Receiver<Arc<Config>>,
+    /// Those of the shared file, or `None` while that is missing.
+    pub(crate) shared_variables: watch::Sender<Option<Variables>>,
+    /// The released `Supervisor::run_as` sets it late.
+    pub(crate) user: OnceLock<User>,
+    /// The released `Supervisor::run_in` sets it late.
+    pub(crate) surroundings: OnceLock<Surroundings>,
+    /// Set by the placement, which is built from the supervisor.
+    pub(crate) lease: OnceLock<Lease>,
+    /// Whether all requests go to the writer. The released `Placement::new` may set it late.
+    pub(crate) is_app_on_writer: AtomicBool,
+    /// Set once the proxy exists.
+    pub(crate) proxies: OnceLock<Proxies>,
+    /// Signals a change of any service's state.
+    pub(crate) changed: watch::Sender<()>,
+}
+
+/// Where and how the app, the services and the jobs run.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Surroundings {
+    pub(crate) unit: Option<String>,
+    directory: Option<PathBuf>,
+    /// `[app] environment_file`, and its variables at the agent's start.
+    environment_file: Option<PathBuf>,
+    variables: Variables,
+    pub(crate) run_on: RunOn,
+    pub(crate) services: BTreeMap<String, ServiceSettings>,
+    start_timeout: Duration,
+    busy_timeout: Duration,
+}
+
+impl Surroundings {
+    /// Fails if `[app] environment_file` is unreadable or invalid.
+    pub fn new(settings: &Settings) -> io::Result<Self> {
+        let process = &settings.process;
+        let variables = process.environment_file.as_deref().map(read_variables);
+        Ok(Self {
+            unit: process.unit.clone(),
+            directory: process.working_dir.clone(),
+            environment_file: process.environment_file.clone(),
+            variables: variables.transpose()?.unwrap_or_default(),
+            run_on: settings.run_on,
+            services: settings.services.clone(),
+            start_timeout: process.start_timeout,
+            busy_timeout: process.busy_timeout,
+        })
+    }
+
+    /// For the released `Supervisor::run_in`, which knows no services.
+    pub(crate) fn of_app(application: &ApplicationConfig, variables: Variables) -> Self {
+        Self {
+            unit: application.unit.clone(),
+            directory: application.working_dir.clone(),
+            environment_file: None,
+            variables,
+            run_on: RunOn::All,
+            services: BTreeMap::new(),
+            start_timeout: START_TIMEOUT,
+            busy_timeout: BUSY_TIMEOUT,
+        }
+    }
+}
+
+impl Context {
+    pub(crate) fn is_app_on_writer(&self) -> bool {
+        self.is_app_on_writer.load(SeqCst)
+    }
+
+    pub(crate) fn start_timeout(&self) -> Duration {
+        (self.surroundings.get()).map_or(START_TIMEOUT, |it| it.start_timeout)
+    }
+
+    pub(crate) fn busy_timeout(&self) -> Duration {
+        (self.surroundings.get()).map_or(BUSY_TIMEOUT, |it| it.busy_timeout)
+    }
+
+    /// The app's user, directory and stop timeout, without a lease.
+    pub(crate) fn options(&self) -> Options {
+        Options {
+            user: self.user.get().cloned(),
+            directory: (self.surroundings.get()).and_then(|it| it.directory.clone()),
+            ..Options::new(self.launch.stop_timeout)
+        }
+    }
+
+    /// The app's variables. Waits until the shared file with the environment exists.
+    pub(crate) async fn variables(&self) -> Variables {
+        let shared = {
+            let mut variables = self.shared_variables.subscribe();
+            let known = variables.wait_for(Option::is_some).await;
+            known.ok().and_then(|variables| variables.clone())
+        };
+        let mut variables = self.local_variables().await;
+        variables.extend(shared.unwrap_or_default());
+        variables
+    }
+
+    async fn local_variables(&self) -> Variables {
+        let Some(surroundings) = self.surroundings.get() else {
+            return Vec::new();
+        };
+        if let Some(path) = surroundings.environment_file.clone() {
+            match load_variables(path).await {
+                Ok(variables) => return variables,
+                Err(error) => {
+                    warn!(%error, "using [app] environment_file as it was when the agent started")
+                }
+            }
+        }
+        surroundings.variables.clone()
+    }
+}
+
+/// Reads a file of `NAME=value` lines.
+pub(crate) async fn load_variables(path: PathBuf) -> io::Result<Variables> {
+    spawn_blocking(move || read_variables(&path)).await?
+}
+
+fn read_variables(path: &Path) -> io::Result<Variables> {
+    let content = basic_os::paths::read(path);
+    let read = content.and_then(|content| parse_env(&content).map_err(io::Error::other));
+    read.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
+}

@@ -1,0 +1,395 @@
+//! The life cycle of the app, a service or a worker. No IO.
+//!
+//! ```text
+//! stopped ─► starting ─► ready ◄─► busy
+//!               │          │         │
+//!               └──────────┴─────────┴─► failing ─► stopped
+//! ```
+//!
+//! Every launch begins with starting, unless it is failing. Failing ends when a check passes or, without checks, once
+//! a process has kept running.
+
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::autopilot::Phase;
+use basic_balancer::probe::FailedCheck;
+
+/// A process that has been ready for this long is not in a crash loop.
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// The exits in a row that count as failing.
+const EXITS_MAX: u32 = 3;
+/// How long a failure counts after the stop, so that other nodes are tried first.
+const FAILURE_MEMORY: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Debug)]
+pub(crate) struct LifeCycle {
+    is_checked: bool,
+    stage: Stage,
+    /// Changes with the process, so that a check of an earlier one is discarded.
+    epoch: u64,
+    is_up: bool,
+    /// When the current process was first ready.
+    ready_since: Option<Instant>,
+    exits: u32,
+    /// How the last process ended, until another is ready.
+    exit: Option<String>,
+    pub(crate) checks: Checks,
+    stopped_failing: Option<Failure>,
+}
+
+/// The health checks of the current process.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Checks {
+    passed: u32,
+    /// In a row.
+    pub(crate) failed: u32,
+    /// Why the last one failed.
+    pub(crate) error: Option<String>,
+    /// The last one failed with a response of the process itself, and not of a web server in front.
+    pub(crate) has_responded: bool,
+    pub(crate) latency: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Stage {
+    /// Something else launches it, and no check has decided yet.
+    Unknown,
+    Stopped,
+    Starting(Instant),
+    Ready,
+    Busy,
+    Failing,
+}
+
+#[derive(Clone, Debug)]
+struct Failure {
+    at: Instant,
+    cause: String,
+}
+
+impl LifeCycle {
+    /// For something that the agent launches. Without checks, it is ready as soon as it runs.
+    pub(crate) fn stopped(is_checked: bool) -> Self {
+        Self {
+            is_checked,
+            stage: Stage::Stopped,
+            epoch: 0,
+            is_up: false,
+            ready_since: None,
+            exits: 0,
+            exit: None,
+            checks: Checks::default(),
+            stopped_failing: None,
+        }
+    }
+
+    /// For an app that the agent only checks.
+    pub(crate) fn unsupervised() -> Self {
+        Self {
+            stage: Stage::Unknown,
+            is_up: true,
+            ..Self::stopped(true)
+        }
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        match self.stage {
+            Stage::Unknown => Phase::Unknown,
+            Stage::Stopped => Phase::Stopped,
+            Stage::Starting(_) => Phase::Starting,
+            Stage::Ready => Phase::Ready,
+            Stage::Busy => Phase::Busy,
+            Stage::Failing => Phase::Failing,
+        }
+    }
+
+    pub(crate) fn is_checked(&self) -> bool {
+        self.is_checked
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether there is a process to check.
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_up
+    }
+
+    /// Whether the current process has been ready at some time.
+    pub(crate) fn has_been_ready(&self) -> bool {
+        self.ready_since.is_some()
+    }
+
+    pub(crate) fn starting_since(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Starting(since) => Some(since),
+            _ => None,
+        }
+    }
+
+    /// The exits in a row.
+    pub(crate) fn exits(&self) -> u32 {
+        self.exits
+    }
+
+    /// How the last process ended, unless another has been ready since.
+    pub(crate) fn last_exit(&self) -> Option<&str> {
+        self.exit.as_deref()
+    }
+
+    /// Why it is starting or failing, as far as that is known.
+    pub(crate) fn cause(&self) -> Option<String> {
+        let known = self.exit.as_ref().or(self.checks.error.as_ref()).cloned();
+        match self.stage {
+            Stage::Starting(_) => known,
+            Stage::Failing => known.or_else(|| Some("it has not become ready in time".to_owned())),
+            _ => None,
+        }
+    }
+
+    /// Why it was failing when it was stopped, if that was recently.
+    pub(crate) fn recent_failure(&self, now: Instant) -> Option<&str> {
+        let failure = self.stopped_failing.as_ref()?;
+        (now < failure.at + FAILURE_MEMORY).then_some(failure.cause.as_str())
+    }
+
+    pub(crate) fn forget_failure(&mut self) {
+        self.stopped_failing = None;
+    }
+
+    /// It is to run from now on, or an operator restarts it. Earlier failures no longer count.
+    pub(crate) fn begin(&mut self, now: Instant) {
+        *self = Self {
+            stage: Stage::Starting(now),
+            epoch: self.epoch + 1,
+            ..Self::stopped(self.is_checked)
+        };
+    }
+
+    /// It is no longer to run.
+    pub(crate) fn stop(&mut self, now: Instant) {
+        let cause = self.cause().filter(|_| self.stage == Stage::Failing);
+        let failure = cause.map(|cause| Failure { at: now, cause });
+        *self = Self {
+            epoch: self.epoch + 1,
+            stopped_failing: failure.or(self.stopped_failing.take()),
+            ..Self::stopped(self.is_checked)
+        };
+    }
+
+    /// A new process runs.
+    pub(crate) fn launch(&mut self, now: Instant) {
+        match self.stage {
+            Stage::Stopped => return,
+            Stage::Failing => {}
+            _ => self.stage = Stage::Starting(now),
+        }
+        self.is_up = true;
+        self.epoch += 1;
+        if !self.is_checked {
+            self.ready_since = Some(now);
+            if self.exits < EXITS_MAX {
+                self.become_ready(now);
+            }
+        }
+    }
+
+    /// The process is going or gone, and another will follow.
+    pub(crate) fn lose(&mut self, now: Instant) {
+        if self.is_stable(now) {
+            self.exits = 0;
+        }
+        if matches!(self.stage, Stage::Ready | Stage::Busy) {
+            self.stage = Stage::Starting(now);
+        }
+        self.is_up = false;
+        self.ready_since = None;
+        self.epoch += 1;
+        self.checks = Checks::default();
+    }
+
+    /// The process has ended without being asked to, or could not be launched.
+    pub(crate) fn exit(&mut self, now: Instant, reason: String) {
+        if self.stage == Stage::Stopped {
+            return;
+        }
+        self.lose(now);
+        self.exits = self.exits.saturating_add(1);
+        self.exit = Some(reason);
+        if self.exits >= EXITS_MAX {
+            self.stage = Stage::Failing;
+        }
+    }
+
+    /// It is no longer restarted, or has been busy for too long.
+    pub(crate) fn give_up(&mut self) {
+        if self.stage != Stage::Stopped {
+            self.stage = Stage::Failing;
+        }
+    }
+
+    /// A check has timed out behind requests, and goes on waiting.
+    pub(crate) fn wait(&mut self) {
+        if self.stage == Stage::Ready {
+            self.stage = Stage::Busy;
+        }
+    }
+
+    /// A check has passed. `threshold` of them in a row make it ready.
+    pub(crate) fn pass(&mut self, now: Instant, latency: Duration, threshold: u32) {
+        self.checks = Checks {
+            passed: self.checks.passed.saturating_add(1),
+            latency: Some(latency),
+            ..Checks::default()
+        };
+        if self.checks.passed >= threshold || self.stage == Stage::Busy {
+            self.become_ready(now);
+        }
+    }
+
+    /// A check has failed. `threshold` of them in a row make it fail, unless it is starting.
+    pub(crate) fn fail(&mut self, check: FailedCheck, threshold: u32) {
+        self.checks = Checks {
+            passed: 0,
+            failed: self.checks.failed.saturating_add(1),
+            error: Some(check.message),
+            has_responded: check
+                .status
+                .is_some_and(|status| !matches!(status, 502..=504)),
+            latency: self.checks.latency,
+        };
+        self.stage = match self.stage {
+            Stage::Ready | Stage::Busy if self.checks.failed < threshold => Stage::Ready,
+            Stage::Unknown | Stage::Ready | Stage::Busy => Stage::Failing,
+            unchanged => unchanged,
+        };
+    }
+
+    /// Applies the passing of time. Call it about once a second.
+    pub(crate) fn tick(&mut self, now: Instant, start_timeout: Duration) {
+        match self.stage {
+            Stage::Starting(since) if now >= since + start_timeout => self.stage = Stage::Failing,
+            Stage::Failing if !self.is_checked && self.is_stable(now) => self.become_ready(now),
+            _ => {}
+        }
+    }
+
+    fn become_ready(&mut self, now: Instant) {
+        self.stage = Stage::Ready;
+        self.ready_since.get_or_insert(now);
+        self.exit = None;
+    }
+
+    fn is_stable(&self, now: Instant) -> bool {
+        (self.ready_since).is_some_and(|since| now >= since + STABLE_AFTER)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+    pub(crate) fn status(status: u16) -> FailedCheck {
+        FailedCheck {
+            message: format!("status {status}"),
+            status: Some(status),
+        }
+    }
+
+    pub(crate) fn launched(is_checked: bool, now: Instant) -> LifeCycle {
+        let mut life = LifeCycle::stopped(is_checked);
+        life.begin(now);
+        life.launch(now);
+        life
+    }
+
+    pub(crate) fn ready(now: Instant) -> LifeCycle {
+        let mut life = launched(true, now);
+        life.pass(now, Duration::ZERO, 1);
+        life
+    }
+
+    #[test]
+    fn failed_checks_do_not_count_until_the_start_timeout() {
+        let now = Instant::now();
+        let mut life = launched(true, now);
+        for code in [502, 503, 504, 404] {
+            life.fail(status(code), 2);
+            assert_eq!(life.checks.has_responded, code == 404);
+        }
+        life.tick(now + START_TIMEOUT / 2, START_TIMEOUT);
+        assert_eq!(life.phase(), Phase::Starting);
+        life.tick(now + START_TIMEOUT, START_TIMEOUT);
+        assert_eq!(life.phase(), Phase::Failing);
+        assert_eq!(life.cause().unwrap(), "status 404");
+        life.pass(now, Duration::ZERO, 1);
+        assert_eq!(life.phase(), Phase::Ready);
+    }
+
+    #[test]
+    fn every_launch_starts_anew_until_the_third_exit_in_a_row() {
+        let now = Instant::now();
+        let mut life = ready(now);
+        for expected in [Phase::Starting, Phase::Starting, Phase::Failing] {
+            life.exit(now, "code 3".into());
+            life.launch(now);
+            life.fail(status(502), 1);
+            assert_eq!(life.phase(), expected);
+            assert_eq!(life.cause().unwrap(), "code 3");
+            life.pass(now, Duration::ZERO, 1);
+        }
+        life.exit(now + STABLE_AFTER, "code 3".into());
+        assert_eq!((life.phase(), life.exits()), (Phase::Starting, 1));
+    }
+
+    #[test]
+    fn a_ready_process_fails_at_the_threshold_and_not_for_being_busy() {
+        let now = Instant::now();
+        let mut life = ready(now);
+        life.wait();
+        life.tick(now + 2 * START_TIMEOUT, START_TIMEOUT);
+        assert_eq!(life.phase(), Phase::Busy);
+        life.fail(status(500), 2);
+        assert_eq!(life.phase(), Phase::Ready);
+        life.fail(status(500), 2);
+        assert_eq!(life.phase(), Phase::Failing);
+    }
+
+    #[test]
+    fn a_failing_worker_recovers_only_once_it_keeps_running() {
+        let now = Instant::now();
+        let mut life = launched(false, now);
+        for expected in [Phase::Ready, Phase::Ready, Phase::Failing] {
+            life.exit(now, "code 1".into());
+            life.launch(now);
+            assert_eq!(life.phase(), expected);
+        }
+        life.tick(now + STABLE_AFTER, START_TIMEOUT);
+        assert_eq!((life.phase(), life.cause()), (Phase::Ready, None));
+    }
+
+    #[test]
+    fn a_failure_outlasts_the_stop_for_a_while() {
+        let now = Instant::now();
+        let mut life = ready(now);
+        life.fail(status(500), 1);
+        life.stop(now);
+        life.stop(now);
+        assert_eq!(life.recent_failure(now), Some("status 500"));
+        assert_eq!(life.recent_failure(now + FAILURE_MEMORY), None);
+        life.begin(now);
+        assert_eq!(life.recent_failure(now), None);
+    }
+
+    #[test]
+    fn one_failed_check_decides_about_an_unsupervised_app() {
+        let mut life = LifeCycle::unsupervised();
+        life.pass(Instant::now(), Duration::ZERO, 2);
+        assert_eq!(life.phase(), Phase::Unknown);
+        life.fail(status(503), 5);
+        assert_eq!(life.phase(), Phase::Failing);
+    }
+}

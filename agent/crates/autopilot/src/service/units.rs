@@ -1,0 +1,231 @@
+//! Keeps the systemd units of the app or a service in order, and follows their state and their journal.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::io;
+use std::time::{Duration, Instant, SystemTime};
+
+use basic_agent_api_types::autopilot::ProcessState;
+use basic_os::journal;
+use basic_os::timer::Timer;
+use basic_os::unit::{Properties, Unit};
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::Service;
+
+/// How often the agent checks that nobody has removed, enabled or started a unit.
+const GUARD_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Requests may be waiting while systemd restarts the unit.
+const POLL_INTERVAL_DOWN: Duration = Duration::from_millis(500);
+const JOURNAL_RETRY: Duration = Duration::from_secs(30);
+/// systemd's default, which says nothing about a unit's needs, and would delay a handover for too long.
+const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// The largest `stop_timeout`.
+const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// More restarts between two polls make no difference.
+const RESTARTS_COUNTED_MAX: u32 = 3;
+
+/// What the guard has found and cannot repair, with the cause.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Problem {
+    RunsOnStandby(String),
+    UnitMissing(String),
+    UnitEnabled { unit: String, cause: String },
+}
+
+/// The run of a unit that was seen last.
+#[derive(Clone, Debug)]
+pub(super) struct UnitRun {
+    invocation: String,
+    /// By the unit's own `Restart=`.
+    restarts: u32,
+}
+
+impl Service {
+    /// The unit that a run starts. For a timer whose schedule the agent follows, that is its service.
+    pub(crate) async fn launched_unit(&self) -> io::Result<Option<String>> {
+        match self.unit() {
+            Some(timer) if self.has_schedule => Ok(Some(Timer::read(timer).await?.service)),
+            unit => Ok(unit.map(str::to_owned)),
+        }
+    }
+
+    /// Without a setting, a service's unit gets the time that it asks for.
+    pub(super) async fn stop_timeout(&self) -> Duration {
+        if let Some(limit) = self.overrides.stop_timeout {
+            return limit;
+        }
+        if !self.is_app()
+            && let Ok(Some(unit)) = self.launched_unit().await
+            && let Ok(found) = Properties::of(&unit, "TimeoutStopUSec").await
+            && let Some(limit) = found.duration("TimeoutStopUSec")
+            && limit != UNIT_STOP_TIMEOUT
+        {
+            return limit.min(STOP_TIMEOUT_MAX);
+        }
+        self.context.launch.stop_timeout
+    }
+
+    /// Notices the launches that systemd makes by itself, or for an operator.
+    pub(super) async fn follow_unit(&self) -> Infallible {
+        if self.unit().is_none() || self.has_schedule {
+            return pending().await;
+        }
+        loop {
+            self.look_at_unit().await;
+            let is_up = self.state.borrow().life.is_up();
+            sleep(if is_up {
+                POLL_INTERVAL
+            } else {
+                POLL_INTERVAL_DOWN
+            })
+            .await;
+        }
+    }
+
+    pub(crate) async fn look_at_unit(&self) {
+        let Some(unit) = self.unit().filter(|_| !self.has_schedule) else {
+            return;
+        };
+        let names = "ActiveState,InvocationID,NRestarts,MainPID";
+        let Ok(found) = Properties::of(unit, names).await else {
+            return;
+        };
+        let is_up = matches!(found.get("ActiveState"), "active" | "reloading");
+        let seen = UnitRun {
+            invocation: found.get("InvocationID").to_owned(),
+            restarts: found.get("NRestarts").parse().unwrap_or(0),
+        };
+        self.update(|state| {
+            if state.process != ProcessState::Starting {
+                return;
+            }
+            let now = Instant::now();
+            if let Some(known) = state.unit_run.replace(seen.clone()) {
+                if state.life.is_up() && (!is_up || known.invocation != seen.invocation) {
+                    state.life.lose(now);
+                }
+                let restarts = seen.restarts.saturating_sub(known.restarts);
+                state.restarts += u64::from(restarts);
+                for _ in 0..restarts.min(RESTARTS_COUNTED_MAX) {
+                    state
+                        .life
+                        .exit(now, format!("{unit} exited, and systemd restarted it"));
+                }
+            }
+            if is_up && !state.life.is_up() {
+                state.life.launch(now);
+            }
+            state.pid = found.get("MainPID").parse().ok().filter(|pid| *pid > 0);
+        });
+    }
+
+    /// Copies the unit's journal to the log store.
+    pub(super) async fn follow_journal(&self) {
+        let Some(name) = self.unit() else {
+            return;
+        };
+        let mut since = SystemTime::now();
+        let mut has_warned = false;
+        loop {
+            let unit = if name.ends_with(".timer") {
+                Timer::read(name).await.ok().map(|timer| timer.service)
+            } else {
+                Some(name.to_owned())
+            };
+            if let Some(unit) = unit {
+                let error = journal::follow(&unit, since, self.recorder()).await.err();
+                since = SystemTime::now();
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn!(
+                        unit,
+                        ?error,
+                        "cannot follow a unit's journal; `logs` may lack its lines"
+                    );
+                }
+            }
+            sleep(JOURNAL_RETRY).await;
+        }
+    }
+
+    /// A boot, a package upgrade or an operator may start it where it must not run. Only a unit can be stopped again.
+    pub(super) async fn guard(&self) {
+        if !self.is_supervised() || self.unit().is_none() && !self.is_app() {
+            return;
+        }
+        loop {
+            match self.inspect().await {
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+                found => {
+                    let problem =
+                        found.unwrap_or_else(|error| Some(Problem::UnitMissing(error.to_string())));
+                    self.update(|state| state.problem = problem);
+                }
+            }
+            sleep(GUARD_INTERVAL).await;
+        }
+    }
+
+    async fn inspect(&self) -> io::Result<Option<Problem>> {
+        let turn = self
+            .is_on_writer()
+            .then(|| self.turn.try_lock().ok())
+            .flatten();
+        let Some(name) = self.unit() else {
+            let runs = turn.is_some() && self.is_port_taken().await;
+            let cause = || format!("another process listens at {}", self.url());
+            return Ok(runs.then(cause).map(Problem::RunsOnStandby));
+        };
+        // The agent follows a timer's schedule itself, so the timer must not run on the writer either.
+        let problem = self
+            .inspect_unit(name, turn.is_some() || self.has_schedule)
+            .await?;
+        match self.launched_unit().await? {
+            Some(service) if self.has_schedule => {
+                Ok(problem.or(self.inspect_unit(&service, turn.is_some()).await?))
+            }
+            _ => Ok(problem),
+        }
+    }
+
+    async fn inspect_unit(&self, name: &str, must_be_stopped: bool) -> io::Result<Option<Problem>> {
+        let unit = Unit::find(name).await;
+        let mut is_active = false;
+        let mut is_enabled = false;
+        let names = Vec::from_iter(unit.names());
+        for &part in &names {
+            let found = Properties::of(part, "LoadState,ActiveState,UnitFileState").await?;
+            let state = found.get("LoadState");
+            if part == name && state != "loaded" {
+                return Err(io::Error::other(format!(
+                    "systemd reports {name} as {state}"
+                )));
+            }
+            is_active |= !matches!(found.get("ActiveState"), "inactive" | "failed");
+            is_enabled |= found.get("UnitFileState") == "enabled";
+        }
+        if is_active && must_be_stopped {
+            warn!(
+                unit = name,
+                "stopping a unit that only the writer's agent may start"
+            );
+            unit.stop(self.stop_timeout().await).await;
+        }
+        if !is_enabled || !self.is_on_writer() {
+            return Ok(None);
+        }
+        let Err(error) = unit.disable().await else {
+            warn!(
+                unit = name,
+                "disabled a unit, so that it does not start on a standby at boot"
+            );
+            return Ok(None);
+        };
+        Ok(Some(Problem::UnitEnabled {
+            unit: names.join(" "),
+            cause: error.to_string(),
+        }))
+    }
+}
