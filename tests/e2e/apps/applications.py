@@ -97,8 +97,6 @@ class Application:
 
     port: int
     unit: str
-    # The flags that `--detect` needs for this application.
-    flags = ""
     # Whether the other machines run it too before they join.
     runs_everywhere: bool
     # What an administrator copies to machines where the application has never run.
@@ -186,7 +184,6 @@ class MediaWiki(Application):
 
     def __init__(self):
         self.unit = f"php{max(os.listdir('/etc/php'))}-fpm"
-        self.flags = f"--app-unit {self.unit}"
 
     def install(self, machine):
         machine.write("/etc/nginx/sites-available/default", self.SERVER % self.unit)

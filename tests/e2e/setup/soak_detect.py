@@ -86,7 +86,7 @@ def test_an_application_survives_the_loss_of_its_server(boot, kind):
     records.wait_stored([first])
 
     parallel(install_agent, machines)
-    form_cluster(machines, app.port, app.flags)
+    form_cluster(machines, app.port)
     for machine in machines:
         records.visit(machine)
     records.wait_stored(machines)

@@ -11,6 +11,7 @@ import secrets
 import shlex
 import shutil
 import sys
+from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,7 +19,9 @@ import pytest
 
 from apps.django_app import MODELS, Project
 from harness.cluster import hosts_of
+from harness.faults.delay import apart
 from harness.faults.primary import kill_host
+from harness.nodes import account
 from harness.steps.recipes import (
     OFTEN,
     PASSWORD,
@@ -230,11 +233,16 @@ def test_django(managed, directory):
 
 
 @pytest.mark.engines("mariadb")
-def test_basic_server(hosts):
-    first, second, third = hosts
+def test_basic_server(managed):
+    hosts, (first, second, third) = managed, managed
+    first.store.create()
     for host in hosts:
-        server = [str(BINARIES / "sample-server"), "--port=8080", f"--database={host.db.url}"]
-        follow(host, "Basic Server", command=server)
+        server = [str(BINARIES / "sample-server"), f"--database={host.db.url}"]
+        follow(host, "Basic Server", command=[*server, "--port=8080"])
+        # These hosts have no systemd.
+        for name, port in ("auth", 8207), ("resume", 7532):
+            del host.settings[f"services.{name}"]["unit"]
+            host.settings[f"services.{name}"]["command"] = [*server, f"--port={port}"]
         script = own(host, "srv/jobfirst/uploads").with_name("send-mail")
         script.write_text(f"#!/bin/sh\necho sent >/srv/jobfirst/uploads/{host.name}\n")
         script.chmod(0o755)
@@ -244,18 +252,29 @@ def test_basic_server(hosts):
         for host in hosts:
             wait(lambda h=host: {*os.listdir(own(h, "srv/jobfirst/uploads"))} == {*names})
 
+    def log_in_at_auth(host, name):
+        with host.network:
+            account(8207, "login", name).expect(200)
+
+    def is_even():
+        served = Counter(second.request(second.proxy, "/api/v1/users").node for _ in range(90))
+        assert len(served) == 3 and max(served.values()) <= 1.1 * min(served.values()), served
+
     hosts.start()
     hosts.wait_redundant()
     second.request(second.proxy, "/migrate", method="POST").expect(200)
     second.register("ann").expect(200)
-    third.login("ann").expect(200)
+    log_in_at_auth(third, "ann")
+    with apart(hosts, 6, 0):
+        wait(is_even)
+    status = third.request(third.proxy, "/api/v1/cluster/status").json()["status"]
+    assert status["active_nodes"] == 3
     wait_uploads(first.name)
-    with destroyed(hosts, first, own(first, "srv/jobfirst/uploads")):
-        first.db.wipe()
+    with destroyed(hosts, first, first.store.data_dir, own(first, "srv/jobfirst/uploads")):
         successor, _ = hosts.roles()
         wait_job(successor, "mail")
-        third.register("bob").expect(200)
-    first.login("bob").expect(200)
+        wait(lambda: third.register("bob").expect(200))
+    wait(log_in_at_auth, first, "bob")
     assert first.db.column("SELECT category_id FROM resumes_backup ORDER BY 1") == [1, 1, 2, 3]
     wait_uploads(first.name, successor.name)
     verify(hosts)

@@ -15,8 +15,8 @@ import pytest
 from harness import engines
 from harness.cluster import Cluster
 from harness.nodes import account
-from harness.shops import SECRET, Shop
-from harness.support import BINARIES, Process, free_ports, request, wait
+from harness.shops import SECRET, SERVER, Shop
+from harness.support import BINARIES, Process, free_ports, request, run, wait
 
 NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
@@ -127,6 +127,12 @@ def test_a_database_server_started_by_hand_is_taken_over(new_host, engine):
         wait(lambda: account(second.app_port, "login", "n1").expect(200))
         account(second.app_port, "login", "n2").expect(401)
         account(second.proxy, "register", "bob").expect(200)
+        assert first.shop.settings()["proxy"]["strategy"] == "round-robin"
+        assert request(second.app_port, "/api/v1/cluster/status").json() == {"enabled": False}
+        status = request(second.proxy, "/api/v1/cluster/status").json()["status"]
+        nodes = request(first.proxy, "/api/v1/cluster/nodes?page=1").json()["nodes"]
+        assert sorted(status["nodes"]) == sorted(nodes) == ["n1", "n2"]
+        request(first.proxy, "/api/v1/cluster/nodes", "").expect(405)
         # The writer's idle app does not wait for a handover that begins only after it has stopped.
         first.agent.kill(signal.SIGTERM)
         assert "still has requests" not in first.agent.log.read_text()
@@ -174,6 +180,52 @@ def test_a_directory_is_found_through_a_configuration_file(host, directory):
     app = host.shop.settings()["app"]
     assert app["directories"] == [str(store)]
     assert (app["health"], app["probe_statuses"]) == ("/", ["200-399", "401"])
+
+
+def test_a_directory_that_git_fills_is_listed_and_not_replicated(host):
+    host.shop.install("app.py", "mails/a.txt", "data/towns.csv", "photos/logo.png", "scans/.keep")
+    run("sh", "-ec", 'cd "$0"; git init; git add .', host.shop.home)
+    host.shop.install("photos/ann.png", "cache/")
+    host.shop.start()
+    output = host.shop.detect("init", NO_DATABASE)
+    settings = host.shop.settings()
+    assert relative(host, settings["app"]["directories"]) == ["photos", "scans"]
+    left_out = [line for line in output.splitlines() if line.startswith("  left out")]
+    for name, why in ("mails", "git tracks"), ("data", "git tracks"), ("cache", "a cache"):
+        assert any(f"{host.shop.home / name} " in line and why in line for line in left_out), output
+    assert settings["proxy"]["buffer_request_bodies"]
+
+
+def test_a_rejected_host_name_is_no_sign_of_health(host):
+    host.shop.start("", "status = 200 if self.headers['Host'] == 'shop.example.org' else 400")
+    assert_refused(host, "400", "app.probe_host", command=("init", NO_DATABASE))
+    host.shop.install("website/")
+    (host.shop.home / "website/settings.py").write_text("ALLOWED_HOSTS = ['.shop.example.org']")
+    host.shop.detect("init", NO_DATABASE)
+    app = host.shop.settings()["app"]
+    assert app["probe_host"] == "shop.example.org" and "probe_statuses" not in app
+
+
+def test_a_service_that_the_app_calls_is_named_and_its_files_are_covered(host, directory):
+    home, port, service = directory / "resumes", free_ports(), Process(directory / "resumes.log")
+    (home / "uploads").mkdir(parents=True)
+    (home / "server.py").write_text(SERVER.format(setup="", serve="name and write(f'{name}/a')"))
+    host.cleanup.callback(service.kill)
+    service.start("env", "-C", home, sys.executable, "server.py", port)
+    wait(request, port, "/")
+    host.shop.start("", "pass", f"--resumes=http://127.0.0.1:{port}/api")
+    output = host.shop.detect("init", NO_DATABASE)
+    assert f"127.0.0.1:{port}" in output and "[services.NAME] command" in output
+    assert host.shop.settings()["app"]["directories"] == [str(home / "uploads")]
+
+    request(port, "/drafts").expect(200)
+    connect = f"link = socket.create_connection(('127.0.0.1', {port}))"
+    (host.shop.home / "server.py").write_text(SERVER.format(setup=connect, serve="pass"))
+    host.shop.start_agent()
+    findings = wait(lambda: host.shop.inspection()["findings"] or False)
+    subjects = {finding["subject"]: finding["kind"] for finding in findings}
+    expected = {str(home / "drafts"): "state-not-replicated", f"127.0.0.1:{port}": "task-unmanaged"}
+    assert subjects == expected
 
 
 def test_a_database_that_is_opened_for_each_use_is_found_by_its_url(host):

@@ -200,7 +200,10 @@ impl Init {
         if file.exists() && !self.setup.force {
             return Err(SetupError::FileExists { path: file }.into());
         }
-        let flags = self.setup.flags();
+        let mut flags = self.setup.flags();
+        if self.setup.detect {
+            flags.extend(basic_agent_setup::id::for_first(&flags, self.setup.service));
+        }
         let recovery = block_on(self.recovery.open(&flags, output))?;
         let origin = recovery.map_or(Origin::App, |it| Origin::Backup(it.into()));
         let Prepared {

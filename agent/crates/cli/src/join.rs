@@ -56,7 +56,12 @@ impl Join {
         } else if is_kept {
             self.setup.check(kept(file, &flags, &token)?, output)?
         } else if self.setup.detect {
-            let flags = with_seeds(with_own_address(flags, &token), &token);
+            let mut flags = with_seeds(with_own_address(flags, &token), &token);
+            flags.extend(basic_agent_setup::id::for_joining(
+                &flags,
+                self.setup.service,
+                &token,
+            ));
             let origin = Origin::Cluster(choices_of(&flags, &token)?.into());
             self.setup.prepare(file, flags, undo, origin, output)?
         } else {

@@ -167,6 +167,14 @@ impl fmt::Display for Schedule {
     }
 }
 
+impl std::str::FromStr for Schedule {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        Self::from_text(text)
+    }
+}
+
 impl Setting for Schedule {
     const EXPECTED: &'static str =
         "a cron expression that is ever due, such as \"*/5 * * * *\" or \"@daily\"";

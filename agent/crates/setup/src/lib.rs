@@ -4,7 +4,7 @@
 //! Nothing changes until the operator has confirmed the plan, and what changes afterwards is undone unless the set-up
 //! succeeds. In the order of a set-up:
 //!
-//! - [`inspect`]: finds where a running app keeps its state.
+//! - [`inspect`]: finds what belongs to a running app, and where it keeps its state.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`: the new configuration file, and its checks against this host.
 //! - `apply`: shows the plan, asks, and hands the app to the agent, through `systemd` or at its first start (`takeover`).
@@ -16,6 +16,8 @@ pub mod apply;
 mod error;
 #[doc(hidden)]
 pub mod fetch;
+#[doc(hidden)]
+pub mod id;
 pub mod inspect;
 #[doc(hidden)]
 pub mod join;

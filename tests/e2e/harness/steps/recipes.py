@@ -31,6 +31,10 @@ def follow(host, title, **replacements):
             host.settings["database"][key] = value
     for name, job in recipe.get("jobs", {}).items():
         host.settings[f"jobs.{name}"] = job | {"schedule": OFTEN}
+    for name, service in recipe.get("services", {}).items():
+        host.settings[f"services.{name}"] = service
+    if "strategy" in recipe["proxy"]:
+        host.settings["proxy"]["strategy"] = recipe["proxy"]["strategy"]
     for path, route in recipe.get("routes", {}).items():
         host.settings[f'routes."{path}"'] = route
 

@@ -1,5 +1,7 @@
 //! Shows a plan, asks, and carries it out.
 
+mod bystanders;
+mod crontab;
 mod verify;
 
 use std::fs::{self, DirBuilder};
@@ -29,8 +31,10 @@ use crate::{Operator, block_on, preflight, recover, shown};
 pub struct Chores {
     plan: Plan,
     undo: Undo,
-    /// The app's unit and its sockets.
+    /// The units of the services and the app, with their sockets and timers.
     app_units: Vec<String>,
+    /// Other units that stop with those or with the servers'.
+    bystanders: Vec<String>,
     takeover: Takeover,
     is_first: bool,
     recovery: Option<Box<Recovery>>,
@@ -82,27 +86,9 @@ impl Chores {
             processes: plan.processes.clone(),
             sets_aside: !is_first && has_data,
         };
-        let app_units = settings
-            .process
-            .unit
-            .as_deref()
-            .map(units::with_sockets)
-            .unwrap_or_default();
-        for (app, server) in settings
-            .process
-            .unit
-            .iter()
-            .flat_map(|app| plan.server_units.iter().map(move |it| (app, it)))
-        {
-            if units::depends(app, "BindsTo,Requisite", server) {
-                let what =
-                    format!("{app} cannot run without {server}, whose server the agent would run");
-                return Err(refuse(
-                    what,
-                    "change BindsTo= or Requisite= to Requires= in the app's unit",
-                ));
-            }
-        }
+        let own = settings.process.unit.as_deref().map(units::with_sockets);
+        let app_units = [plan.service_units.clone(), own.unwrap_or_default()].concat();
+        let bystanders = bystanders::find(&app_units, &plan.server_units)?;
         if let Some(recovery) = request.recovery() {
             if let Some(unit) = (app_units.iter().chain(&plan.server_units)).next()
                 && !request.is_service
@@ -119,6 +105,7 @@ impl Chores {
             plan,
             undo,
             app_units,
+            bystanders,
             takeover,
             is_first,
             recovery: None,
@@ -159,12 +146,18 @@ impl Chores {
         if request.is_service {
             let app = self.app_units.iter();
             let server = self.plan.server_units.iter();
-            steps.extend(app.map(|unit| {
-                format!("stop and disable {unit}; the agent starts it where the app runs")
-            }));
+            steps.extend(
+                app.map(|unit| format!("stop and disable {unit}; the agent decides where it runs")),
+            );
             steps.extend(
                 server.map(|unit| format!("stop and mask {unit}; the agent runs the server")),
             );
+            let lines = self.plan.crontab.iter();
+            steps.extend(lines.map(|it| format!("comment out {}; a job replaces it", it.place())));
+            let others = self.bystanders.iter();
+            steps.extend(others.map(|unit| {
+                format!("start {unit} again, which stops with a unit that it requires")
+            }));
         }
         let processes = self.takeover.processes.iter();
         steps
@@ -280,9 +273,12 @@ impl Chores {
             self.recover(node, output)?;
             return self.leave_to_operator(output);
         };
-        let app = node.settings.process.unit.as_deref();
         let servers = self.plan.server_units.iter();
-        let servers = Vec::from_iter(servers.map(|unit| (unit, units::is_required(unit, app))));
+        let servers =
+            Vec::from_iter(servers.map(|unit| (unit, units::is_required(unit, &self.app_units))));
+        for line in &self.plan.crontab {
+            crontab::disable(line, &mut self.undo)?;
+        }
         for unit in &self.app_units {
             units::disable(unit, &mut self.undo)?;
         }
@@ -314,12 +310,14 @@ impl Chores {
         let start = ["systemctl", "restart", "--no-block", service::UNIT];
         if self.is_first {
             self.undo.run(&start)?;
+            start_bystanders(&self.bystanders, node)?;
             verify::service(&node.settings, Some(self.plan.front_page_works), true)?;
             self.undo.commit()?;
         } else {
             // Once it has started, the node is a member, and only the cluster can undo that.
             self.undo.commit()?;
             service::run(&start)?;
+            start_bystanders(&self.bystanders, node)?;
             verify::service(&node.settings, None, !awaits_operator)?;
         }
         if awaits_operator {
@@ -353,7 +351,7 @@ impl Chores {
             .map_err(about(&self.plan.data_dir))?;
         let app = line(&self.app_units);
         let server = line(&self.plan.server_units);
-        if !app.is_empty() || !server.is_empty() {
+        if !app.is_empty() || !server.is_empty() || !self.plan.crontab.is_empty() {
             output.remark("before you start the agent, as root, run what --service would have:");
         }
         if !app.is_empty() {
@@ -367,8 +365,26 @@ impl Chores {
                 "  systemctl stop {server}\n  systemctl mask {server}"
             ));
         }
+        for line in &self.plan.crontab {
+            output.remark(&format!("  # comment out {}", shown(&line.place())));
+        }
+        if !self.bystanders.is_empty() {
+            let others = line(&self.bystanders);
+            output.remark(&format!("those stop {others} too. Once the agent runs, remove the requirement from each, and start it again"));
+        }
         self.undo.commit()
     }
+}
+
+/// They need the database, and the app's health may need them.
+fn start_bystanders(units: &[String], node: &NewNode) -> Result<()> {
+    if !units.is_empty() {
+        verify::service(&node.settings, None, false)?;
+    }
+    for unit in units {
+        service::run(&["systemctl", "start", "--", unit])?;
+    }
+    Ok(())
 }
 
 /// Whether the new cluster stores its backups where it was recovered from.

@@ -7,10 +7,23 @@ use std::path::PathBuf;
 
 use basic_agent_config::AppUrl;
 
+use super::front::Front;
+use super::front::pool::{self, Pool};
 use super::names;
 use super::process::Process;
+use super::roots::Account;
 use super::service::{Connection, Server};
-use super::sockets::{self, Address};
+use super::sockets::{self, Address, Socket};
+use crate::systemd::units;
+
+/// The socket files of the system's own services, such as the journal.
+const SYSTEM_SOCKETS: [&str; 5] = [
+    "/dev",
+    "/run/dbus",
+    "/run/systemd",
+    "/var/lib/sss",
+    "/var/run/nscd",
+];
 
 /// The app's processes.
 #[derive(Clone, Debug)]
@@ -20,6 +33,11 @@ pub struct App {
     pub main: Process,
     /// The main process, its descendants, and the other processes of its unit.
     pub family: Vec<Process>,
+    /// The web server at the app's URL, which may be the app itself.
+    pub(crate) front: Option<Front>,
+    /// The pools of PHP-FPM to which that passes requests, the app's first.
+    pub(crate) pools: Vec<Pool>,
+    pool_user: Option<u32>,
     unit: Option<String>,
 }
 
@@ -61,6 +79,8 @@ pub struct Usage {
     pub directories: BTreeSet<PathBuf>,
     /// The app's connections to known kinds of servers.
     pub connections: BTreeSet<Connection>,
+    /// The other addresses of this host to which it has connected.
+    pub(crate) peers: BTreeSet<Address>,
 }
 
 impl Hidden {
@@ -77,18 +97,39 @@ impl Hidden {
 }
 
 impl App {
-    /// The processes of `unit`, or else the one that listens at `url`.
+    /// The processes of `unit`, or else the one that listens at `url`, or the service to which a web server there
+    /// passes requests.
     ///
     /// # Errors
     /// Why there is nothing to inspect.
     pub fn find(url: &AppUrl, unit: Option<&str>) -> Result<Self, Hidden> {
+        Self::find_for(url, unit, None)
+    }
+
+    /// Like [`App::find`], for requests with this `Host` header.
+    pub(crate) fn find_for(
+        url: &AppUrl,
+        unit: Option<&str>,
+        host: Option<&str>,
+    ) -> Result<Self, Hidden> {
         let all = Process::all();
-        let main = match unit {
-            Some(unit) => {
-                let oldest = all.iter().find(|it| it.unit().as_deref() == Some(unit));
-                oldest.cloned().ok_or(Hidden::NotRunning)?
+        let in_unit = unit
+            .map(|unit| oldest_in(unit, &all).ok_or(Hidden::NotRunning))
+            .transpose()?;
+        let listening = addresses_of(url).and_then(|addresses| listener(&addresses, &all));
+        let front = listening
+            .as_ref()
+            .ok()
+            .and_then(|it| Front::of(it, url, host));
+        let main = match in_unit {
+            Some(main) => main,
+            None => {
+                let listening = listening?;
+                let behind = front.as_ref().filter(|_| only_passes_on(&listening));
+                behind
+                    .and_then(|it| upstream_of(it, &all))
+                    .unwrap_or(listening)
             }
-            None => listener(url, &all)?,
         };
         let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
         let mut own_ancestors = Process::current().into_iter().flat_map(|it| it.ancestors());
@@ -98,40 +139,88 @@ impl App {
             Err(Hidden::Parent)
         } else if names::CONTAINER_TOOLS.contains(&&*main.name) || main.has_other_namespace("pid") {
             Err(Hidden::Container)
-        } else if unit.is_none()
-            && names::WEB_SERVERS.contains(&&*main.name)
-            && !main.has_loaded(names::APP_MODULES)
-        {
+        } else if unit.is_none() && only_passes_on(&main) {
             Err(Hidden::Behind(main.name))
         } else {
-            Ok(Self::around(main, unit.map(str::to_owned), all))
+            let pools = pool::at(&main, front.as_ref().map_or(&[][..], |it| &it.upstreams));
+            let account = pools.first().and_then(|pool| Account::find(&pool.user));
+            Ok(Self {
+                front,
+                pools,
+                pool_user: account.map(|it| it.user),
+                ..Self::around(main, unit.map(str::to_owned), &all)
+            })
         }
+    }
+
+    /// The processes of a unit among `all`, if it has any.
+    pub(crate) fn of_unit(unit: &str, all: &[Process]) -> Option<Self> {
+        Some(Self::around(
+            oldest_in(unit, all)?,
+            Some(unit.to_owned()),
+            all,
+        ))
+    }
+
+    /// A process and its descendants among `all`.
+    pub(crate) fn of_process(main: Process, all: &[Process]) -> Self {
+        Self::around(main, None, all)
     }
 
     /// The app with its current processes, unless it has exited. This looks at no other process's descriptors.
     pub fn refreshed(&self) -> Option<Self> {
-        let refreshed = || Self::around(self.main.clone(), self.unit.clone(), Process::all());
+        let refreshed = || Self {
+            family: Self::around(self.main.clone(), self.unit.clone(), &Process::all()).family,
+            ..self.clone()
+        };
         self.main.is_alive().then(refreshed)
     }
 
     /// A parent is older than its children, so one pass over `all` is enough.
-    fn around(main: Process, unit: Option<String>, all: Vec<Process>) -> Self {
+    fn around(main: Process, unit: Option<String>, all: &[Process]) -> Self {
         let mut pids = HashSet::from([main.pid]);
         let mut family = vec![main.clone()];
         for process in all {
             let belongs =
                 pids.contains(&process.parent) || unit.is_some() && process.unit() == unit;
             if belongs && pids.insert(process.pid) {
-                family.push(process);
+                family.push(process.clone());
             }
         }
-        Self { main, family, unit }
+        Self {
+            main,
+            family,
+            front: None,
+            pools: Vec::new(),
+            pool_user: None,
+            unit,
+        }
     }
 
     /// The user that serves requests. A main process that is root often has workers that are not.
     pub fn user(&self) -> u32 {
         let mut users = self.family.iter().filter_map(Process::user);
-        users.find(|user| *user != 0).unwrap_or(0)
+        self.pool_user
+            .or_else(|| users.find(|user| *user != 0))
+            .unwrap_or(0)
+    }
+
+    /// The addresses of this host to which it or its web server sends requests.
+    pub(crate) fn called(&self, usage: &Usage) -> Vec<Address> {
+        let upstreams = self.front.iter().flat_map(|it| &it.upstreams);
+        upstreams.chain(&usage.peers).cloned().collect()
+    }
+
+    /// An address among `sockets` at which it accepts connections. A control socket does not count.
+    pub(crate) fn listens_at(&self, sockets: &[Socket]) -> Option<Address> {
+        let own = HashSet::<u64>::from_iter(self.family.iter().flat_map(Process::sockets));
+        let listening = sockets
+            .iter()
+            .filter(|it| it.is_listening && own.contains(&it.inode));
+        let addresses = listening.filter_map(|it| it.local.clone());
+        addresses
+            .filter(|it| !matches!(it, Address::Unix(path) if path.starts_with("/tmp")))
+            .min()
     }
 
     /// Whether it runs PHP.
@@ -162,15 +251,48 @@ impl App {
             }
         }
         let mut sockets = sockets::streams();
-        sockets.retain(|socket| inodes.contains(&socket.inode));
-        let connections = sockets.iter().filter_map(|it| Connection::of(it, servers));
-        usage.connections.extend(connections);
+        let listeners = Vec::from_iter(sockets.extract_if(.., |it| it.is_listening));
+        for socket in sockets.iter().filter(|it| inodes.contains(&it.inode)) {
+            match Connection::of(socket, servers) {
+                Some(connection) => drop(usage.connections.insert(connection)),
+                None => usage.peers.extend(peer_of(socket, &listeners)),
+            }
+        }
     }
 }
 
+/// The listener of this host to which a socket is connected.
+fn peer_of(socket: &Socket, listeners: &[Socket]) -> Option<Address> {
+    let remote = socket.remote.as_ref()?;
+    let is_peer = match (remote, &socket.local) {
+        (Address::Ip(far), Some(Address::Ip(near))) => {
+            (far.ip().is_loopback() || far.ip() == near.ip())
+                && listeners.iter().any(|it| it.is_at(remote))
+        }
+        (Address::Unix(path), _) => !SYSTEM_SOCKETS.iter().any(|tree| path.starts_with(tree)),
+        _ => false,
+    };
+    is_peer.then(|| remote.clone())
+}
+
+fn oldest_in(unit: &str, all: &[Process]) -> Option<Process> {
+    all.iter()
+        .find(|it| it.unit().as_deref() == Some(unit))
+        .cloned()
+}
+
+fn only_passes_on(process: &Process) -> bool {
+    names::WEB_SERVERS.contains(&&*process.name) && !process.has_loaded(names::APP_MODULES)
+}
+
+/// The process that serves the front page. Without a unit, the agent could not launch it behind the web server.
+fn upstream_of(front: &Front, all: &[Process]) -> Option<Process> {
+    let process = listener(front.upstreams.get(..1)?, all).ok()?;
+    units::unit_of(&process).map(|_| process)
+}
+
 /// The oldest process with the listening socket.
-fn listener(url: &AppUrl, all: &[Process]) -> Result<Process, Hidden> {
-    let addresses = addresses_of(url)?;
+fn listener(addresses: &[Address], all: &[Process]) -> Result<Process, Hidden> {
     let mut sockets = sockets::streams();
     sockets.retain(|it| it.is_listening && addresses.iter().any(|address| it.is_at(address)));
     if sockets.is_empty() {

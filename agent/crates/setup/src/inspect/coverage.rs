@@ -7,16 +7,24 @@ use std::path::{Path, PathBuf};
 use basic_agent_api_types::exact::{self, Kind};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
+use http::header::HOST;
 
 use super::app::{App, Hidden, Usage};
 use super::files::Files;
+use super::marks::Marks;
+use super::neighbors::{self, Neighbor};
+use super::process::Process;
 use super::roots::{Account, Roots};
 use super::service::{Connection, Server, Service};
 use super::sockets::{self, Address};
+use super::units::Catalog;
+use super::{crontab, names, unmanaged};
+use crate::systemd::units::unit_of;
 use basic_agent_config::Installation;
 
 /// Of each kind, no more findings than this are reported at once.
 const FINDINGS_MAX: usize = 5;
+const TASKS_MAX: usize = 20;
 /// The open files that are remembered from earlier inspections.
 const REMEMBERED_MAX: usize = 1000;
 /// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
@@ -31,6 +39,10 @@ const LOCKS: &str = "locks";
 pub struct Inspector {
     settings: Settings,
     known: Option<Known>,
+    /// The other programs whose state is the app's.
+    siblings: Vec<Known>,
+    neighbors: Vec<Neighbor>,
+    units: Catalog,
     /// A written file of each directory that was reported.
     reported: Vec<PathBuf>,
 }
@@ -40,6 +52,39 @@ struct Known {
     app: App,
     account: Option<Account>,
     usage: Usage,
+}
+
+impl Known {
+    fn new(app: App) -> Self {
+        Self {
+            account: Account::find(&app.user().to_string()),
+            usage: Usage::default(),
+            app,
+        }
+    }
+
+    /// `None` once its main process has exited.
+    fn refreshed(self) -> Option<Self> {
+        let app = self.app.refreshed()?;
+        Some(Self { app, ..self })
+    }
+
+    fn sample(&mut self, servers: &[Server]) {
+        let usage = &mut self.usage;
+        for paths in [
+            &mut usage.files,
+            &mut usage.locked,
+            &mut usage.logs,
+            &mut usage.directories,
+        ] {
+            let is_full = paths.len() > REMEMBERED_MAX;
+            paths.retain(|path| !is_full && path.exists());
+        }
+        if usage.peers.len() > REMEMBERED_MAX {
+            usage.peers.clear();
+        }
+        self.app.sample(servers, usage);
+    }
 }
 
 impl Inspector {
@@ -54,6 +99,9 @@ impl Inspector {
         Self {
             settings,
             known: None,
+            siblings: Vec::new(),
+            neighbors: Vec::new(),
+            units: Catalog::default(),
             reported: Vec::new(),
         }
     }
@@ -63,36 +111,125 @@ impl Inspector {
     /// # Errors
     /// Why the app cannot be inspected.
     pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
-        let refreshed = self.known.take().and_then(|known| {
-            let app = known.app.refreshed()?;
-            Some(Known { app, ..known })
-        });
+        let refreshed = self.known.take().and_then(Known::refreshed);
         let mut known = refreshed.map_or_else(|| self.find(), Ok)?;
+        let servers = Server::all(&sockets::streams());
+        let covered = Covered::new(&self.settings);
+        let mut earlier = std::mem::take(&mut self.reported);
+        earlier.retain(|path| path.exists() && !covered.contains(path));
+        known.sample(&servers);
+        let mut findings = self.state_of(&known, &covered, &earlier);
+        let mut siblings = self.siblings(&known);
+        for sibling in &mut siblings {
+            sibling.sample(&servers);
+            let mut own = self.state_of(sibling, &covered, &earlier);
+            // A lock of a worker on the writer is no sign that the app expects to be alone.
+            own.retain(|it| {
+                it.subject.as_deref() != Some(LOCKS)
+                    && !findings.iter().any(|known| known.subject == it.subject)
+            });
+            findings.extend(own);
+        }
+        self.siblings = siblings;
+        self.known = Some(known);
+        Ok(findings)
+    }
+
+    /// Returns a warning for each unit, crontab and service of the app that the agent does not run. Call it after
+    /// [`Inspector::inspect`], also if that has failed: a standby must not run them either.
+    pub(crate) fn unmanaged(&mut self) -> Vec<Finding> {
+        let settings = &self.settings;
+        let installation = Installation::read(&settings.node.data_dir).unwrap_or_default();
+        let unit = settings.process.unit.as_deref();
+        let marks = match &self.known {
+            Some(Known { app, account, .. }) => {
+                let own = unit.map(str::to_owned).or_else(|| unit_of(&app.main));
+                let mut marks = Marks::of(app, account.as_ref(), &settings.app.url, own.as_deref());
+                marks.programs.extend(installation.programs);
+                marks
+            }
+            None => {
+                let account = installation.user.as_deref().and_then(Account::find);
+                Marks::recorded(account.as_ref(), installation.programs, unit)
+            }
+        };
+        self.neighbors.retain(|it| it.app.main.is_alive());
+        let neighbors = Vec::from_iter(self.neighbors.iter().filter(|it| !it.is_infrastructure));
+        let own = Process::current().and_then(|it| it.unit());
+        let mut units = self.units.units();
+        units.retain(|it| Some(&it.service) != own.as_ref());
+        let findings = unmanaged::findings(settings, &marks, &units, &crontab::all(), &neighbors);
+        findings
+            .into_iter()
+            .take(TASKS_MAX)
+            .map(with_dismissal)
+            .collect()
+    }
+
+    /// The services' processes, and the servers that the app calls or that share its database.
+    fn siblings(&mut self, known: &Known) -> Vec<Known> {
+        let mut siblings = Vec::from_iter(self.siblings.drain(..).filter_map(Known::refreshed));
+        self.neighbors = (self.neighbors.drain(..))
+            .filter_map(|it| {
+                Some(Neighbor {
+                    app: it.app.refreshed()?,
+                    ..it
+                })
+            })
+            .collect();
+        let is_shared = matches!(self.settings.database, DatabaseSettings::Shared { .. });
+        let is_replicated = |it: &&Connection| match it.service.is_sql() {
+            true => !is_shared && self.is_configured(it),
+            false => self.is_relayed(it),
+        };
+        let connections = known.usage.connections.iter().filter(|it| it.is_local);
+        let stores = Vec::from_iter(
+            connections
+                .filter(is_replicated)
+                .map(|it| it.address.clone()),
+        );
+        let apps = Vec::from_iter(self.neighbors.iter().map(|it| &it.app).chain([&known.app]));
+        let found = neighbors::find(&known.app.called(&known.usage), &stores, &apps);
+        // A person's client of the database is no service.
+        self.neighbors.extend(
+            found
+                .into_iter()
+                .filter(|it| it.unit.is_some() || it.listens_at.is_some()),
+        );
+
+        let units = Vec::from_iter(self.settings.services.values().filter_map(|it| it.unit()));
+        let all = if units.is_empty() {
+            Vec::new()
+        } else {
+            Process::all()
+        };
+        let services = units.iter().filter_map(|unit| App::of_unit(unit, &all));
+        let others = self
+            .neighbors
+            .iter()
+            .filter(|it| !it.is_infrastructure && it.can_be_inspected());
+        for app in services.chain(others.map(|it| it.app.clone())) {
+            let is_new = !siblings.iter().any(|it| it.app.main.pid == app.main.pid);
+            if is_new && !names::WEB_SERVERS.contains(&&*app.main.name) {
+                siblings.push(Known::new(app));
+            }
+        }
+        siblings
+    }
+
+    /// `earlier` has a file of each directory that was reported before.
+    fn state_of(&mut self, known: &Known, covered: &Covered, earlier: &[PathBuf]) -> Vec<Finding> {
         let Known {
             app,
             account,
             usage,
-        } = &mut known;
-        for paths in [
-            &mut usage.files,
-            &mut usage.locked,
-            &mut usage.logs,
-            &mut usage.directories,
-        ] {
-            let is_full = paths.len() > REMEMBERED_MAX;
-            paths.retain(|path| !is_full && path.exists());
-        }
-        app.sample(&Server::all(&sockets::streams()), usage);
-
+        } = known;
         let roots = Roots::of(app, account.as_ref(), usage);
-        let covered = Covered::new(&self.settings);
         let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
             covered.contains(path)
         });
         // What the app wrote before its last start is still on this node alone.
-        self.reported
-            .retain(|path| path.exists() && !covered.contains(path));
-        files.written.extend(self.reported.drain(..));
+        files.written.extend(earlier.iter().cloned());
         let directories = written_directories(&files, &roots);
         self.reported
             .extend(directories.values().take(FINDINGS_MAX).map(PathBuf::from));
@@ -112,21 +249,14 @@ impl Inspector {
             .chain(connections.take(FINDINGS_MAX))
             .chain(directories.take(FINDINGS_MAX))
             .chain(lock.map(|path| expects_to_be_alone(path)));
-        let findings = findings.map(with_dismissal).collect();
-        self.known = Some(known);
-        Ok(findings)
+        findings.map(with_dismissal).collect()
     }
 
     fn find(&self) -> Result<Known, Hidden> {
-        let app = App::find(
-            &self.settings.app.url,
-            self.settings.process.unit.as_deref(),
-        )?;
-        Ok(Known {
-            account: Account::find(&app.user().to_string()),
-            usage: Usage::default(),
-            app,
-        })
+        let unit = self.settings.process.unit.as_deref();
+        let probe = self.settings.app.probe_options();
+        let host = probe.headers.get(HOST).and_then(|it| it.to_str().ok());
+        App::find_for(&self.settings.app.url, unit, host).map(Known::new)
     }
 
     fn database(&self, path: &Path) -> Finding {
@@ -206,6 +336,7 @@ pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
 pub(super) fn with_kinds(findings: Vec<Finding>) -> Vec<exact::Finding> {
     let with_kind = |finding: Finding| {
         let kind = match finding.subject.as_deref() {
+            _ if finding.cause == unmanaged::CAUSE => Kind::TaskUnmanaged,
             Some(CONFLICTS | LOCKS) => Kind::AppExpectsOneCopy,
             _ => Kind::StateNotReplicated,
         };

@@ -91,6 +91,16 @@ impl Files {
     }
 }
 
+/// The text of a configuration file or a script. It is empty if the file is large, special or unreadable.
+pub(crate) fn small_text(path: &Path) -> String {
+    const BYTES_MAX: u64 = 256 << 10;
+    let is_small = path
+        .metadata()
+        .is_ok_and(|it| it.is_file() && it.len() <= BYTES_MAX);
+    let bytes = is_small.then(|| basic_os::paths::read(path).ok()).flatten();
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+}
+
 /// Calls `visit` for each regular file. Links are not followed.
 fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
     let mut queue: VecDeque<_> = roots.iter().map(|root| (root.path.clone(), 0)).collect();

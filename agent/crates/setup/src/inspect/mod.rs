@@ -1,21 +1,29 @@
-//! Finds where a running app keeps its state, from `/proc` and the file system.
+//! Finds where a running app keeps its state, from `/proc`, the file system and systemd.
 //!
 //! The inspection blocks, and only reads: no process is traced, signalled or contacted.
 //!
 //! - [`process`], [`sockets`]: what the kernel shows.
 //! - [`app`]: the processes behind a URL, and the files and connections that they have open.
+//! - `front`: the web server before the app, by its configuration.
+//! - `units`, `crontab`, `neighbors`: what else this host runs. `marks` decides which of that is the app's.
 //! - [`service`]: the database servers and Redis at the other end of those connections.
 //! - [`roots`], [`files`]: the directories that may be the app's, and what it has written there.
 //! - [`names`]: the conventions of file and program names on which those rest.
-//! - [`coverage`]: which of that state no setting covers.
+//! - [`coverage`]: which of that state no setting covers. `unmanaged`: which of those programs the agent does not run.
 //! - [`periodic`]: repeats that comparison while the agent runs.
 
 pub mod app;
 pub mod coverage;
+pub(crate) mod crontab;
 pub mod files;
+pub(crate) mod front;
+pub(crate) mod marks;
 pub mod names;
+pub(crate) mod neighbors;
 pub mod periodic;
 pub mod process;
 pub mod roots;
 pub mod service;
 pub mod sockets;
+pub(crate) mod units;
+pub(crate) mod unmanaged;

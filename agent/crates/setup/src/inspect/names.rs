@@ -165,6 +165,22 @@ pub fn means_state(name: &str) -> bool {
     words.any(|word| STATE_WORDS.contains(&word))
 }
 
+/// Whether a name such as `uploads` means files that users have sent.
+pub(crate) fn means_uploads(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    ["upload", "attachment", "avatar", "media"]
+        .iter()
+        .any(|word| name.contains(word))
+}
+
+/// Whether a text has `part`, and no longer name that begins with it.
+pub(crate) fn has_whole(text: &str, part: &str) -> bool {
+    let goes_on = |c: char| c.is_alphanumeric() || "_-".contains(c);
+    text.split(part)
+        .skip(1)
+        .any(|rest| !rest.starts_with(goes_on))
+}
+
 /// Whether nothing in a directory is the app's state. Reads the disk.
 pub fn is_disposable_directory(path: &Path) -> bool {
     DISPOSABLE_DIRECTORIES.contains(&file_name(path))

@@ -54,28 +54,23 @@ impl Inspections {
     pub async fn run(self: Arc<Self>) {
         let mut inspector = Inspector::of(self.settings.borrow().settings());
         let mut interval = FIRST_DELAY;
+        let mut took_before = Duration::ZERO;
         loop {
             sleep(interval).await;
             let began = Instant::now();
-            let Ok((outcome, returned)) =
-                spawn_blocking(move || (inspector.inspect(), inspector)).await
+            let Ok((inspection, returned)) =
+                spawn_blocking(move || (inspect(&mut inspector), inspector)).await
             else {
                 return;
             };
             inspector = returned;
-            interval = (began.elapsed() * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX);
-            if outcome == Err(Hidden::NotRunning) {
+            // One slow inspection, such as the first, which asks systemd about every unit, delays no other.
+            let took = began.elapsed();
+            let usual = took.min(std::mem::replace(&mut took_before, took));
+            interval = (usual * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            if inspection.skipped == Some(Hidden::NotRunning.to_string()) {
                 // A standby may become the writer at any time.
                 interval = INTERVAL_MIN;
-            }
-            let mut inspection = Inspection::default();
-            inspection.at = Some(rfc3339(SystemTime::now()));
-            match outcome {
-                Ok(findings) => inspection.findings = findings,
-                Err(hidden) => {
-                    inspection.skipped = Some(hidden.to_string());
-                    inspection.next = hidden.remedy().map(str::to_owned);
-                }
             }
             self.last.send_replace(inspection);
         }
@@ -108,6 +103,20 @@ impl Inspections {
                 .partition(|finding| coverage::is_dismissed(finding, &settings.dismiss));
         inspection
     }
+}
+
+fn inspect(inspector: &mut Inspector) -> Inspection {
+    let mut inspection = Inspection::default();
+    match inspector.inspect() {
+        Ok(findings) => inspection.findings = findings,
+        Err(hidden) => {
+            inspection.skipped = Some(hidden.to_string());
+            inspection.next = hidden.remedy().map(str::to_owned);
+        }
+    }
+    inspection.findings.extend(inspector.unmanaged());
+    inspection.at = Some(rfc3339(SystemTime::now()));
+    inspection
 }
 
 impl Monitored for Inspections {

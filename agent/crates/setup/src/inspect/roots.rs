@@ -5,6 +5,8 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use wildmatch::WildMatch;
+
 use super::app::{App, Usage};
 use super::names::{self, file_name};
 use super::process::Process;
@@ -23,9 +25,11 @@ const SERVICE_TREES: [&str; 7] = [
 const INTERPRETERS: [&str; 9] = [
     "python", "node", "java", "ruby", "perl", "php", "gunicorn", "uvicorn", "apache",
 ];
+/// Where administrators mount further disks.
+const DISK_TREES: [&str; 5] = ["/", "/data", "/media", "/mnt", "/var"];
 const OWNED_DEPTH_MAX: usize = 3;
 const OWNED_CANDIDATES_MAX: usize = 2000;
-const WEB_ACCOUNTS: [&str; 3] = ["www-data", "apache", "nginx"];
+pub(crate) const WEB_ACCOUNTS: [&str; 3] = ["www-data", "apache", "nginx"];
 const FIRST_PERSON: u32 = 1000;
 
 /// A directory in which the app may keep files.
@@ -50,7 +54,7 @@ pub struct Account {
     pub user: u32,
     /// The number of its group.
     pub group: u32,
-    home: PathBuf,
+    pub(crate) home: PathBuf,
     /// It is neither root nor a person's.
     pub is_for_service: bool,
 }
@@ -92,6 +96,8 @@ pub struct Roots {
     directories: Vec<Root>,
     /// Files that may be the app's databases, wherever they are.
     pub(crate) databases: BTreeSet<PathBuf>,
+    /// Directories of the app's account that nothing else connects with the app.
+    pub(crate) unrelated: Vec<PathBuf>,
     /// The working directory, if it is a home or another that may hold more than the app.
     shared: Option<PathBuf>,
 }
@@ -136,6 +142,12 @@ impl Roots {
             }
         }
         roots.add(&directory, "it is the app's working directory", false);
+        if let Some(front) = &app.front {
+            let served = front.roots.iter().chain(&front.aliases);
+            for directory in front.projects().iter().chain(served) {
+                roots.add(directory, &format!("{} serves it", front.server), false);
+            }
+        }
         for directory in &usage.directories {
             roots.add(directory, "one of the app's processes works in it", false);
         }
@@ -241,11 +253,15 @@ impl Roots {
                     .iter()
                     .any(|root| path.starts_with(&root.path) || root.path.starts_with(path))
         };
+        let on_disks = DISK_TREES.iter().flat_map(|tree| children(tree.as_ref()));
+        let mut unrelated =
+            Vec::from_iter(on_disks.filter(|it| is_owned(it) && !names::is_system(it)));
         if WEB_ACCOUNTS.contains(&&*account.name)
             && !(programs.is_empty() && self.directories.is_empty())
         {
-            owned.retain(is_related);
+            unrelated.extend(owned.extract_if(.., |path| !is_related(path)));
         }
+        self.unrelated = unrelated;
         let reason = format!("it belongs to the app's user, {}", account.name);
         for path in owned {
             self.add(&path, &reason, path.starts_with("/var/lib"));
@@ -282,6 +298,26 @@ pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         .filter(|path| path.is_dir())
 }
 
+/// The existing paths that match a pattern with `*` and `?`, in order. As in a shell, those match no hidden name.
+pub(crate) fn matching(pattern: &Path) -> Vec<PathBuf> {
+    let mut found = vec![PathBuf::new()];
+    for part in pattern {
+        let text = part.to_string_lossy();
+        if text.contains(['*', '?']) {
+            let wanted = WildMatch::new(&text);
+            let fits =
+                |it: &PathBuf| wanted.matches(file_name(it)) && !file_name(it).starts_with('.');
+            let below = found.iter().flat_map(|it| entries(it)).filter(fits);
+            found = below.take(super::files::DIRECTORY_ENTRIES_MAX).collect();
+        } else {
+            found.iter_mut().for_each(|path| path.push(part));
+        }
+    }
+    found.retain(|path| path.exists());
+    found.sort();
+    found
+}
+
 /// What the app may be called: its process, its unit, its directories, and what an interpreter runs.
 pub fn program_names(app: &App, usage: &Usage) -> Vec<String> {
     let words = app
@@ -296,6 +332,7 @@ pub fn program_names(app: &App, usage: &Usage) -> Vec<String> {
     let words = (words.take(2).filter(|word| !word.contains(' ')))
         .chain([app.main.name.clone()])
         .chain(app.main.unit())
+        .chain(app.front.iter().flat_map(|it| it.project_names()))
         .chain(directories.map(|path| file_name(path).to_owned()));
     let stem = |word: String| {
         let name = word

@@ -73,7 +73,7 @@ impl Service {
         known.map_or(0, |(_, _, port, _)| *port)
     }
 
-    fn of_program(name: &str) -> Option<Self> {
+    pub(crate) fn of_program(name: &str) -> Option<Self> {
         let known = KNOWN.iter().find(|(_, names, ..)| names.contains(&name));
         known.map(|(service, ..)| *service)
     }

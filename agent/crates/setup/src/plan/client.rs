@@ -2,23 +2,27 @@
 
 use std::time::Duration;
 
-use basic_agent_config::{AppUrl, Config};
+use basic_agent_config::{AppUrl, Config, Sources};
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
 use http::HeaderMap;
+use http::header::HOST;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{Result, refuse};
 use crate::Error;
 use crate::fetch::{self, GetError, HttpResponse};
+use crate::node::flag;
 
 /// Some servers load the app on its first request.
 const TIMEOUT: Duration = Duration::from_secs(30);
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Client {
     pub(crate) url: AppUrl,
     target: Target,
     headers: HeaderMap,
+    timeout: Duration,
     runtime: Runtime,
 }
 
@@ -31,16 +35,47 @@ impl Client {
             url: config.app.url.clone(),
             target: target.map_err(|error| refuse(error.to_string(), "correct --app"))?,
             headers: config.app.probe_options().headers,
+            timeout: TIMEOUT,
             runtime,
         })
+    }
+
+    /// A client of another service, which may not speak HTTP.
+    pub(super) fn of_service(url: &str) -> Result<Self> {
+        let sources = Sources {
+            flags: vec![flag("--app-url", url)],
+            ..Sources::default()
+        };
+        Ok(Self {
+            timeout: SERVICE_TIMEOUT,
+            ..Self::new(&Config::load(&sources)?.config)?
+        })
+    }
+
+    /// The `Host` header, unless it is the URL's.
+    pub(super) fn host(&self) -> Option<&str> {
+        self.headers.get(HOST)?.to_str().ok()
+    }
+
+    /// `None` restores the URL's.
+    pub(super) fn set_host(&mut self, host: Option<&str>) {
+        self.headers.remove(HOST);
+        if let Some(value) = host.and_then(|host| host.parse().ok()) {
+            self.headers.insert(HOST, value);
+        }
     }
 
     pub(crate) fn get(&self, path: &str) -> Result<HttpResponse, GetError> {
         let host = self.url.host_port().map(ToString::to_string);
         let host = host.unwrap_or_else(|| self.target.host());
         let headers = self.headers.clone();
-        self.runtime
-            .block_on(fetch::get_with(&self.target, &host, path, headers, TIMEOUT))
+        self.runtime.block_on(fetch::get_with(
+            &self.target,
+            &host,
+            path,
+            headers,
+            self.timeout,
+        ))
     }
 
     /// Requests the front page. A redirect's path is requested from this app, whatever host it names.

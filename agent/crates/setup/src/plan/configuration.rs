@@ -7,8 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::app::{App, Usage};
+use crate::inspect::front::local_address;
 use crate::inspect::names::{self, file_name};
-use crate::inspect::roots::{Roots, children, entries as entries_of, program_names};
+use crate::inspect::roots::{Roots, children, entries as entries_of, matching, program_names};
+use crate::inspect::sockets::Address;
 use basic_sql::DatabaseUrl;
 
 use super::{launch, units};
@@ -17,6 +19,18 @@ const FILES_MAX: usize = 32;
 const FILE_BYTES_MAX: u64 = 256 << 10;
 /// Words in the names of configuration files beside a program.
 const FILE_WORDS: [&str; 4] = ["config", "settings", ".env", ".conf"];
+/// Where frameworks and plain PHP sites have their settings, below a project's directory.
+const USUAL_FILES: [&str; 9] = [
+    "*/settings.py",
+    "*/local_settings.py",
+    "*/settings/prod*.py",
+    "config/config.*",
+    "config/database.*",
+    "config/db.*",
+    "sites/default/settings.php",
+    "db*.php",
+    "index.php",
+];
 
 pub(super) struct Configuration {
     pub(super) files: Vec<PathBuf>,
@@ -64,6 +78,16 @@ impl Configuration {
         }
         let beside = roots.iter().flat_map(|root| entries_of(&root.path));
         files.extend(beside.filter(|path| is_configuration(file_name(path))));
+        files.extend(app.pools.first().map(|pool| pool.file.clone()));
+        let projects = roots
+            .iter()
+            .filter(|root| !root.is_for_data && !names::is_shared(&root.path));
+        let usual = projects.flat_map(|root| {
+            USUAL_FILES
+                .iter()
+                .flat_map(move |it| matching(&root.path.join(it)))
+        });
+        let usual = Vec::from_iter(usual.filter(|path| !files.contains(path)));
 
         let is_small = |path: &PathBuf| {
             path.metadata()
@@ -76,6 +100,7 @@ impl Configuration {
         };
         let files = files
             .into_iter()
+            .chain(usual)
             .filter(|path| is_small(path) && !is_sample(path));
         let files: Vec<_> = files.take(FILES_MAX).collect();
         for file in &files {
@@ -150,9 +175,51 @@ impl Configuration {
         urls.filter(|url| url.starts_with("redis://") || url.starts_with("valkey://"))
     }
 
+    /// The addresses of this host in its URLs of other services.
+    pub(super) fn local_addresses(&self) -> impl Iterator<Item = Address> {
+        let is_service = |(name, value): &&(String, String)| {
+            value.starts_with("http") && !name.to_ascii_lowercase().contains("proxy")
+        };
+        self.entries
+            .iter()
+            .filter(is_service)
+            .filter_map(|(_, url)| local_address(url))
+    }
+
+    /// The names in settings such as `ALLOWED_HOSTS`.
+    pub(super) fn host_names(&self) -> impl Iterator<Item = String> {
+        let is_about_hosts = |(name, _): &&(String, String)| {
+            let name = name.to_ascii_lowercase();
+            ["allowed_host", "trusted_host", "domain", "server_name"]
+                .iter()
+                .any(|it| name.contains(it))
+        };
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && !".-".contains(c);
+        let values = self.entries.iter().filter(is_about_hosts);
+        let words = values.flat_map(move |(_, value)| value.split(is_separator));
+        words
+            .map(|it| it.trim_matches('.').to_owned())
+            .filter(|it| it.contains('.'))
+    }
+
+    /// Whether a value has this text, such as a host's name.
+    pub(super) fn mentions(&self, text: &str) -> bool {
+        self.entries.iter().any(|(_, value)| value.contains(text))
+    }
+
+    /// Whether a setting such as `DB_NAME`, or a data source of PDO, has the name of this database.
+    pub(super) fn selects_database(&self, name: &str) -> bool {
+        self.entries.iter().any(|(key, value)| {
+            let key = key.to_ascii_lowercase();
+            let is_for_database = key == "name" || key.contains("db") || key.contains("database");
+            is_for_database && value == name || names::has_whole(value, &format!("dbname={name}"))
+        })
+    }
+
     /// Whether a value is the name of this database.
     pub(super) fn names_database(&self, name: &str) -> bool {
         self.entries.iter().any(|(_, value)| value == name)
+            || self.selects_database(name)
             || (self.urls().iter()).any(|url| url.endpoint().is_some_and(|it| it.name == name))
     }
 }

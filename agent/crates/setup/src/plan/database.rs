@@ -66,6 +66,9 @@ fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()>
             "the app has it open, or has written to it",
         );
     }
+    if let [used] = &selected_servers(observed)[..] {
+        return decide_server(plan, request, used, None, Some(observed));
+    }
     if let Some(server) = observed
         .servers
         .iter()
@@ -120,6 +123,37 @@ pub(super) fn used_servers(observed: &Observed) -> Vec<Used> {
         one.address == other.address || pid(one).is_some() && pid(one) == pid(other)
     });
     used
+}
+
+/// The servers with a database that the app's configuration selects without a URL. PHP connects too briefly to be seen.
+fn selected_servers(observed: &Observed) -> Vec<Used> {
+    let configuration = &observed.configuration;
+    let used = |server: &Server| {
+        // For a client of MySQL, `localhost` means the socket file.
+        let has_port = configuration.mentions("127.0.0.1")
+            || server.service == Service::Postgres && configuration.mentions("localhost");
+        let addresses = server
+            .addresses
+            .iter()
+            .filter(|it| matches!(it, Address::Ip(_)) == has_port);
+        let address = match addresses.min()?.clone() {
+            Address::Ip(address) => Address::Ip(([127, 0, 0, 1], address.port()).into()),
+            socket => socket,
+        };
+        Some(Used::at(
+            server.service,
+            address,
+            &observed.servers,
+            "the app's configuration names it",
+        ))
+    };
+    let servers = observed.servers.iter().filter(|it| it.service.is_sql());
+    let candidates = servers
+        .filter(|it| LocalServer::may_be_used(it))
+        .filter_map(used);
+    candidates
+        .filter(|it| LocalServer::is_selected(it, configuration))
+        .collect()
 }
 
 fn decide_given(

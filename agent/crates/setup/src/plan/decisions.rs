@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf, absolute};
 
+use crate::inspect::crontab::Line;
 use crate::inspect::process::Process;
 use basic_agent_config::Installation;
 use basic_sync::storage::RedbStorage;
@@ -30,6 +31,10 @@ pub(crate) struct Plan {
     pub(crate) redis: Option<LocalRedis>,
     /// The units of the database server and of Redis, which the agent runs from now on.
     pub(crate) server_units: Vec<String>,
+    /// This host's units of `[services]`, each after the sockets or the timer that would start it.
+    pub(crate) service_units: Vec<String>,
+    /// The crontab lines that jobs replace.
+    pub(crate) crontab: Vec<Line>,
     /// Processes without a unit that the agent launches from now on, in the order in which they stop.
     pub(crate) processes: Vec<Process>,
     /// The app's main process, if stopping its unit should end that.
@@ -68,6 +73,8 @@ impl Plan {
             account: None,
             redis: None,
             server_units: Vec::new(),
+            service_units: Vec::new(),
+            crontab: Vec::new(),
             processes: Vec::new(),
             in_unit: None,
             front_page_works: false,
@@ -99,6 +106,46 @@ impl Plan {
 
     pub(crate) fn get(&self, table: &str, key: &str) -> Option<&str> {
         self.settings.get(table)?.get(key)?.as_str()
+    }
+
+    /// Copies of the tables of a family such as `jobs`, with their names.
+    pub(super) fn named_tables(&self, family: &str) -> Vec<(String, Table)> {
+        let tables = self
+            .settings
+            .get(family)
+            .and_then(|it| it.as_table())
+            .into_iter()
+            .flatten();
+        tables
+            .filter_map(|(name, item)| Some((name.to_owned(), item.as_table()?.clone())))
+            .collect()
+    }
+
+    /// A name like `wanted` for a new job or service. `None` if the family is full.
+    pub(super) fn free_name(&self, family: &str, wanted: &str) -> Option<String> {
+        const TABLES_MAX: usize = 64;
+        const STEM_MAX: usize = 56;
+        let plain = |c: char| {
+            if c.is_ascii_alphanumeric() || c == '_' {
+                c
+            } else {
+                '-'
+            }
+        };
+        let stem = String::from_iter(wanted.chars().map(plain).take(STEM_MAX));
+        let is_free = |name: &String| {
+            let is_in = |family: &&str| {
+                self.settings
+                    .get(family)
+                    .is_some_and(|it| it.get(name).is_some())
+            };
+            name != "app" && !["jobs", "services"].iter().any(is_in)
+        };
+        let numbered = (2..).map(|number| format!("{stem}-{number}"));
+        let mut names = [stem.clone()].into_iter().chain(numbered);
+        names
+            .find(is_free)
+            .filter(|_| self.named_tables(family).len() < TABLES_MAX)
     }
 
     /// Plans a file in the data directory, and the setting that names it.
@@ -144,11 +191,22 @@ impl Plan {
         let user = name
             .clone()
             .unwrap_or_else(|| observed.app.user().to_string());
-        self.found(
-            "app",
-            format!("{} of the user {user}", observed.app.main),
-            "it serves the app's URL",
-        );
+        let app = &observed.app;
+        let why = match app.front.as_ref().filter(|it| it.server != app.main.name) {
+            Some(front) => format!(
+                "{} passes requests to it, and keeps running on every host",
+                front.server
+            ),
+            None => "it serves the app's URL".to_owned(),
+        };
+        self.found("app", format!("{} of the user {user}", app.main), why);
+        for pool in app.pools.iter().filter(|pool| pool.user != user) {
+            self.note(format!(
+                "the same port leads to a pool of the user {}, in {}, whose files are not inspected; give all directories with --directory",
+                pool.user,
+                pool.file.display()
+            ));
+        }
         self.installation.user = name;
         self.installation.paths = observed.configuration.paths();
         self.installation

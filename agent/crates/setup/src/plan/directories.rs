@@ -1,7 +1,8 @@
 //! Chooses the directories to replicate.
 //!
 //! Replicating too much can be undone, and losing a file cannot. So a directory that the app can write to and that
-//! holds no code is taken whole, even if nothing in it has changed lately.
+//! holds no code is taken whole, even if nothing in it has changed lately. One that git fills is code. Whatever else
+//! the app can write to is listed as left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,6 +16,7 @@ use toml_edit::{Array, InlineTable};
 use super::decisions::{Plan, as_text};
 use super::observe::Observed;
 use super::recipe::Recipe;
+use super::tracked::Tracked;
 use super::{Request, Result, refuse};
 
 /// Directories that come with a program.
@@ -52,6 +54,8 @@ const DATA_EXTENSIONS: [&str; 5] = ["csv", "dat", "db", "json", "jsonl"];
 const NETWORK_FILE_SYSTEMS: [&str; 6] = ["nfs", "cifs", "smb", "ceph", "fuse.", "lustre"];
 /// How far below a program's directory code and data are looked for.
 const DEPTH_MAX: usize = 3;
+/// The directories that one line of the plan names.
+const LISTED_MAX: usize = 40;
 
 struct Chooser<'a> {
     observed: &'a Observed,
@@ -65,12 +69,16 @@ struct Chooser<'a> {
     chosen: BTreeMap<PathBuf, String>,
     /// Paths in those that stay local.
     local: BTreeSet<PathBuf>,
+    /// The other directories that the app can write to, each with the reason.
+    left_out: BTreeMap<PathBuf, &'static str>,
+    tracked: Tracked,
 }
 
 pub(super) fn decide(
     plan: &mut Plan,
     request: &Request,
     observed: &Observed,
+    siblings: &[Observed],
     recipe: &Recipe,
 ) -> Result<()> {
     if request.has("app.directories") {
@@ -81,32 +89,42 @@ pub(super) fn decide(
         .and_then(|url| url.strip_prefix("sqlite:"))
         .map(PathBuf::from);
     let data_dir = plan.data_dir.clone();
-    let mut chooser = Chooser::new(observed, main.as_deref(), &data_dir);
-    for root in observed.roots.iter() {
-        chooser.consider(&root.path, &root.reason, root.is_for_data)?;
+    let all = Vec::from_iter([observed].into_iter().chain(siblings));
+    let mut chosen = BTreeMap::<PathBuf, String>::new();
+    let mut local = BTreeSet::<PathBuf>::new();
+    let mut left_out = BTreeMap::<PathBuf, &'static str>::new();
+    for (place, program) in all.iter().enumerate() {
+        let mut chooser = Chooser::new(program, main.as_deref(), &data_dir);
+        chooser.choose()?;
+        for (path, why) in chooser.chosen {
+            let why = if place == 0 {
+                why
+            } else {
+                format!("for {}: {why}", program.app.main)
+            };
+            chosen.entry(path).or_insert(why);
+        }
+        local.extend(chooser.local);
+        left_out.extend(chooser.left_out);
     }
     for path in recipe.directories(observed) {
-        chooser.chosen.insert(path, "a recipe names it".to_owned());
+        chosen.insert(path, "a recipe names it".to_owned());
     }
-    let Chooser {
-        chosen, mut local, ..
-    } = chooser;
+    left_out.retain(|path, _| !chosen.keys().any(|it| path.starts_with(it)));
+    list_left_out(plan, &left_out);
     // A later root may lie in what an earlier one took for code.
     local.retain(|path| !chosen.keys().any(|it| it.starts_with(path)));
     plan.installation.code = local.iter().filter(|path| path.is_dir()).cloned().collect();
-    let locks = observed
-        .files
-        .locks
+    let locks = all
         .iter()
+        .flat_map(|it| &it.files.locks)
         .filter(|path| names::is_lock(path));
     local.extend(locks.chain([&request.file]).cloned());
     let has_pages = plan.get("app", "run_on") == Some("writer")
         && plan.get("database", "data_dir").is_none()
         && plan.get("database", "topology") != Some("per-node");
-    for other in observed
-        .files
-        .databases
-        .iter()
+    for other in BTreeSet::from_iter(all.iter().flat_map(|it| &it.files.databases))
+        .into_iter()
         .filter(|it| !has_pages && Some(*it) != main.as_ref())
     {
         plan.note(format!(
@@ -148,10 +166,8 @@ pub(super) fn decide(
         );
         // A rotated log has a suffix.
         ignore.extend(
-            observed
-                .usage
-                .logs
-                .iter()
+            all.iter()
+                .flat_map(|it| &it.usage.logs)
                 .filter_map(pattern)
                 .flat_map(|log| [format!("{log}.*"), log]),
         );
@@ -195,6 +211,22 @@ pub(super) fn decide(
     Ok(())
 }
 
+fn list_left_out(plan: &mut Plan, left_out: &BTreeMap<PathBuf, &'static str>) {
+    for why in BTreeSet::from_iter(left_out.values()) {
+        let paths = left_out.iter().filter(|(_, reason)| *reason == why);
+        let mut paths = Vec::from_iter(paths.map(|(path, _)| path.display().to_string()));
+        if paths.len() > LISTED_MAX {
+            let more = paths.split_off(LISTED_MAX).len();
+            paths.push(format!("and {more} more"));
+        }
+        plan.found(
+            "left out",
+            paths.join(" "),
+            format!("the app can write to it, but {why}"),
+        );
+    }
+}
+
 impl<'a> Chooser<'a> {
     fn new(observed: &'a Observed, main: Option<&Path>, data_dir: &'a Path) -> Self {
         let process = &observed.app.main;
@@ -208,9 +240,11 @@ impl<'a> Chooser<'a> {
             .written
             .iter()
             .chain(&observed.files.databases);
+        let served = observed.app.front.iter().flat_map(|it| it.scripts());
+        let served = served.filter_map(|it| Some(it.canonicalize().ok()?.join("index.php")));
         Self {
             observed,
-            programs: script.chain(process.program()).collect(),
+            programs: script.chain(process.program()).chain(served).collect(),
             data_dir,
             state: state
                 .map(|path| &**path)
@@ -218,7 +252,46 @@ impl<'a> Chooser<'a> {
                 .collect(),
             chosen: BTreeMap::new(),
             local: BTreeSet::new(),
+            left_out: BTreeMap::new(),
+            tracked: Tracked::around(observed.roots.iter().map(|root| &*root.path)),
         }
+    }
+
+    fn choose(&mut self) -> Result<()> {
+        let roots = &self.observed.roots;
+        for root in roots.iter() {
+            self.consider(&root.path, &root.reason, root.is_for_data)?;
+            self.leave_out(&root.path);
+        }
+        for path in roots.unrelated.iter().filter(|it| !roots.contain(it)) {
+            self.left_out
+                .insert(path.clone(), "nothing shows that it is this app's");
+        }
+        Ok(())
+    }
+
+    /// Notes a directory that the app can write to, in case it is not chosen.
+    fn leave_out(&mut self, directory: &Path) {
+        if !self.may_write(directory)
+            || self.data_dir.starts_with(directory) && names::is_shared(directory)
+        {
+            return;
+        }
+        let why = if names::is_disposable_directory(directory) {
+            "it holds a cache, logs or dependencies"
+        } else if self.is_deployed(directory) {
+            "git tracks its files"
+        } else {
+            "it holds code or files of the installation"
+        };
+        self.left_out.insert(directory.to_owned(), why);
+    }
+
+    /// Whether all that it holds has come from git. A repository may have a sample among the uploads.
+    fn is_deployed(&self, directory: &Path) -> bool {
+        self.tracked.fills(directory)
+            && !self.has_state(directory)
+            && !names::means_uploads(file_name(directory))
     }
 
     fn consider(&mut self, root: &Path, reason: &str, is_for_data: bool) -> Result<()> {
@@ -283,6 +356,7 @@ impl<'a> Chooser<'a> {
                     && (names::is_code(entry)
                         || file_name(entry).starts_with('.')
                         || is_executable(entry)
+                        || self.tracked.contains(entry)
                         || self.observed.configuration.files.contains(entry))
             };
             self.local.extend(is_program.then(|| entry.clone()));
@@ -293,9 +367,16 @@ impl<'a> Chooser<'a> {
 
     /// Chooses among the subdirectories of a program's directory.
     fn search(&mut self, directory: &Path, depth: usize) {
-        for child in
-            children(directory).filter(|it| !it.is_symlink() && !names::is_disposable_directory(it))
-        {
+        // An administrator has then given each writable subdirectory to the app.
+        let is_closed = !self.may_write(directory);
+        for child in children(directory).filter(|it| !it.is_symlink()) {
+            let is_hidden = file_name(&child).starts_with('.');
+            if (depth == 0 || is_closed) && !(is_hidden && names::is_shared(directory)) {
+                self.leave_out(&child);
+            }
+            if names::is_disposable_directory(&child) {
+                continue;
+            }
             let why = if !self.may_write(&child) || !self.may_be_whole(&child) {
                 None
             } else if self.state.iter().any(|file| file.parent() == Some(&child)) {
@@ -313,7 +394,7 @@ impl<'a> Chooser<'a> {
             } else if self.has_state(&child) {
                 Some("the app has written to it")
             } else {
-                (depth == 0 && !names::is_shared(directory) && !file_name(&child).starts_with('.'))
+                ((depth == 0 || is_closed) && !names::is_shared(directory) && !is_hidden)
                     .then_some("the app can write to it, and it holds no code")
             };
             match why {
@@ -334,6 +415,7 @@ impl<'a> Chooser<'a> {
         !self.data_dir.starts_with(directory)
             && !names::is_shared(directory)
             && !self.programs.iter().any(|it| it.starts_with(directory))
+            && !self.is_deployed(directory)
     }
 
     /// Root can write anywhere, but what a package has installed is not its data.
@@ -374,6 +456,7 @@ impl<'a> Chooser<'a> {
             && !["package", "composer", "config"]
                 .iter()
                 .any(|word| file_name(file).contains(word))
+            && !self.tracked.contains(file)
             && !files.databases.contains(file)
             && !files.idle_databases.contains(file)
             && self.may_write(file)

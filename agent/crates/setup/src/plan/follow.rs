@@ -18,6 +18,7 @@ use toml_edit::{DocumentMut, InlineTable, Item};
 use super::database::{Used, used_servers};
 use super::decisions::{Plan, as_text};
 use super::directories::is_on_network;
+use super::group::Group;
 use super::launch::{self, ENVIRONMENT_FILE};
 use super::observe::Observed;
 use super::server::{LocalServer, PASSWORD_FILE};
@@ -48,7 +49,12 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
             table.remove("listen");
         }
     }
-    let client = request.client(plan.get("app", "url"))?;
+    let mut client = request.client(plan.get("app", "url"))?;
+    client.set_host(
+        request
+            .value("app.probe_host")
+            .or(plan.get("app", "probe_host")),
+    );
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
     let observed = match Observed::of(&client, unit.as_deref()) {
         Ok(observed) => Some(observed),
@@ -69,6 +75,11 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     let code = choices.installation.code.iter();
     plan.installation.code = code.map(|path| paths.translate(path)).collect();
     follow_launch(&mut plan, request, observed.as_ref(), unit)?;
+    let group = match &observed {
+        Some(observed) => Group::around(&plan, observed, &client),
+        None => Group::recorded(&plan),
+    };
+    group.follow(&mut plan, request)?;
     follow_directories(&mut plan, &paths)?;
     follow_database(&mut plan, request, observed.as_ref(), &paths)?;
     redis::follow(&mut plan, request, AS_CLUSTER)?;

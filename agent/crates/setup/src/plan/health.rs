@@ -1,9 +1,13 @@
 //! Finds a request that tells whether the app works.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use super::client::Client;
 use super::decisions::Plan;
+use super::observe::Observed;
 use super::recipe::Recipe;
 use super::{Request, Result, refuse};
+use crate::inspect::sockets::Address;
 
 const PATHS: [&str; 12] = [
     "/health",
@@ -20,6 +24,74 @@ const PATHS: [&str; 12] = [
     "/api/ping",
 ];
 const MISSING: &str = "/basic-agent-no-such-page";
+
+/// Chooses the `Host` header of the probes, if the app does not accept its own address there. Returns whether it has.
+pub(super) fn decide_host(
+    plan: &mut Plan,
+    request: &Request,
+    client: &mut Client,
+    observed: Option<&Observed>,
+) -> bool {
+    const NAMES_MAX: usize = 8;
+    // Django responds to an unknown name with 400, Rails with 403, and nginx may close the connection.
+    let is_accepted = |client: &Client| {
+        client
+            .get("/")
+            .is_ok_and(|it| !matches!(it.status.as_u16(), 400 | 403 | 421))
+    };
+    let Some(observed) = observed.filter(|_| !request.has("app.probe_host")) else {
+        return false;
+    };
+    let front = observed.app.front.as_ref();
+    let needs_name = front.is_some_and(|it| it.needs_name);
+    if !needs_name && is_accepted(client) {
+        return false;
+    }
+    let mut names = front.map(|it| it.names.clone()).unwrap_or_default();
+    if !needs_name {
+        names.extend(observed.configuration.host_names());
+        names.truncate(NAMES_MAX);
+        names.extend(
+            ["localhost".to_owned()]
+                .into_iter()
+                .chain(crate::id::host_name()),
+        );
+    }
+    for name in names.iter().take(2 * NAMES_MAX) {
+        client.set_host(Some(name));
+        if is_accepted(client) {
+            plan.set("app", "probe_host", name);
+            plan.found("host", name, "the app is reached only by name");
+            return true;
+        }
+    }
+    client.set_host(None);
+    false
+}
+
+/// The URL of a health check of the service that the app calls at `address`.
+pub(super) fn of_service(address: &Address) -> Option<String> {
+    let &Address::Ip(address) = address else {
+        return None;
+    };
+    let loopback = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), address.port());
+    // Another host's copy has the same address only on loopback.
+    let base = format!(
+        "http://{}",
+        if address.ip().is_loopback() {
+            address
+        } else {
+            loopback
+        }
+    );
+    let client = Client::of_service(&base).ok()?;
+    for path in PATHS.into_iter().chain(["/"]) {
+        if client.get(path).ok()?.status.is_success() {
+            return Some(format!("{base}{path}"));
+        }
+    }
+    None
+}
 
 pub(super) fn decide(
     plan: &mut Plan,
@@ -68,6 +140,12 @@ pub(super) fn decide(
         return Err(refuse(
             what,
             "repair the app, or give a path with --app-health",
+        ));
+    }
+    if matches!(status.as_u16(), 400 | 421) {
+        return Err(refuse(
+            format!("no health check of the app is known: it rejects GET / with {status}"),
+            "give a host name that it accepts with --set app.probe_host=NAME, or a path with --app-health",
         ));
     }
     plan.set("app", "health", "/");

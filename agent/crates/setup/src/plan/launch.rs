@@ -10,7 +10,8 @@ use toml_edit::Array;
 
 use super::decisions::Plan;
 use super::observe::Observed;
-use super::{Request, Result, refuse, units};
+use super::{Request, Result, refuse};
+pub(crate) use crate::systemd::units::unit_of;
 
 /// The name of `[app] environment_file` in the data directory.
 pub(crate) const ENVIRONMENT_FILE: &str = "app.env";
@@ -105,10 +106,8 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
             ));
         }
     }
-    let lines = variables(main)
-        .into_iter()
-        .map(|(name, value)| format!("{name}={}\n", quoted(&value)));
-    plan.keep_secret("app", "environment_file", ENVIRONMENT_FILE, lines.collect())?;
+    let lines = environment_file(&variables(main));
+    plan.keep_secret("app", "environment_file", ENVIRONMENT_FILE, lines)?;
     plan.processes.push(main.clone());
     Ok(())
 }
@@ -158,18 +157,6 @@ fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<
     Ok(())
 }
 
-/// The service that has launched a process, unless that cannot be started again or also runs this command.
-pub(crate) fn unit_of(process: &Process) -> Option<String> {
-    let own = Process::current().and_then(|own| own.unit());
-    let unit = process.unit().filter(|unit| Some(unit) != own.as_ref())?;
-    // What cron or a login has left in the background stays in their unit.
-    let has_launched = match units::property(&unit, "MainPID").parse().ok()? {
-        0 => units::property(&unit, "Type") == "forking" && unit != "rc-local.service",
-        main => process.pid == main || process.ancestors().any(|it| it.pid == main),
-    };
-    (has_launched && units::property(&unit, "Transient") == "no").then_some(unit)
-}
-
 /// A process's command line, with an absolute path for the program. `None` if it has overwritten that.
 pub(crate) fn command_of(process: &Process) -> Option<Vec<String>> {
     let mut words = process.arguments();
@@ -209,6 +196,12 @@ pub(crate) fn variables(process: &Process) -> Vec<(String, String)> {
     let mut variables = process.environment();
     variables.retain(|(name, _)| is_kept(name));
     variables
+}
+
+/// The text of an `environment_file`.
+pub(super) fn environment_file(variables: &[(String, String)]) -> String {
+    let line = |(name, value): &(String, String)| format!("{name}={}\n", quoted(value));
+    variables.iter().map(line).collect()
 }
 
 fn quoted(value: &str) -> String {

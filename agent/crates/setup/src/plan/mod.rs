@@ -2,16 +2,19 @@
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
 //! - `health`, `launch`, `database`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
+//! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines. `tracked` tells code from data for `directories`.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `decisions`: what was decided, and why.
 
 mod account;
 mod client;
 mod configuration;
+mod crontab;
 mod database;
 mod decisions;
 mod directories;
 mod follow;
+mod group;
 mod health;
 pub(crate) mod launch;
 mod listen;
@@ -19,8 +22,9 @@ mod observe;
 mod recipe;
 mod redis;
 mod server;
+mod tracked;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::inspect::app::Hidden;
 use basic_agent_backup::restore::Recovery;
@@ -33,6 +37,7 @@ use crate::node::{NewNode, flag};
 use crate::systemd::units;
 pub(crate) use client::Client;
 pub(crate) use decisions::Plan;
+use group::Group;
 use observe::Observed;
 use recipe::Recipe;
 
@@ -89,8 +94,13 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
 
 fn first_node(request: &Request) -> Result<Plan> {
     let mut plan = Plan::new(request)?;
-    let client = request.client(None)?;
-    let observed = match Observed::of(&client, request.unit(None).as_deref()) {
+    let mut client = request.client(None)?;
+    let unit = request.unit(None);
+    let mut observed = Observed::of(&client, unit.as_deref());
+    if health::decide_host(&mut plan, request, &mut client, observed.as_ref().ok()) {
+        observed = Observed::of(&client, unit.as_deref());
+    }
+    let mut observed = match observed {
         Ok(observed) => Some(observed),
         Err(hidden) => {
             let has_state = request.has("database.url") || request.has("app.directories");
@@ -111,16 +121,31 @@ fn first_node(request: &Request) -> Result<Plan> {
         );
     }
     health::decide(&mut plan, request, &client, &recipe)?;
+    let group = observed
+        .as_ref()
+        .map(|it| Group::around(&plan, it, &client));
+    if let Some(group) = &group {
+        observed = observed.map(|it| it.with(group.workers(request)));
+    }
     let has_redis = match &observed {
         Some(observed) => redis::decide(&mut plan, request, observed)?,
         None => false,
     };
     decide_placement(&mut plan, request, &recipe, observed.as_ref(), has_redis);
     database::decide(&mut plan, request, observed.as_ref())?;
-    if let Some(observed) = &observed {
-        directories::decide(&mut plan, request, observed, &recipe)?;
+    if let Some((observed, group)) = observed.as_ref().zip(group) {
+        let siblings = group.decide(&mut plan, request, observed)?;
+        directories::decide(&mut plan, request, observed, &siblings, &recipe)?;
+        if observed.app.front.is_none() && !request.has("proxy.buffer_request_bodies") {
+            plan.set("proxy", "buffer_request_bodies", true);
+            plan.found(
+                "uploads",
+                "buffered by the proxy",
+                "no web server keeps slow clients from the app",
+            );
+        }
     }
-    recipe.apply(&mut plan);
+    recipe.apply(&mut plan, request);
     Ok(plan)
 }
 
@@ -192,6 +217,16 @@ impl Request {
 
     fn has(&self, key: &str) -> bool {
         self.value(key).is_some()
+    }
+
+    /// Whether `--set app.dismiss` names a unit, a crontab or an address, which is then left alone.
+    fn dismisses(&self, subject: impl AsRef<Path>) -> bool {
+        let mut entries = self
+            .value("app.dismiss")
+            .unwrap_or_default()
+            .split(',')
+            .map(str::trim);
+        entries.any(|entry| !entry.is_empty() && subject.as_ref().starts_with(entry))
     }
 
     /// A client of the app, with the flags that say how to reach it.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::inspect::app::{App, Hidden, Usage};
 use crate::inspect::files::Files;
+use crate::inspect::process::Process;
 use crate::inspect::roots::{Account, Roots};
 use crate::inspect::service::Server;
 use crate::inspect::sockets;
@@ -29,7 +30,9 @@ pub(super) struct Observed {
 
 impl Observed {
     pub(super) fn of(client: &Client, unit: Option<&str>) -> Result<Self, Hidden> {
-        let mut app = App::find(&client.url, unit)?;
+        // A socket unit starts its service only for a request.
+        let _ = client.get("/");
+        let mut app = App::find_for(&client.url, unit, client.host())?;
         let servers = Server::all(&sockets::streams());
         let mut usage = Usage::default();
         thread::scope(|scope| {
@@ -50,12 +53,34 @@ impl Observed {
                 }
             }
         })?;
+        Ok(Self::from_usage(app, usage, servers))
+    }
+
+    /// Looks at a program once, and sends it nothing.
+    pub(super) fn at_once(app: App) -> Self {
+        let servers = Server::all(&sockets::streams());
+        let mut usage = Usage::default();
+        app.sample(&servers, &mut usage);
+        Self::from_usage(app, usage, servers)
+    }
+
+    /// Counts the processes of its workers as the app's own.
+    pub(super) fn with(mut self, workers: Vec<Process>) -> Self {
+        if workers.is_empty() {
+            return self;
+        }
+        self.app.family.extend(workers);
+        self.app.sample(&self.servers, &mut self.usage);
+        Self::from_usage(self.app, self.usage, self.servers)
+    }
+
+    fn from_usage(app: App, usage: Usage, servers: Vec<Server>) -> Self {
         let account = Account::find(&app.user().to_string());
         let mut roots = Roots::of(&app, account.as_ref(), &usage);
         let configuration = Configuration::read(&app, &usage, &roots);
         configuration.add_roots(&mut roots);
         let files = Files::search((&app, account.as_ref()), &usage, &roots, &|_| false);
-        Ok(Self {
+        Self {
             app,
             account,
             usage,
@@ -63,6 +88,6 @@ impl Observed {
             configuration,
             roots,
             files,
-        })
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::inspect::roots::program_names;
 use toml_edit::{DocumentMut, Item, Table, value};
 
+use super::Request;
 use super::client::Client;
 use super::decisions::Plan;
 use super::observe::Observed;
@@ -72,8 +73,21 @@ impl Recipe {
         arrays.flatten().filter_map(|item| item.as_str())
     }
 
-    /// Adds the routes and the notes.
-    pub(super) fn apply(&self, plan: &mut Plan) {
+    /// Adds the proxy's settings and the notes.
+    pub(super) fn apply(&self, plan: &mut Plan, request: &Request) {
+        let strategy = self.0.iter().find_map(|recipe| text(recipe, "strategy"));
+        if let Some(strategy) = strategy.filter(|_| !request.has("proxy.strategy")) {
+            plan.set("proxy", "strategy", strategy);
+        }
+        let responses = self
+            .0
+            .iter()
+            .filter_map(|it| it.get("responses")?.as_inline_table());
+        for (path, response) in responses.flatten() {
+            let route =
+                Table::from_iter([("respond", value(response.as_str().unwrap_or_default()))]);
+            plan.table("routes").insert(path, Item::Table(route));
+        }
         for path in self.list("read_routes") {
             let route = Table::from_iter([("access", value("read"))]);
             plan.table("routes").insert(path, Item::Table(route));
@@ -113,6 +127,8 @@ mod tests {
             "directories",
             "ignore",
             "read_routes",
+            "responses",
+            "strategy",
             "note",
         ];
         assert!(!all().is_empty());

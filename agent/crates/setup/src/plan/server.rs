@@ -73,6 +73,16 @@ impl LocalServer {
             && !local.databases().is_ok_and(|names| names.is_empty())
     }
 
+    /// Whether the app's configuration selects one of a server's databases.
+    pub(super) fn is_selected(used: &Used, configuration: &Configuration) -> bool {
+        let names = Self::of(used).and_then(|mut local| local.databases());
+        names.is_ok_and(|names| {
+            names
+                .iter()
+                .any(|name| configuration.selects_database(name))
+        })
+    }
+
     fn is_postgres(&self) -> bool {
         self.server.service == Service::Postgres
     }

@@ -162,6 +162,10 @@ impl Service {
         if user == "root" {
             drop_in += &format!("CapabilityBoundingSet={ROOT_CAPABILITIES}\nProtectProc=default\n");
         }
+        if !settings.jobs.is_empty() && user == "root" {
+            // As under cron, a job may write its log or a report anywhere, and send mail through a setgid program.
+            drop_in += "ProtectSystem=yes\nProtectHome=no\nNoNewPrivileges=no\n";
+        }
         if let Some(name) = runtime {
             drop_in += &format!("RuntimeDirectory={name}\n");
         }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::names::file_name;
+use crate::inspect::process::Process;
 
 use super::service::{self, CONFIG};
 use crate::error::{Result, about};
@@ -32,6 +33,25 @@ pub(crate) fn full_name(given: &str) -> String {
     Some(property(&name, "Id"))
         .filter(|id| !id.is_empty())
         .unwrap_or(name)
+}
+
+/// The service that has launched a process, unless that cannot be started again or also runs this command.
+pub(crate) fn unit_of(process: &Process) -> Option<String> {
+    let own = Process::current().and_then(|own| own.unit());
+    let unit = process.unit().filter(|unit| Some(unit) != own.as_ref())?;
+    // What cron or a login has left in the background stays in their unit.
+    let has_launched = match property(&unit, "MainPID").parse().ok()? {
+        0 => property(&unit, "Type") == "forking" && unit != "rc-local.service",
+        main => process.pid == main || process.ancestors().any(|it| it.pid == main),
+    };
+    (has_launched && property(&unit, "Transient") == "no").then_some(unit)
+}
+
+/// Whether a package or a generator has made the unit with this file, rather than an administrator.
+pub(crate) fn is_packaged(fragment: &str) -> bool {
+    ["/lib/", "/usr/lib/", "/run/"]
+        .iter()
+        .any(|tree| fragment.starts_with(tree))
 }
 
 pub(crate) fn environment_files(unit: &str) -> Vec<PathBuf> {
@@ -91,8 +111,8 @@ pub(crate) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
 }
 
 /// Whether another unit requires a server's. systemd unloads units that are stopped and disabled, so ask before that.
-pub(crate) fn is_required(unit: &str, app: Option<&str>) -> bool {
-    app.is_some_and(|app| depends(app, "Requires", unit))
+pub(crate) fn is_required(unit: &str, managed: &[String]) -> bool {
+    managed.iter().any(|other| depends(other, "Requires", unit))
         || (property(unit, "RequiredBy").split_whitespace())
             .any(|other| !MYSQL_UNITS.contains(&other))
 }

@@ -1,0 +1,105 @@
+//! The other programs of this host that the app calls, or that use its database or Redis.
+
+use std::collections::HashMap;
+
+use super::app::App;
+use super::names;
+use super::process::Process;
+use super::service::Service;
+use super::sockets::{self, Address};
+use crate::systemd::units;
+
+/// Programs that hold connections for others.
+const BROKERS: [&str; 4] = ["basic-agent", "pgbouncer", "proxysql", "systemd"];
+const NEIGHBORS_MAX: usize = 32;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Neighbor {
+    pub(crate) app: App,
+    /// `None` if it was started by hand.
+    pub(crate) unit: Option<String>,
+    /// Whether a package has installed it, or it is a monitor. Such a program is no part of an app.
+    pub(crate) is_infrastructure: bool,
+    /// Where the app or its web server calls it. Otherwise it is a client of the database or of Redis.
+    pub(crate) called_at: Option<Address>,
+    /// Where it accepts connections.
+    pub(crate) listens_at: Option<Address>,
+}
+
+/// Finds those that listen at one of `called`, or are connected to one of `stores`, and are not among `known`.
+pub(crate) fn find(called: &[Address], stores: &[Address], known: &[&App]) -> Vec<Neighbor> {
+    let sockets = sockets::streams();
+    let mut wanted = HashMap::new();
+    for socket in &sockets {
+        if socket.is_listening {
+            let address = called.iter().find(|it| socket.is_at(it));
+            wanted.extend(address.map(|it| (socket.inode, Some(it))));
+        } else if stores
+            .iter()
+            .any(|it| socket.remote.as_ref().is_some_and(|own| own.overlaps(it)))
+        {
+            wanted.insert(socket.inode, None);
+        }
+    }
+    let own = Process::current().into_iter();
+    let mut skipped = Vec::from_iter(own.flat_map(|it| it.ancestors().chain([it])));
+    skipped.extend(known.iter().flat_map(|it| it.family.clone()));
+    // Usually nothing is left after this, which spares reading all processes' descriptors.
+    // systemd also holds the sockets of the units that it activates.
+    let holders = skipped.iter().filter(|it| it.name != "systemd");
+    for inode in holders.flat_map(Process::sockets) {
+        wanted.remove(&inode);
+    }
+    let mut neighbors = Vec::new();
+    let all = if wanted.is_empty() {
+        Vec::new()
+    } else {
+        Process::all()
+    };
+    for process in &all {
+        let is_known = skipped.iter().any(|it| it.pid == process.pid);
+        if is_known || !may_be_neighbor(process) || neighbors.len() == NEIGHBORS_MAX {
+            continue;
+        } else if !process.sockets().iter().any(|it| wanted.contains_key(it)) {
+            continue;
+        }
+        let unit = units::unit_of(process);
+        let app = unit.as_deref().and_then(|unit| App::of_unit(unit, &all));
+        let app = app.unwrap_or_else(|| App::of_process(process.clone(), &all));
+        let inodes = Vec::from_iter(app.family.iter().flat_map(Process::sockets));
+        skipped.extend(app.family.clone());
+        neighbors.push(Neighbor {
+            called_at: inodes.iter().find_map(|it| *wanted.get(it)?).cloned(),
+            is_infrastructure: unit.as_deref().is_some_and(|unit| {
+                unit.contains("exporter")
+                    || units::is_packaged(&units::property(unit, "FragmentPath"))
+            }),
+            listens_at: app.listens_at(&sockets),
+            app,
+            unit,
+        });
+    }
+    neighbors
+}
+
+fn may_be_neighbor(process: &Process) -> bool {
+    let name = &*process.name;
+    !BROKERS.contains(&name)
+        && !names::WEB_SERVERS.contains(&name)
+        && Service::of_program(name).is_none()
+}
+
+impl Neighbor {
+    pub(crate) fn why(&self) -> String {
+        match &self.called_at {
+            Some(address) => format!("the app calls it at {address}"),
+            None => "it uses the app's database or Redis".to_owned(),
+        }
+    }
+
+    /// Whether the paths that it uses are this host's.
+    pub(crate) fn can_be_inspected(&self) -> bool {
+        let main = &self.app.main;
+        !names::CONTAINER_TOOLS.contains(&&*main.name) && !main.has_other_namespace("pid")
+    }
+}

@@ -1,0 +1,157 @@
+//! Turns the app's crontab lines into jobs.
+
+use std::fs;
+use std::path::Path;
+
+use toml_edit::{Array, Item, Table, value};
+
+use super::decisions::{Plan, as_text};
+use super::{Request, Result, launch, refuse};
+use crate::inspect::crontab::{Line, Task};
+use crate::inspect::marks::{Evidence, Marks};
+use crate::inspect::names::file_name;
+use crate::inspect::roots::Account;
+use crate::inspect::unmanaged::ADVICE_FOR_LINE;
+
+/// `init`: makes a job of each line that is certainly the app's, and names those that may be.
+pub(super) fn decide(
+    plan: &mut Plan,
+    request: &Request,
+    marks: &Marks,
+    lines: &[Line],
+) -> Result<()> {
+    for line in lines.iter().filter(|it| !request.dismisses(&it.file)) {
+        let why = match marks.weigh_line(line) {
+            Some(Evidence::Certain(why)) => why,
+            Some(Evidence::Possible(why)) => {
+                leave(
+                    plan,
+                    line,
+                    &format!("it may not be the app's, though {why}"),
+                );
+                continue;
+            }
+            None => continue,
+        };
+        let own = rustix::process::geteuid();
+        let account =
+            Account::find(&line.user).filter(|it| own.is_root() || it.user == own.as_raw());
+        match (&line.task, account, plan.free_name("jobs", &stem(line))) {
+            (Err(cause), ..) => leave(plan, line, cause),
+            (_, None, _) => leave(plan, line, "the agent cannot run a job as its user"),
+            (.., None) => leave(plan, line, "there are too many jobs"),
+            (Ok(task), Some(account), Some(name)) => {
+                add_job(plan, &name, line, task, &account)?;
+                let what = format!(
+                    "{name}: {} at {}, on the writer",
+                    line.place(),
+                    task.schedule
+                );
+                plan.found("job", what, why);
+                plan.crontab.push(line.clone());
+            }
+        }
+    }
+    if !plan.crontab.is_empty() {
+        plan.note("a job's output goes to `basic-agent logs`, and is not mailed as cron's was");
+    }
+    Ok(())
+}
+
+/// `join`: finds this host's copies of the lines that are the cluster's jobs, and names the app's others.
+pub(super) fn follow(
+    plan: &mut Plan,
+    request: &Request,
+    marks: &Marks,
+    lines: &[Line],
+) -> Result<()> {
+    let jobs = plan.named_tables("jobs");
+    for (name, job) in &jobs {
+        let text = |key: &str| job.get(key).and_then(Item::as_str);
+        if let Some(user) = text("user").filter(|user| Account::find(user).is_none()) {
+            let what = format!("this host lacks the user {user} of the job {name}");
+            return Err(refuse(what, "create that account, as on the other hosts"));
+        }
+        if let Some(directory) = text("working_dir").filter(|it| !Path::new(it).is_dir()) {
+            plan.note(format!("this host lacks {directory}, so the job {name} would fail here; create it, or change [jobs.{name}] working_dir"));
+        }
+    }
+    for line in lines.iter().filter(|it| !request.dismisses(&it.file)) {
+        let wanted = line.task.as_ref().ok().map(script);
+        let is_same = |job: &Table| {
+            let own = job
+                .get("command")
+                .and_then(|it| it.get(2))
+                .and_then(Item::as_str);
+            own.is_some() && own == wanted.as_deref()
+        };
+        if let Some((name, _)) = jobs.iter().find(|(_, job)| is_same(job)) {
+            plan.found(
+                "job",
+                format!("{name}: {}, on the writer", line.place()),
+                "as in the cluster",
+            );
+            plan.crontab.push(line.clone());
+        } else if marks.weigh_line(line).is_some() {
+            leave(plan, line, "the cluster has no such job");
+        }
+    }
+    Ok(())
+}
+
+fn leave(plan: &mut Plan, line: &Line, cause: &str) {
+    let place = line.place();
+    plan.note(format!("the crontab line {place} is not taken over, because {cause}. To run it once in the cluster, {ADVICE_FOR_LINE}"));
+}
+
+fn add_job(plan: &mut Plan, name: &str, line: &Line, task: &Task, account: &Account) -> Result<()> {
+    let shell = line.variable("SHELL").unwrap_or("/bin/sh");
+    let home = line.variable("HOME").map_or(&*account.home, Path::new);
+    let home = if home.is_dir() { home } else { Path::new("/") };
+    let mut job = Table::from_iter([
+        (
+            "command",
+            value(Array::from_iter([shell, "-c", &script(task)])),
+        ),
+        ("schedule", value(&task.schedule)),
+        ("time_zone", value(time_zone(line))),
+        ("user", value(&account.name)),
+        ("working_dir", value(as_text(home)?)),
+    ]);
+    if !line.variables.is_empty() {
+        let file = plan.data_dir.join(format!("job-{name}.env"));
+        job["environment_file"] = value(as_text(&file)?);
+        plan.secrets
+            .push((file, launch::environment_file(&line.variables)));
+    }
+    plan.table("jobs").insert(name, Item::Table(job));
+    Ok(())
+}
+
+/// The umask is cron's. The agent's own would keep a web server from the job's files.
+fn script(task: &Task) -> String {
+    format!("umask 022; {}", task.command)
+}
+
+fn stem(line: &Line) -> String {
+    if line.file.starts_with("/etc/cron.d") {
+        file_name(&line.file).to_owned()
+    } else {
+        format!("cron-{}", line.user)
+    }
+}
+
+/// cron follows the host's zone. Only cronie, whose daemon is `crond`, knows `CRON_TZ`.
+fn time_zone(line: &Line) -> String {
+    let own = line
+        .variable("CRON_TZ")
+        .filter(|_| Path::new("/usr/sbin/crond").exists());
+    let link = fs::read_link("/etc/localtime").unwrap_or_default();
+    let linked = link
+        .to_str()
+        .and_then(|it| Some(it.split_once("zoneinfo/")?.1));
+    let written = fs::read_to_string("/etc/timezone").unwrap_or_default();
+    let mut zones = [own, linked, Some(written.trim())].into_iter().flatten();
+    let known = zones.find(|zone| jiff::tz::TimeZone::get(zone).is_ok());
+    known.unwrap_or("UTC").to_owned()
+}
