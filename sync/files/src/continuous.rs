@@ -10,7 +10,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use basic_os::paths::{self, Intent};
 use bincode::{Decode, Encode};
+use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Item, ROLLBACK_VERSION, write_version};
@@ -190,21 +192,33 @@ impl ReplayedFiles {
     /// A file cannot be written.
     pub fn copy_to(mut self, target: &Path) -> io::Result<()> {
         self.files.append(&mut self.databases);
-        // A link is created after all that is below its path, so no write follows one.
+        // A link is created after all that is below its path, so no write follows one. A directory gets its mode
+        // after its contents too.
         for ((directory, key), (entry, content)) in self.files.into_iter().rev() {
             let relative = Path::new(&directory).join(OsStr::from_bytes(&key));
             if !(relative.components()).all(|part| matches!(part, Component::Normal(_))) {
                 return Err(codec::corrupt());
             }
             let path = target.join(relative);
-            fs::create_dir_all(path.parent().unwrap_or(target))?;
+            let parent = path.parent().unwrap_or(target);
+            paths::create_dir_all(parent, 0o777)?;
             match (&entry.content, content) {
-                (Content::Link(to), _) => symlink(OsStr::from_bytes(to), &path)?,
-                (_, Some(content)) => {
-                    fs::copy(content, &path)?;
-                    fs::set_permissions(&path, Permissions::from_mode(entry.mode & 0o777))?;
+                (Content::Link(to), _) => {
+                    let parent = paths::directory(parent, Intent::Write)?;
+                    let name = path.file_name().unwrap_or_default();
+                    symlink(OsStr::from_bytes(to), parent.join(name))?;
                 }
-                (_, None) => fs::create_dir_all(&path)?,
+                (_, Some(content)) => {
+                    let mut file = paths::create_new(&path, 0o600)?;
+                    io::copy(&mut File::open(content)?, &mut file)?;
+                    file.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
+                }
+                (_, None) => {
+                    paths::create_dir_all(&path, 0o700)?;
+                    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
+                    let mode = Permissions::from_mode(entry.mode & 0o3777);
+                    paths::open_with(&path, flags, 0)?.set_permissions(mode)?;
+                }
             }
         }
         Ok(())

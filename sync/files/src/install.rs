@@ -36,6 +36,13 @@ pub(crate) struct Staged {
     file: Option<File>,
     hasher: blake3::Hasher,
     progress: Arc<AtomicU64>,
+    holder: Option<Holder>,
+}
+
+/// The place of the private directory in which a link is staged.
+struct Holder {
+    parent: OwnedFd,
+    name: String,
 }
 
 impl Tree {
@@ -204,10 +211,11 @@ impl Tree {
         if let Some(staged) = staged {
             staged.rename(&place, flags)?;
         } else if entry.content == Content::Directory {
-            if !is_same {
-                fs::mkdirat(&place.parent, place.name, Mode::RWXU)?;
+            if is_same {
+                self.set_attributes(place.directory()?, entry)?;
+            } else {
+                self.make_directory(&place, entry)?;
             }
-            self.set_attributes(place.directory()?, entry)?;
         }
         let stat = if is_deletion { None } else { place.stat()? };
         // If the app has changed the file already, the scanner must not take it for this version.
@@ -276,11 +284,26 @@ impl Tree {
             let entry = known
                 .unwrap_or(inherited)
                 .succeeding(None, self.stamp(time));
-            fs::mkdirat(&place.parent, place.name, Mode::RWXU)?;
-            self.set_attributes(place.directory()?, &entry)?;
+            self.make_directory(&place, &entry)?;
             self.publish(index, parent, entry, place.stat()?)?;
         }
         self.root.existing(key)
+    }
+
+    /// A directory gets its name only once it has its owner and mode. The scanner would otherwise take one that a
+    /// failure has left half-made for the app's change, and replicate it.
+    fn make_directory(&self, place: &Place<'_>, entry: &Entry) -> io::Result<()> {
+        let parent = &place.parent;
+        // The name is fixed, so that the next attempt removes what a crash has left. The index's lock excludes others.
+        let name = format!("{STAGING_PREFIX}directory");
+        let remove = || drop(fs::unlinkat(parent, &name, AtFlags::REMOVEDIR));
+        remove();
+        let directory = make_private(parent, &name)?;
+        let finish = || {
+            self.set_attributes(&directory, entry)?;
+            rename(parent, &name, place, RenameFlags::NOREPLACE)
+        };
+        finish().inspect_err(|_| remove())
     }
 
     /// A full trash must not stop replication, but the loser of a conflict may be the only copy.
@@ -309,8 +332,20 @@ impl Tree {
         Ok(fs::futimens(file, &times(entry))?)
     }
 
+    /// Until the link has its owner it is root's, and [`basic_os::paths`] would follow it anywhere. So it is made in a
+    /// private directory, from which the app cannot take it.
     fn stage_link(&self, target: &[u8], entry: &Entry) -> io::Result<Staged> {
-        let staged = self.reserve()?;
+        let mut staged = self.reserve()?;
+        let private = make_private(&staged.root, &staged.name)?;
+        if rustix::process::geteuid().is_root() {
+            // It may be the app's own, if that has replaced it.
+            fs::fchown(&private, Some(fs::Uid::ROOT), None)?;
+            fs::fchmod(&private, Mode::RWXU)?;
+        }
+        staged.holder = Some(Holder {
+            parent: std::mem::replace(&mut staged.root, private),
+            name: staged.name.clone(),
+        });
         let (root, name, flags) = (&staged.root, &staged.name, AtFlags::SYMLINK_NOFOLLOW);
         fs::symlinkat(target, root, name)?;
         if let Some((user, group)) = self.owners.ids(entry.owner.as_ref(), &self.root.stat()) {
@@ -328,6 +363,7 @@ impl Tree {
             file: None,
             hasher: blake3::Hasher::new(),
             progress: self.staged_bytes.clone(),
+            holder: None,
         })
     }
 }
@@ -367,16 +403,7 @@ impl Staged {
     fn rename(mut self, place: &Place<'_>, flags: RenameFlags) -> io::Result<()> {
         // Closed first, because a program cannot be run while it is open for writing.
         self.file = None;
-        match fs::renameat_with(&self.root, &self.name, &place.parent, place.name, flags) {
-            // The file system does not support the flag.
-            Err(Errno::INVAL) => fs::renameat(&self.root, &self.name, &place.parent, place.name)?,
-            Err(Errno::XDEV) => {
-                return Err(io::Error::other(
-                    "it is on another file system than its directory; list that mount point separately",
-                ));
-            }
-            renamed => renamed?,
-        }
+        rename(&self.root, &self.name, place, flags)?;
         self.name.clear();
         Ok(())
     }
@@ -399,6 +426,32 @@ impl Drop for Staged {
         if !self.name.is_empty() {
             let _ = fs::unlinkat(&self.root, &self.name, AtFlags::empty());
         }
+        if let Some(Holder { parent, name }) = &self.holder {
+            let _ = fs::unlinkat(parent, name, AtFlags::REMOVEDIR);
+        }
+    }
+}
+
+/// Creates and opens a directory that only the agent can enter.
+fn make_private(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
+    fs::mkdirat(parent, name, Mode::RWXU)?;
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let directory = fs::openat(parent, name, flags, Mode::empty())?;
+    // The app may have renamed another directory into its place. An empty one has only `.` and `..`.
+    if fs::Dir::read_from(&directory)?.nth(2).is_some() {
+        return Err(Errno::EXIST.into());
+    }
+    Ok(directory)
+}
+
+fn rename(parent: &OwnedFd, name: &str, to: &Place<'_>, flags: RenameFlags) -> io::Result<()> {
+    match fs::renameat_with(parent, name, &to.parent, to.name, flags) {
+        // The file system does not support the flag.
+        Err(Errno::INVAL) => Ok(fs::renameat(parent, name, &to.parent, to.name)?),
+        Err(Errno::XDEV) => Err(io::Error::other(
+            "it is on another file system than its directory; list that mount point separately",
+        )),
+        renamed => Ok(renamed?),
     }
 }
 

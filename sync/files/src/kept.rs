@@ -78,7 +78,10 @@ impl VersionStore {
                 return Ok(());
             }
             if stat.kind().is_symlink() {
-                return std::os::unix::fs::symlink(OsStr::from_bytes(&place.link_target()?), &path);
+                std::os::unix::fs::symlink(OsStr::from_bytes(&place.link_target()?), &path)?;
+                // A restore must not turn the app's link into one of root's.
+                let _ = std::os::unix::fs::lchown(&path, Some(stat.user), Some(stat.group));
+                return Ok(());
             }
             require_space(File::open(&self.directory)?, stat.size)?;
             let (mut original, mut copy) = (place.file()?, File::create(&path)?);

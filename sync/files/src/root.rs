@@ -2,12 +2,13 @@
 //!
 //! The directory is reopened for each operation, so that it can be unmounted, and so that a replacement is noticed.
 
-use std::fs::{self, File};
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
+use basic_os::paths::{self, Intent, Owner};
 use bincode::{Decode, Encode};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, openat, statat};
@@ -88,24 +89,30 @@ impl Root {
         }
     }
 
-    /// Accepts whatever directory is at the path now. A missing one is created like `former`, or for the owner of
-    /// the nearest directory above it.
+    /// Accepts whatever directory is at the path now. A missing one is created like `former`, or like the
+    /// nearest directory above it.
     pub(crate) fn attach(&self, former: Option<Stat>) -> io::Result<Stat> {
-        if !self.path.exists() {
-            let above = self.path.ancestors().find_map(|path| path.metadata().ok());
-            let owner = (former.map(|stat| (stat.user, stat.group)))
-                .or(above.map(|above| (above.uid(), above.gid())));
-            fs::create_dir_all(&self.path)?;
-            if let Some((user, group)) = owner.filter(|_| rustix::process::geteuid().is_root()) {
-                std::os::unix::fs::chown(&self.path, Some(user), Some(group))?;
+        let directory = match paths::directory(&self.path, Intent::Write) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                (self.create(former)).and_then(|()| paths::directory(&self.path, Intent::Write))
             }
-            if let Some(former) = former {
-                fs::set_permissions(&self.path, fs::Permissions::from_mode(former.permissions()))?;
-            }
-        }
-        let stat = fstat(rustix::fs::open(&self.path, DIRECTORY, Mode::empty())?)?;
+            opened => opened,
+        };
+        // Another directory may get the old one's inode number.
+        let directory = directory.inspect_err(|_| *self.attached.lock() = None)?;
+        let stat = fstat(openat(directory, ".", DIRECTORY, Mode::empty())?)?;
         *self.attached.lock() = Some((stat.st_dev, stat.into()));
         Ok(stat.into())
+    }
+
+    fn create(&self, former: Option<Stat>) -> io::Result<()> {
+        let owner = former.map(|Stat { user, group, .. }| Owner { user, group });
+        paths::create_dir_all_for(&self.path, owner)?;
+        let Some(former) = former else {
+            return Ok(());
+        };
+        let created = paths::open_with(&self.path, DIRECTORY | OFlags::NOFOLLOW, 0)?;
+        created.set_permissions(Permissions::from_mode(former.permissions()))
     }
 
     /// The directory's own state, as of the last operation.
@@ -113,7 +120,7 @@ impl Root {
         self.attached.lock().unwrap_or_default().1
     }
 
-    /// Fails if the attached directory is no longer at the path.
+    /// Fails if the attached directory is no longer at the path. So it needs no check of the links on the way.
     pub(crate) fn open(&self) -> io::Result<OwnedFd> {
         let replaced = || io::Error::other("the directory was removed, unmounted or replaced");
         let root = match rustix::fs::open(&self.path, DIRECTORY, Mode::empty()) {

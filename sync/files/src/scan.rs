@@ -243,7 +243,18 @@ impl Tree {
                 .to_bytes()
                 .strip_prefix(STAGING_PREFIX.as_bytes());
             if rest.is_some_and(|rest| rest.iter().all(u8::is_ascii_hexdigit)) {
-                let _ = rustix::fs::unlinkat(&root, item.file_name(), AtFlags::empty());
+                let name = item.file_name();
+                if rustix::fs::unlinkat(&root, name, AtFlags::empty()).is_err() {
+                    // A link is staged in a directory of the same name.
+                    let holder = Place {
+                        parent: root.try_clone()?,
+                        name: name.to_bytes(),
+                    };
+                    if let Ok(holder) = holder.directory() {
+                        let _ = rustix::fs::unlinkat(holder, name, AtFlags::empty());
+                    }
+                    let _ = rustix::fs::unlinkat(&root, name, AtFlags::REMOVEDIR);
+                }
             }
         }
         Ok(())
