@@ -1,10 +1,9 @@
 //! Checks that the proxy's access log is writable. The agent does not start otherwise.
 
-use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, OFlags, access};
 
 use super::Subject;
 use super::report::Check;
@@ -18,7 +17,7 @@ pub(super) fn examine(subject: &Subject) -> Option<Check> {
 
 /// Checks the path without creating the file.
 fn evaluate(path: &Path) -> Check {
-    let written = match OpenOptions::new().append(true).open(path) {
+    let written = match basic_os::paths::open_with(path, OFlags::WRONLY | OFlags::APPEND, 0) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let directory = path
                 .parent()

@@ -3,7 +3,7 @@
 //! It takes the same input as `run` and produces a [`Report`] with a verdict, evidence and a next step for each
 //! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app and its
 //! unreplicated state, Redis, the seeds and advertised address (over TLS), the round trip to the writer, peer clocks, the disk, process limits, the hook command, the access
-//! log, the proxy's certificate, and conflicts with another agent.
+//! log, the configured paths, the proxy's certificate, and conflicts with another agent.
 //!
 //! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
 //! a shared lock on the store. An agent that starts at that moment could find a port in use; a running one sees a
@@ -22,12 +22,14 @@ mod disk;
 mod holder;
 mod hooks;
 mod limits;
+mod paths;
 mod ports;
 mod redis;
 mod removal;
 mod report;
 mod round_trip;
 mod running;
+mod sandbox;
 mod seeds;
 mod state;
 mod trust;
@@ -120,6 +122,9 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let (connector, keys) = trust::examine(&loaded.config, known.as_ref(), id.as_deref());
     checks.extend(keys);
     let settings = loaded.settings();
+    let copy = loaded.clone();
+    let configured = blocking(move || paths::examine(&copy));
+    checks.extend(limited("paths", configured).await);
     let subject = Subject {
         at_api: running::probe(loaded.config.api.listen, credentials).await,
         config: loaded.config,
