@@ -1,11 +1,11 @@
 //! Opens the store and binds every listener, before anything runs.
 
-use std::fs;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::time::SystemTime;
 
+use basic_agent_control::os::app_account;
 use basic_balancer::{Balancer, Proxy, Target};
 use basic_membership::Identity;
+use basic_os::paths::{self, Intent};
 use basic_sync::storage::JournaledStorage;
 use tokio::net::TcpListener;
 
@@ -54,11 +54,9 @@ impl Opened {
             path: data_dir.clone(),
             source,
         };
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(data_dir)
-            .map_err(data_dir_error)?;
+        paths::create_dir_all(data_dir, 0o700).map_err(data_dir_error)?;
+        paths::directory(data_dir, Intent::Write).map_err(data_dir_error)?;
+        app_account::find(&settings.process);
         // Open the store first, because its lock keeps a second agent out of the directory.
         let store = JournaledStorage::open(data_dir, STORE_CACHE_BYTES)?;
         let configured = config

@@ -9,7 +9,7 @@
 //! agent's log. Values of query parameters with secret-like names are redacted.
 
 use std::cell::{Cell, RefCell};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
@@ -87,7 +87,7 @@ struct LogFile {
 
 impl LogFile {
     fn open(path: PathBuf) -> io::Result<Self> {
-        let file = OpenOptions::new().append(true).create(true).open(&path)?;
+        let file = basic_os::paths::append(&path, 0o666)?;
         Ok(Self { path, file })
     }
 

@@ -24,7 +24,7 @@ pub(crate) struct Credentials {
 }
 
 struct Remembered {
-    credentials: Credentials,
+    credentials: Option<Credentials>,
     since: Instant,
 }
 
@@ -39,7 +39,9 @@ impl Credentials {
     }
 
     /// Those of a user number, which has no groups unless its account is found. It may block.
-    pub(crate) fn of(user: u32) -> Self {
+    ///
+    /// `None` if this process cannot assume them, as in a container that lacks the capabilities or the ids.
+    pub(crate) fn of(user: u32) -> Option<Self> {
         static KNOWN: Mutex<BTreeMap<u32, Remembered>> = Mutex::new(BTreeMap::new());
         let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(it) = known()
@@ -55,6 +57,7 @@ impl Credentials {
             group: NO_GROUP,
             groups: Vec::new(),
         });
+        let credentials = Some(credentials).filter(Self::can_be_assumed);
         let mut known = known();
         if known.len() >= REMEMBERED_MAX {
             known.clear();
@@ -67,15 +70,14 @@ impl Credentials {
         credentials
     }
 
-    /// A container may lack the capabilities for it, or the ids.
-    pub(crate) fn can_be_assumed(&self) -> bool {
+    fn can_be_assumed(&self) -> bool {
         in_thread(|| system::assume(self, false).is_ok())
     }
 
     /// Runs `work` with only this account's rights to files. The account cannot signal or trace the thread.
     ///
     /// # Panics
-    /// Unless [`Credentials::can_be_assumed`].
+    /// Unless [`Credentials::of`] has returned them.
     pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         in_thread(|| {
             system::assume(self, false).expect("these ids were assumed before");

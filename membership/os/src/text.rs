@@ -1,12 +1,11 @@
 //! Text files as editors save them: UTF-8 with or without a byte order mark, or UTF-16 with one.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
 /// The text of a file, without its byte order mark.
 pub fn read(path: &Path) -> io::Result<String> {
-    read_from(File::open(path)?)
+    read_from(crate::paths::open(path)?)
 }
 
 /// Like [`read`], for a file that is open.

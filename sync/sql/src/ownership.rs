@@ -4,7 +4,9 @@
 
 use std::fs::{self, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use basic_os::paths::{self, Intent, Place};
 
 /// The write-ahead log, its index, and the agent's lock.
 const SUFFIXES: [&str; 3] = ["-wal", "-shm", ".basic-agent-lock"];
@@ -12,21 +14,23 @@ const SUFFIXES: [&str; 3] = ["-wal", "-shm", ".basic-agent-lock"];
 /// Gives the files beside a database its owner, group and mode, as far as this process may. SQLite
 /// creates them with the group of whichever process opens the database first.
 pub fn share_sqlite_files(database: &Path) {
-    let Ok(model) = database.metadata() else {
+    let Ok(place) = paths::resolve(database, Intent::Write) else {
+        return;
+    };
+    let Ok(model) = place.metadata() else {
         return;
     };
     for suffix in SUFFIXES {
-        let mut name = database.as_os_str().to_owned();
+        let mut name = place.name().to_owned();
         name.push(suffix);
-        inherit(&PathBuf::from(name), &model);
+        inherit(&place.parent().join(name), &model);
     }
 }
 
 /// Gives a database that the agent has just created to the owner or the group of its directory.
-pub(crate) fn share_new_database(database: &Path) {
-    let directory = database.parent().and_then(|parent| parent.metadata().ok());
-    if let Some(directory) = directory {
-        inherit(database, &directory);
+pub(crate) fn share_new_database(place: &Place) {
+    if let Ok(directory) = place.parent().metadata() {
+        inherit(&place.parent().join(place.name()), &directory);
     }
 }
 

@@ -1,10 +1,10 @@
 //! Reads a backup's encryption key from a file.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use basic_os::paths;
 use basic_sync::backup::BackupKey;
 
 /// Minimum key length in characters, as for a cluster secret. That many hexadecimal digits hold 128
@@ -21,7 +21,7 @@ pub fn read_backup_key(path: &Path) -> Result<BackupKey, &'static str> {
 
 /// Like [`read_backup_key`], and returns the text from which keys are derived.
 pub fn read_backup_secret(path: &Path) -> Result<String, &'static str> {
-    let file = File::open(path);
+    let file = paths::open(path);
     let file =
         file.map_err(|_| "cannot be read; `(umask 077; openssl rand -hex 32 > FILE)` creates one")?;
     let metadata = file.metadata().map_err(|_| "cannot be read")?;

@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use basic_os::atomic;
+use basic_os::paths;
 use tempfile::NamedTempFile;
 
 /// The name of the key ring in the data directory.
@@ -305,7 +306,7 @@ fn read_file(path: &Path) -> Result<Option<PeerSecret>, SecretError> {
         path: path.to_owned(),
         source,
     };
-    let file = match File::open(path) {
+    let file = match paths::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(error)),

@@ -5,13 +5,13 @@
 //! peers. They are validated before startup by the rules that a peer would apply. The files are then polled: valid
 //! changes apply without a restart, and invalid ones are logged and ignored.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::paths;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
@@ -378,7 +378,7 @@ fn read<T: PemObject>(
         path: path.to_owned(),
         source,
     };
-    let file = File::open(path).map_err(unreadable)?;
+    let file = paths::open(path).map_err(unreadable)?;
     let mode = file.metadata().map_err(unreadable)?.mode() & 0o7777;
     if setting.ends_with("tls_key") && mode & 0o007 != 0 {
         return Err(CertificateFileError::KeyExposed {

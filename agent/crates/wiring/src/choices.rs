@@ -13,6 +13,7 @@ use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use basic_os::account::Account;
+use basic_os::paths;
 use basic_os::text;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -117,7 +118,7 @@ pub fn named_files(table: &mut Table) -> Vec<&mut Item> {
 
 /// A hash of a file's content.
 pub fn digest(path: &Path) -> Option<String> {
-    Some(blake3::hash(&fs::read(path).ok()?).to_string())
+    Some(blake3::hash(&paths::read(path).ok()?).to_string())
 }
 
 /// Equal for two paths only if they are the same file on the same host.
@@ -174,5 +175,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
 
 /// A UTF-8 file keeps its bytes, because a byte order mark may be part of a backup key.
 fn copy_of(path: &Path) -> Option<String> {
-    fs::read_to_string(path).or_else(|_| text::read(path)).ok()
+    paths::read_to_string(path)
+        .or_else(|_| text::read(path))
+        .ok()
 }

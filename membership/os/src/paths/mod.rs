@@ -11,11 +11,13 @@
 //! All functions block.
 
 mod create;
+mod draft;
 #[cfg(test)]
 mod tests;
 mod trust;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _, Write as _};
@@ -28,6 +30,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
 use crate::atomic::directory_of;
 
 pub use create::{Owner, create_dir_all, create_dir_all_for};
+pub use draft::Draft;
 
 /// What the caller will do with a path. The owner of each link on the way must be able to do the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +159,21 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     Ok(renameat(&from.parent, &from.name, &to.parent, &to.name)?)
 }
 
+/// Like [`fs::read_dir`], for the names alone.
+pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
+    let directory = directory(path, Intent::Read)?;
+    let entries = fs::read_dir(directory.pinned())?;
+    entries.map(|entry| Ok(entry?.file_name())).collect()
+}
+
+/// The users other than root that own `path` or a directory above it, and so decide what is there.
+pub fn other_owners(path: impl AsRef<Path>) -> BTreeSet<u32> {
+    let spellings = [std::path::absolute(&path), fs::canonicalize(&path)];
+    let above = spellings.iter().flatten().flat_map(|path| path.ancestors());
+    let owners = above.filter_map(|path| Some(path.metadata().ok()?.uid()));
+    owners.filter(|user| *user != 0).collect()
+}
+
 impl Place {
     /// The absolute path without links, as of the walk.
     pub fn path(&self) -> PathBuf {
@@ -198,7 +216,7 @@ impl Place {
     }
 
     /// For a library that opens files only by path, such as SQLite. `work` gets [`Place::path`]. If one account owns
-    /// both the file and its directory, `work` has only that account's rights, so a link that appears meanwhile gains
+    /// and can write both the file and its directory, `work` has only that account's rights, so a link that appears meanwhile gains
     /// nothing. The descriptors that `work` opens stay usable afterwards.
     pub fn with_owners_rights<T: Send>(&self, work: impl FnOnce(&Path) -> T + Send) -> T {
         let path = self.path();

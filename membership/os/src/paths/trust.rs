@@ -45,8 +45,7 @@ pub(super) fn require(link: &Link, place: &Place, intent: Intent) -> io::Result<
             && (could_rename && !(link.is_last && is_roots)
                 || has_rights(link.user, place, target.as_ref(), intent))
     };
-    let credentials = Credentials::of(link.user);
-    if credentials.can_be_assumed() && credentials.run(is_permitted) {
+    if Credentials::of(link.user).is_some_and(|owner| owner.run(is_permitted)) {
         return Ok(());
     }
     Err(refusal(link, &place.path()))
@@ -71,18 +70,17 @@ pub(super) fn refusal(link: &Link, target: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
-/// The account that owns both a file and its directory, unless another account's directory keeps it away from them.
+/// The account that owns both a file and its directory, if it can reach and change them.
 fn sole_owner(place: &Place) -> Option<Credentials> {
-    let user = place.parent.metadata().ok()?.uid();
-    if !is_guarded() || user == 0 || place.metadata().is_ok_and(|file| file.uid() != user) {
+    let directory = place.parent.metadata().ok()?;
+    let user = directory.uid();
+    let is_own = |it: &Metadata| it.uid() == user && it.mode() & 0o600 == 0o600;
+    let is_sole = is_own(&directory) && place.metadata().ok().is_none_or(|file| is_own(&file));
+    if !is_guarded() || user == 0 || !is_sole {
         return None;
     }
     let ancestors = ancestors(place).ok()?;
-    let credentials = Credentials::of(user);
-    // The account could close a directory of its own at will, so that must not earn it root's rights.
-    let is_open = |it: &Ancestor| it.metadata.uid() == user || it.can_enter();
-    let arrives = credentials.can_be_assumed() && credentials.run(|| ancestors.iter().all(is_open));
-    arrives.then_some(credentials)
+    Credentials::of(user).filter(|owner| owner.run(|| ancestors.iter().all(Ancestor::can_enter)))
 }
 
 /// Whether this thread, which has the ids of `user`, could do what root intends.

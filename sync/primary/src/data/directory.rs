@@ -1,16 +1,18 @@
 //! The server's data directory: who owns it, the agent's file in it, and its replacement by a copy.
 
-use std::fs::{self, DirBuilder, File};
+use std::ffi::OsString;
+use std::fs::DirBuilder;
 use std::io::{self, Read as _, Write as _};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use basic_os::paths::{self, Draft, Intent};
 use basic_os::{atomic, saved};
 use basic_sql::{Code, Error};
 use basic_writer::Node;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
@@ -137,8 +139,8 @@ impl Directory {
             Some(parent) => (parent, path.file_name()),
             None => (path.as_path(), None),
         };
-        let mut path = existing.canonicalize().map_err(failed(existing))?;
-        let metadata = path.metadata().map_err(failed(existing))?;
+        let mut path = paths::canonicalize(existing, Intent::Write).map_err(failed(existing))?;
+        let metadata = paths::metadata(&path).map_err(failed(existing))?;
         path.extend(name);
         let user = metadata.uid();
         let group = metadata.gid();
@@ -185,35 +187,34 @@ impl Directory {
 
     /// The names of the entries. A missing directory has none.
     pub(crate) fn names(&self) -> Result<Vec<String>> {
-        let name =
-            |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-        match fs::read_dir(&self.path) {
+        let text = |name: &OsString| name.to_string_lossy().into_owned();
+        match paths::names(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            entries => (entries.and_then(|entries| entries.map(name).collect()))
-                .map_err(failed(&self.path)),
+            names => Ok(names
+                .map_err(failed(&self.path))?
+                .iter()
+                .map(text)
+                .collect()),
         }
     }
 
     pub(crate) fn create(&self) -> Result<()> {
         let Owner { user, group } = self.owner;
-        (DirBuilder::new().mode(0o700).create(&self.path))
-            .and_then(|()| lchown(&self.path, Some(user), Some(group)))
-            .map_err(failed(&self.path))
+        let create = || {
+            let parent = paths::directory(atomic::directory_of(&self.path), Intent::Write)?;
+            let path = parent.join(self.path.file_name().unwrap_or_default());
+            DirBuilder::new().mode(0o700).create(&path)?;
+            lchown(&path, Some(user), Some(group))
+        };
+        create().map_err(failed(&self.path))
     }
 
     /// Returns `None` if the file does not exist. A link is refused, because the owner could point it at the agent's secrets.
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let path = self.join(name);
         let mut content = Vec::new();
-        let opened = rustix::fs::open(
-            &path,
-            OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        );
-        match opened
-            .map_err(io::Error::from)
-            .and_then(|file| File::from(file).read_to_end(&mut content))
-        {
+        let opened = paths::open_with(&path, OFlags::NOFOLLOW, 0);
+        match opened.and_then(|mut file| file.read_to_end(&mut content)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             outcome => outcome.map(|_| Some(content)).map_err(failed(&path)),
         }
@@ -222,20 +223,17 @@ impl Directory {
     /// Replaces a file atomically and durably. Only the owner can read it.
     pub(crate) fn write(&self, name: &str, content: &[u8]) -> Result<()> {
         let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(&self.path)?;
-            fchown(
-                file.as_file(),
-                Some(self.owner.user),
-                Some(self.owner.group),
-            )?;
+            let draft = Draft::new_in(&self.path, ".tmp")?;
+            let mut file = draft.as_file();
+            fchown(file, Some(self.owner.user), Some(self.owner.group))?;
             file.write_all(content)?;
-            atomic::persist(file, &self.join(name))
+            draft.persist(name)
         };
         write().map_err(failed(&self.join(name)))
     }
 
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
-        ignore_not_found(fs::remove_file(self.join(name))).map_err(failed(&self.join(name)))
+        ignore_not_found(paths::remove_file(self.join(name))).map_err(failed(&self.join(name)))
     }
 
     pub(crate) fn member(&self) -> Result<Option<Member>> {
@@ -296,8 +294,8 @@ impl Directory {
             Previous::WithoutTables => self.sibling(&format!(".empty-{time}")),
             Previous::Redundant => copy.parent().child("previous"),
         };
-        ignore_not_found(fs::rename(&self.path, &moved.path))
-            .and_then(|()| fs::rename(&copy.path, &self.path))
+        ignore_not_found(paths::rename(&self.path, &moved.path))
+            .and_then(|()| paths::rename(&copy.path, &self.path))
             .and_then(|()| atomic::sync_parent(&self.path))
             .map_err(failed(&self.path))
     }
@@ -306,15 +304,17 @@ impl Directory {
     pub(crate) fn exchange(&self, other: &Self) -> Result<()> {
         let by_renames = |_| {
             let aside = other.sibling(".exchanged").path;
-            fs::rename(&self.path, &aside)?;
-            if let Err(error) = fs::rename(&other.path, &self.path) {
-                return fs::rename(&aside, &self.path).and(Err(error));
+            paths::rename(&self.path, &aside)?;
+            if let Err(error) = paths::rename(&other.path, &self.path) {
+                return paths::rename(&aside, &self.path).and(Err(error));
             }
-            fs::rename(&aside, &other.path)
+            paths::rename(&aside, &other.path)
         };
-        let here = rustix::fs::CWD;
+        let parent = paths::directory(self.parent().path, Intent::Write);
+        let parent = parent.map_err(failed(&self.path))?;
+        let [own, others] = [self, other].map(|it| it.path.file_name().unwrap_or_default());
         let flags = rustix::fs::RenameFlags::EXCHANGE;
-        rustix::fs::renameat_with(here, &self.path, here, &other.path, flags)
+        rustix::fs::renameat_with(&parent, own, &parent, others, flags)
             .or_else(by_renames)
             .and_then(|()| atomic::sync_parent(&self.path))
             .map_err(failed(&self.path))
@@ -359,11 +359,12 @@ impl Directory {
     /// Deletes the directory, and PostgreSQL's log on another disk if this or a staged directory links to one.
     pub(crate) fn delete(&self) -> Result<()> {
         for link in ["pg_wal", "data/pg_wal", "previous/pg_wal"].map(|name| self.join(name)) {
-            if let Some(log) = link.canonicalize().ok().filter(|_| link.is_symlink()) {
+            let log = paths::canonicalize(&link, Intent::Write);
+            if let Some(log) = log.ok().filter(|_| link.is_symlink()) {
                 delete_log(&log).map_err(failed(&log))?;
             }
         }
-        ignore_not_found(fs::remove_dir_all(&self.path)).map_err(failed(&self.path))
+        ignore_not_found(paths::remove_dir_all(&self.path)).map_err(failed(&self.path))
     }
 
     /// The directories that copies have replaced, oldest first.
@@ -398,12 +399,12 @@ impl Directory {
 fn delete_log(directory: &Path) -> io::Result<()> {
     let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
     if name(directory).starts_with(OWN_LOG) {
-        return fs::remove_dir_all(directory);
+        return paths::remove_dir_all(directory);
     }
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
+    for entry in paths::names(directory)? {
+        let path = directory.join(entry);
         if name(&path).len() == 24 && name(&path).bytes().all(|it| it.is_ascii_hexdigit()) {
-            fs::remove_file(path)?;
+            paths::remove_file(path)?;
         }
     }
     Ok(())

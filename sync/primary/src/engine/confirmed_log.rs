@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
+use basic_os::paths;
 use tokio::sync::watch;
 
 /// The name of each file of the log is this prefix and a number.
@@ -67,7 +68,7 @@ impl ConfirmedLog {
                 Some(last) if position.file == last.position.file => last.position = position,
                 _ => {
                     let name = format!("{LOG_PREFIX}{:06}", position.file);
-                    let file = File::open(self.directory.join(name)).ok();
+                    let file = paths::open(self.directory.join(name)).ok();
                     *last = file.map(|file| Confirmed::new(position, file));
                 }
             },

@@ -4,7 +4,6 @@
 //! log back: a reader that has fallen behind starts again with a base copy.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -107,10 +106,9 @@ pub(crate) fn write_range(
 ) -> io::Result<bool> {
     let path = directory.join(name.rsplit('/').next().unwrap_or(name));
     // The owner could point a link at the agent's secrets.
-    let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::CLOEXEC;
-    let mut source = match rustix::fs::open(&path, flags, rustix::fs::Mode::empty()) {
-        Err(rustix::io::Errno::NOENT) => return Ok(false),
-        opened => File::from(opened?),
+    let mut source = match basic_os::paths::open_with(&path, rustix::fs::OFlags::NOFOLLOW, 0) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        opened => opened?,
     };
     let end = end.unwrap_or(source.metadata()?.len());
     let file = name.to_owned();

@@ -7,10 +7,10 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fch
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use basic_os::paths::{self, Draft, Intent};
 use basic_os::{atomic, saved};
-use rustix::fs::{FlockOperation, Mode, OFlags, fcntl_lock};
+use rustix::fs::{FlockOperation, OFlags, fcntl_lock};
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
 
 use super::digest::Digest;
 use super::sibling;
@@ -67,7 +67,7 @@ enum Target {
         pending: Option<(u32, Vec<u8>)>,
     },
     /// There is no file with this page size to build on.
-    New(NamedTempFile),
+    New(Draft),
 }
 
 pub(super) fn hash(page: &[u8]) -> Hash {
@@ -77,7 +77,7 @@ pub(super) fn hash(page: &[u8]) -> Hash {
 
 impl Fingerprint {
     pub(super) fn of(path: &Path) -> Self {
-        Self::of_resolved(&resolved(path))
+        Self::of_resolved(path.canonicalize().as_deref().unwrap_or(path))
     }
 
     fn of_resolved(path: &Path) -> Self {
@@ -145,21 +145,18 @@ impl Copy {
         page_size: usize,
         mode: u32,
     ) -> io::Result<(Update<'_>, Vec<Hash>)> {
+        paths::create_dir_all_for(atomic::directory_of(&self.path), None)?;
+        // A link that was refused before may be gone, and one that is still there must be reported.
+        self.path = paths::resolve(&self.path, Intent::Write)?.path();
         let exists = Fingerprint::of(&self.path).inode().is_some();
         if !exists || self.checkpoint()? != Some(page_size) {
             if self.digest.restart(Vec::new())? {
                 self.save_stray_write()?;
             }
-            let directory = self.path.parent().unwrap_or(Path::new("."));
-            fs::create_dir_all(directory)?;
-            let file = tempfile::Builder::new()
-                .prefix(super::INCOMING)
-                .tempfile_in(directory)?;
-            inherit(
-                file.as_file(),
-                &self.path.metadata().or_else(|_| directory.metadata())?,
-                mode,
-            )?;
+            let directory = atomic::directory_of(&self.path);
+            let file = Draft::new_in(directory, super::INCOMING)?;
+            let model = paths::metadata(&self.path).or_else(|_| paths::metadata(directory))?;
+            inherit(file.as_file(), &model, mode)?;
             return Ok((self.begin(page_size, Target::New(file)), Vec::new()));
         }
         let (database, mut hashes, mut page) = (self.lock()?, Vec::new(), vec![0; page_size]);
@@ -260,7 +257,7 @@ impl Update<'_> {
             self.append(page, &content, size)?;
         }
         let (copy, path) = (self.copy, |copy: &Copy, suffix| sibling(&copy.path, suffix));
-        let is_new_file;
+        let needs_sync;
         let _lock = match self.target {
             Target::Log { appender: None, .. } => return Ok(()),
             Target::Log {
@@ -269,7 +266,7 @@ impl Update<'_> {
                 ..
             } => {
                 let (_, appender) = copy.log.as_mut().expect("the update has appended to it");
-                is_new_file = std::mem::replace(appender, end).frames == 0;
+                needs_sync = std::mem::replace(appender, end).frames == 0;
                 copy.is_synced = false;
                 Some(database)
             }
@@ -279,14 +276,16 @@ impl Update<'_> {
                 file.as_file().sync_all()?;
                 let previous = copy.path.exists().then(|| copy.lock()).transpose()?;
                 for suffix in ["-wal", "-shm", "-journal"] {
-                    let _ = fs::remove_file(path(copy, suffix));
+                    let _ = paths::remove_file(path(copy, suffix));
                 }
-                file.persist(&copy.path)?;
-                (copy.log, is_new_file) = (None, true);
+                file.persist(copy.path.file_name().unwrap_or_default())?;
+                copy.log = None;
+                needs_sync = false;
                 previous
             }
         };
-        if is_new_file {
+        if needs_sync {
+            // The log is new.
             atomic::sync_parent(&copy.path)?;
         }
         copy.fingerprint = Fingerprint::of_resolved(&copy.path);
@@ -334,7 +333,7 @@ impl Update<'_> {
 pub(super) fn create(path: &Path) -> io::Result<()> {
     let path = resolved(path);
     if !path.exists() {
-        let directory = path.parent().unwrap_or(Path::new(".")).metadata()?;
+        let directory = paths::metadata(atomic::directory_of(&path))?;
         inherit(&open(&path, OFlags::CREATE)?, &directory, 0o660)?;
     }
     Ok(())
@@ -390,13 +389,14 @@ pub(super) fn saved_copies(paths: impl IntoIterator<Item = PathBuf>) -> Vec<Stri
     copies
 }
 
+/// A link that must not be followed stays in the path, so that each use of it fails.
 pub(super) fn resolved(path: &Path) -> PathBuf {
-    (path.canonicalize().or_else(|_| std::path::absolute(path))).unwrap_or_else(|_| path.to_owned())
+    let resolved = paths::canonicalize(path, Intent::Write).or_else(|_| std::path::absolute(path));
+    resolved.unwrap_or_else(|_| path.to_owned())
 }
 
 fn open(path: &Path, flags: OFlags) -> io::Result<File> {
-    let flags = flags | OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
+    paths::open_with(path, flags | OFlags::RDWR | OFlags::NOFOLLOW, 0o600)
 }
 
 /// The app must be able to write what the agent creates.

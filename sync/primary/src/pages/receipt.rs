@@ -86,7 +86,7 @@ impl Evidence {
         let file = path.metadata().ok();
         let file = file.map(|file| (file.ino(), file.ctime(), file.ctime_nsec()));
         let mut header = [0; LOG_HEADER_BYTES];
-        let log_bytes = File::open(sibling(&path, "-wal")).and_then(|log| {
+        let log_bytes = basic_os::paths::open(sibling(&path, "-wal")).and_then(|log| {
             log.read_exact_at(&mut header, 0)?;
             Ok(log.metadata()?.len())
         });

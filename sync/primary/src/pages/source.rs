@@ -12,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::paths::{self, Intent};
 use basic_os::saved;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
+use rustix::fs::OFlags;
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::activity::Activity;
@@ -66,12 +68,38 @@ pub(super) struct Snapshot<'a> {
 
 /// Opens an existing file, and only reads it.
 pub(super) fn connect(path: &Path) -> io::Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(path, flags).map_err(io::Error::other)?;
-    connection
-        .busy_timeout(BUSY_TIMEOUT)
-        .map_err(io::Error::other)?;
-    Ok(connection)
+    connect_with(path, Duration::ZERO, |connection| {
+        // The caller's own statement reports a file that is busy or corrupt.
+        let _ = value::<i64>(connection, "PRAGMA schema_version");
+        Ok(())
+    })
+}
+
+/// SQLite opens the log by path at the first read. So that read, `first`, also has only the rights of the file's owner.
+fn connect_with(
+    path: &Path,
+    timeout: Duration,
+    first: fn(&Connection) -> io::Result<()>,
+) -> io::Result<Connection> {
+    paths::resolve(path, Intent::Write)?.with_owners_rights(|path| -> io::Result<_> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+            | OpenFlags::SQLITE_OPEN_NO_MUTEX
+            | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+        let connection = Connection::open_with_flags(path, flags).map_err(io::Error::other)?;
+        connection.busy_timeout(timeout).map_err(io::Error::other)?;
+        first(&connection)?;
+        (connection.busy_timeout(BUSY_TIMEOUT)).map_err(io::Error::other)?;
+        Ok(connection)
+    })
+}
+
+fn use_log(connection: &Connection) -> io::Result<()> {
+    if value::<String>(connection, "PRAGMA journal_mode = WAL")? != "wal" {
+        return Err(io::Error::other(
+            "it cannot use WAL mode, as on a network file system",
+        ));
+    }
+    value::<u32>(connection, "SELECT count(*) FROM sqlite_master").map(drop)
 }
 
 /// The first value of a statement that takes a read lock.
@@ -108,22 +136,17 @@ impl Source {
     /// not known. An empty file counts as missing, because its creator has yet to write it.
     pub(super) fn open(path: &Path, sequence: u64, timeout: Duration) -> io::Result<Self> {
         // SQLite keeps its log beside the file that a link leads to.
-        let path = path.canonicalize()?;
+        let path = paths::canonicalize(path, Intent::Write)?;
         if path.metadata()?.len() == 0 {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let connection = connect(&path)?;
+        let connection = connect_with(&path, timeout, use_log)?;
         connection.busy_timeout(timeout).map_err(io::Error::other)?;
-        if value::<String>(&connection, "PRAGMA journal_mode = WAL")? != "wal" {
-            return Err(io::Error::other(
-                "it cannot use WAL mode, as on a network file system",
-            ));
-        }
-        value::<u32>(&connection, "SELECT count(*) FROM sqlite_master")?;
+        let open = |suffix| paths::open_with(sibling(&path, suffix), OFlags::NOFOLLOW, 0);
         basic_sql::share_sqlite_files(&path);
         let tail = Tail {
-            log: Arc::new(File::open(sibling(&path, "-wal"))?),
-            shared: File::open(sibling(&path, "-shm"))?,
+            log: Arc::new(open("-wal")?),
+            shared: open("-shm")?,
             page_size: value::<u32>(&connection, "PRAGMA page_size")? as usize,
         };
         let mut changes = Changes {
@@ -136,7 +159,7 @@ impl Source {
         tail.advance(&mut changes.cursor)?;
         tail.log.sync_data()?;
         (connection.busy_timeout(BUSY_TIMEOUT)).map_err(io::Error::other)?;
-        let database = File::open(&path)?;
+        let database = open("")?;
         Ok(Self {
             connection: Mutex::new(connection),
             base: Mutex::new(Base::new(&database, &tail)?),
@@ -335,10 +358,10 @@ impl Source {
         }
         let log = sibling(&self.path, "-wal");
         match self.tail.backfill()?.is_complete() {
-            true => std::fs::remove_file(&log)?,
-            false => std::fs::rename(&log, saved::path(&log))?,
+            true => paths::remove_file(&log)?,
+            false => paths::rename(&log, saved::path(&log))?,
         }
-        std::fs::remove_file(sibling(&self.path, "-shm"))
+        paths::remove_file(sibling(&self.path, "-shm"))
     }
 
     /// If the app has closed the file and then renamed or deleted it, does what its last connection would have done
@@ -363,7 +386,7 @@ impl Source {
         }
         for (file, suffix) in [(&*self.tail.log, "-wal"), (&self.tail.shared, "-shm")] {
             if self.is_named(file, suffix) {
-                let _ = std::fs::remove_file(sibling(&self.path, suffix));
+                let _ = paths::remove_file(sibling(&self.path, suffix));
             }
         }
         Ok(())

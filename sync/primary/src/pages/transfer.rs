@@ -196,9 +196,9 @@ fn retire(store: &Store, name: &str) -> io::Result<()> {
     let path = store.path(name)?;
     if Fingerprint::of(&path).inode().is_some() {
         store.save(name)?;
-        std::fs::remove_file(&path)?;
+        basic_os::paths::remove_file(&path)?;
         for suffix in ["-wal", "-shm"] {
-            let _ = std::fs::remove_file(super::sibling(&path, suffix));
+            let _ = basic_os::paths::remove_file(super::sibling(&path, suffix));
         }
     }
     // A new database of this name would otherwise look like a stray write.

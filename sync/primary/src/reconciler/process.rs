@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use basic_os::paths;
 use basic_writer::Node;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -15,7 +16,7 @@ use crate::engine::{Engine, PID_FILE};
 const STOP_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn pid(directory: &Directory) -> Option<i32> {
-    let text = fs::read_to_string(directory.join(PID_FILE)).ok()?;
+    let text = paths::read_to_string(directory.join(PID_FILE)).ok()?;
     text.trim().parse().ok()
 }
 

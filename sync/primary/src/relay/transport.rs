@@ -10,9 +10,12 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
+use basic_os::atomic::directory_of;
+use basic_os::paths::{self, Intent};
 use basic_sql::{Code, Error, Stream};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -185,21 +188,23 @@ fn accept_tcp(listener: TcpListener) -> Accepted {
 /// Any user may connect, as to the server's own socket. The socket grants nothing that the TCP
 /// port does not.
 async fn accept_unix(path: &Path) -> io::Result<Accepted> {
-    let is_socket = path
+    let parent = directory_of(path);
+    if !parent.exists() {
+        paths::create_dir_all(parent, 0o755)?;
+        let created = paths::open_with(parent, OFlags::DIRECTORY | OFlags::NOFOLLOW, 0)?;
+        created.set_permissions(Permissions::from_mode(0o755))?;
+    }
+    let parent = paths::directory(parent, Intent::Write)?;
+    let pinned = parent.join(path.file_name().unwrap_or_default());
+    let is_socket = pinned
         .symlink_metadata()
         .is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_socket && UnixStream::connect(path).await.is_err() {
-        fs::remove_file(path)?;
+        fs::remove_file(&pinned)?;
     }
-    if let Some(directory) = path
-        .parent()
-        .filter(|directory| !directory.exists() && *directory != Path::new(""))
-    {
-        fs::create_dir_all(directory)?;
-        fs::set_permissions(directory, Permissions::from_mode(0o755))?;
-    }
+    // The kernel lists a socket under the path that it was bound to. Binding replaces nothing.
     let listener = UnixListener::bind(path)?;
-    open_to_all(path)?;
+    open_to_all(&pinned)?;
     let accept = move |context: &mut std::task::Context<'_>| {
         listener.poll_accept(context).map(|accepted| {
             Some(accepted.map(|(client, _)| Client {
@@ -217,7 +222,7 @@ async fn accept_unix(path: &Path) -> io::Result<Accepted> {
 fn open_to_all(path: &Path) -> io::Result<()> {
     use std::os::fd::AsRawFd as _;
 
-    use rustix::fs::{Mode, OFlags};
+    use rustix::fs::Mode;
     let socket = fs::File::from(rustix::fs::open(
         path,
         OFlags::PATH | OFlags::NOFOLLOW,

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use basic_os::paths::{self, Intent};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags};
 
@@ -37,23 +38,31 @@ pub fn replace_sqlite(path: &Path, new: &mut File, directory: &Path) -> Result<P
 
 /// A copy without the agent's tables and triggers.
 pub(super) fn dump(path: &Path, directory: &Path) -> Result<File> {
-    copy(&path.canonicalize()?, directory, |copy| {
-        let own =
-            "SELECT name FROM sqlite_master WHERE type = 'trigger' AND name GLOB '_basic_agent_*'";
-        let mut own = copy.prepare(own)?;
-        let names = own.query_map([], |row| row.get::<_, String>(0))?;
-        // Pages of zeros take no space in the compressed backup.
-        let mut statements = vec!["PRAGMA secure_delete = ON; BEGIN".to_owned()];
-        for name in names {
-            statements.push(format!("DROP TRIGGER {}", Dialect::Sqlite.quote(&name?)));
-        }
-        statements.extend(Dialect::Sqlite.uninstall());
-        Ok(copy.execute_batch(&(statements.join(";") + "; COMMIT"))?)
-    })
+    copy(
+        &paths::canonicalize(path, Intent::Write)?,
+        directory,
+        |copy| {
+            let own = "SELECT name FROM sqlite_master WHERE type = 'trigger' AND name GLOB '_basic_agent_*'";
+            let mut own = copy.prepare(own)?;
+            let names = own.query_map([], |row| row.get::<_, String>(0))?;
+            // Pages of zeros take no space in the compressed backup.
+            let mut statements = vec!["PRAGMA secure_delete = ON; BEGIN".to_owned()];
+            for name in names {
+                statements.push(format!("DROP TRIGGER {}", Dialect::Sqlite.quote(&name?)));
+            }
+            statements.extend(Dialect::Sqlite.uninstall());
+            Ok(copy.execute_batch(&(statements.join(";") + "; COMMIT"))?)
+        },
+    )
 }
 
 pub(super) fn load(path: &Path, new: &mut File, before: &mut File, directory: &Path) -> Result<()> {
-    replace(&path.canonicalize()?, new, before, directory)
+    replace(
+        &paths::canonicalize(path, Intent::Write)?,
+        new,
+        before,
+        directory,
+    )
 }
 
 fn replace(path: &Path, new: &mut File, before: &mut File, directory: &Path) -> Result<()> {
@@ -86,11 +95,14 @@ fn copy(path: &Path, directory: &Path, edit: fn(&Connection) -> Result<()>) -> R
 }
 
 fn open(path: &Path) -> Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW;
-    let connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(BUSY_TIMEOUT)?;
-    // The first read creates the log.
-    connection.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
+    let connection = paths::resolve(path, Intent::Write)?.with_owners_rights(|_| {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+        let connection = Connection::open_with_flags(path, flags)?;
+        connection.busy_timeout(BUSY_TIMEOUT)?;
+        // The first read creates the log.
+        connection.query_row("PRAGMA schema_version", [], |_| Ok(()))?;
+        rusqlite::Result::<_>::Ok(connection)
+    })?;
     crate::share_sqlite_files(path);
     Ok(connection)
 }

@@ -91,22 +91,36 @@ fn configured(loaded: &Loaded) -> Vec<Configured> {
 
     let named = READ_KEYS.into_iter().flat_map(|key| loaded.texts_of(key));
     let mut read = Vec::from_iter(named.filter(|it| !it.is_empty()).map(Path::new));
-    read.extend(settings.files.values().filter_map(|it| it.pid_file.as_deref()));
+    read.extend(
+        settings
+            .files
+            .values()
+            .filter_map(|it| it.pid_file.as_deref()),
+    );
     // The name of a log file may be a pattern.
     read.extend(settings.log_store.files.iter().map(|it| {
-        if it.exists() { it.as_path() } else { directory_of(it) }
+        if it.exists() {
+            it.as_path()
+        } else {
+            directory_of(it)
+        }
     }));
     add(read, Intent::Read, false);
 
     let working = loaded.texts_of("working_dir").into_iter();
-    add(working.filter(|it| !it.is_empty()).map(Path::new).collect(), Intent::Look, false);
+    add(
+        working.filter(|it| !it.is_empty()).map(Path::new).collect(),
+        Intent::Look,
+        false,
+    );
     all
 }
 
 fn refused_link(configured: &Configured) -> Option<Check> {
     let error = paths::resolve(&configured.path, configured.intent).err()?;
     // The other checks report the system's own errors.
-    let is_refusal = error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none();
+    let is_refusal =
+        error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none();
     let fact = format!("a root agent refuses {}", configured.path.display());
     let next = "find out who made the link; if it is intended, give its owner access to the target";
     is_refusal.then(|| Check::failure(NAME, fact, next).seen(error.to_string()))
@@ -116,10 +130,15 @@ fn refused_link(configured: &Configured) -> Option<Check> {
 fn replaceable(path: &Path) -> Option<Check> {
     let owner = paths::other_owners(path).pop_first()?;
     let users = Names::users();
-    let name = users.name(owner).map_or_else(|| owner.to_string(), str::to_owned);
+    let name = users
+        .name(owner)
+        .map_or_else(|| owner.to_string(), str::to_owned);
     Some(Check::warning(
         NAME,
-        format!("{name} can replace {}, and so act as root through the agent", path.display()),
+        format!(
+            "{name} can replace {}, and so act as root through the agent",
+            path.display()
+        ),
         "stop the agent, and move it below directories that only root owns, such as /etc/basic-agent and /var/lib",
     ))
 }

@@ -47,8 +47,11 @@ pub(super) fn examine(configured: &[Configured]) -> Vec<Check> {
         }
         Ok(failed) => failed.into_iter().map(Probe::failure).collect(),
         Err(error) => vec![
-            Check::unknown(NAME, "cannot test the paths with the service's restrictions")
-                .seen(error.to_string()),
+            Check::unknown(
+                NAME,
+                "cannot test the paths with the service's restrictions",
+            )
+            .seen(error.to_string()),
         ],
     }
 }
@@ -63,7 +66,11 @@ impl Probe {
             &path
         };
         // The agent creates what it writes.
-        let reach = if *intent == Intent::Write { usize::MAX } else { 1 };
+        let reach = if *intent == Intent::Write {
+            usize::MAX
+        } else {
+            1
+        };
         let path = needed.ancestors().take(reach).find(|path| path.exists())?;
         Some(Self {
             path: path.to_owned(),
@@ -84,8 +91,15 @@ impl Probe {
 
     fn failure(&self) -> Check {
         let path = self.path.display();
-        let verb = if self.intent == Intent::Write { "write to" } else { "read" };
-        let next = if ["/tmp", "/var/tmp"].iter().any(|it| self.path.starts_with(it)) {
+        let verb = if self.intent == Intent::Write {
+            "write to"
+        } else {
+            "read"
+        };
+        let next = if ["/tmp", "/var/tmp"]
+            .iter()
+            .any(|it| self.path.starts_with(it))
+        {
             "move it, because the service has a private /tmp and /var/tmp".to_owned()
         } else if self.intent == Intent::Write {
             format!(
@@ -107,7 +121,10 @@ fn failing(probes: &[Probe]) -> io::Result<Vec<&Probe>> {
     let scratch = tempfile::tempdir_in("/run")?;
     let input = scratch.path().join("script");
     let output = scratch.path().join("output");
-    let commands = probes.iter().enumerate().map(|(number, it)| it.command(number));
+    let commands = probes
+        .iter()
+        .enumerate()
+        .map(|(number, it)| it.command(number));
     fs::write(&input, String::from_iter(commands))?;
     let mut run = Program::new("systemd-run");
     run.args(["--quiet", "--collect", "--service-type=oneshot"]);
@@ -121,7 +138,9 @@ fn failing(probes: &[Probe]) -> io::Result<Vec<&Probe>> {
     }
     run.arg("/bin/sh").run()?;
     let numbers = fs::read_to_string(output)?;
-    let failed = numbers.lines().filter_map(|number| probes.get(number.parse::<usize>().ok()?));
+    let failed = numbers
+        .lines()
+        .filter_map(|number| probes.get(number.parse::<usize>().ok()?));
     Ok(failed.collect())
 }
 

@@ -1,9 +1,12 @@
 //! The operating system's services. Nothing here knows about the cluster.
 //!
+//! - `app_account`: the app's account, for a root agent's hooks and shared files.
 //! - [`dns`]: resolves host names in the background.
 //! - [`resources`]: disk space, the limit of open files, and this process's CPU time and memory.
 //! - [`subprocess`]: runs a configured command with a time limit.
 
+#[doc(hidden)]
+pub mod app_account;
 pub mod dns;
 pub mod resources;
 pub mod subprocess;

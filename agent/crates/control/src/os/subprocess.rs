@@ -2,14 +2,17 @@
 //!
 //! The command runs without a shell, in its own process group, with the agent's secrets removed from its
 //! environment. The group is killed after its time limit. Exit code 0 means delivered; otherwise the error includes
-//! the last line of standard error.
+//! the last line of standard error. A program that the app can replace runs as the app's user.
 
 use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use basic_agent_config::CommandLine;
+use basic_os::process::launch::Launch;
 use basic_os::program::{Failure, Program, last_lines};
+
+use super::app_account;
 
 /// How long a command may run.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -90,11 +93,25 @@ impl CommandHook {
     /// # Errors
     /// [`CommandError`].
     pub async fn deliver(&self, input: &[u8]) -> Result<(), CommandError> {
-        let mut command = Program::new(&self.program);
-        command.args(&self.arguments).without_settings();
+        let command = self.command();
+        let command = command.map_err(|error| self.explain(Failure::Start(error)))?;
         let line = [input, b"\n"].concat();
         let delivered = command.deliver(&line, self.time_limit).await;
         delivered.map_err(|failure| self.explain(failure))
+    }
+
+    fn command(&self) -> io::Result<Program> {
+        let mut command = match app_account::user_for(&self.program) {
+            None => Program::new(&self.program),
+            user => Launch {
+                words: std::slice::from_ref(&self.program),
+                user,
+                ..Launch::default()
+            }
+            .program()?,
+        };
+        command.args(&self.arguments).without_settings();
+        Ok(command)
     }
 
     fn explain(&self, failure: Failure) -> CommandError {

@@ -70,8 +70,9 @@ pub(super) async fn send(
         .header("content-type", "application/json; charset=utf-8")
         .body(body(format, cluster, alerts, now).to_string());
     if let Some(file) = &receiver.secret_file {
-        let secret = tokio::fs::read(file).await;
-        let secret = secret.and_then(|bytes| basic_os::text::decode(&bytes));
+        let path = file.clone();
+        let secret = tokio::task::spawn_blocking(move || basic_os::text::read(&path)).await;
+        let secret = secret.unwrap_or_else(|error| Err(error.into()));
         let secret =
             secret.map_err(|error| unsent(format!("cannot read {}: {error}", file.display())))?;
         let secret = secret.trim();

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use basic_os::atomic::replace_unsynced;
+use basic_os::paths;
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
@@ -151,7 +152,7 @@ impl Tail {
     }
 
     fn follow(&mut self, path: &Path) -> io::Result<()> {
-        let metadata = fs::metadata(path)?;
+        let metadata = paths::metadata(path)?;
         let identity = (metadata.dev(), metadata.ino());
         if let Some(file) = self
             .files
@@ -174,7 +175,7 @@ impl Tail {
 
 impl Followed {
     fn open(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
+        let file = paths::open(path)?;
         let metadata = file.metadata()?;
         let position = Position {
             source: name(path),
@@ -237,8 +238,9 @@ fn expand(pattern: &Path) -> io::Result<Vec<PathBuf>> {
         return Ok(vec![pattern.to_owned()]);
     }
     let wanted = WildMatch::new(&name(pattern));
-    let mut paths: Vec<_> = fs::read_dir(pattern.with_file_name("."))?
-        .filter_map(|entry| Some(pattern.with_file_name(entry.ok()?.file_name())))
+    let mut paths: Vec<_> = paths::names(pattern.with_file_name("."))?
+        .into_iter()
+        .map(|name| pattern.with_file_name(name))
         .filter(|path| {
             !COMPRESSED
                 .iter()

@@ -12,7 +12,7 @@ use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
 use basic_membership::{AnnouncedState, MemberState};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -293,18 +293,9 @@ impl Delivery {
             Some(ReloadSignal::Usr2) => Signal::USR2,
         };
         if let Some(path) = pid_file {
-            let sent = tokio::fs::read_to_string(path).await.and_then(|text| {
-                let pid = text
-                    .split_whitespace()
-                    .next()
-                    .and_then(|pid| pid.parse().ok());
-                // Zero and negative numbers would signal whole groups.
-                let pid = pid.filter(|pid| *pid > 0).and_then(Pid::from_raw);
-                Ok(kill_process(
-                    pid.ok_or_else(|| io::Error::other("not a process id"))?,
-                    number,
-                )?)
-            });
+            let file = path.clone();
+            let sent = tokio::task::spawn_blocking(move || super::pid_file::signal(&file, number));
+            let sent = sent.await.unwrap_or_else(|error| Err(error.into()));
             sent.map_err(|error| {
                 format!("cannot signal the process in {}: {error}", path.display())
             })?;

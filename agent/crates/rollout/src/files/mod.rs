@@ -9,6 +9,7 @@ mod error;
 mod follow;
 mod history;
 mod monitor;
+mod pid_file;
 mod publish;
 mod read;
 mod release;

@@ -5,37 +5,57 @@
 //! to return to, so the file that it replaced is kept as `.NAME.original`. The empty files `.NAME.absent` and
 //! `.NAME.created` stand for these two if there was no file.
 
-use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use basic_agent_control::os::app_account;
 use basic_os::atomic;
+use basic_os::paths::{self, Intent, Owner, Place};
+use rustix::fs::OFlags;
 
 /// A target file. All methods block.
-pub(super) struct Swap(PathBuf);
+pub(super) struct Swap(Place);
+
+/// The file that is at the target's place.
+struct Current {
+    content: Vec<u8>,
+    access: Access,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Access {
+    /// `None` is the agent.
+    owner: Option<Owner>,
+    mode: u32,
+}
 
 impl Swap {
     /// A symbolic link is followed, not replaced.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
-        fs::canonicalize(path)
-            .or_else(|_| std::path::absolute(path))
-            .map(Self)
+        paths::resolve(path, Intent::Write).map(Self)
     }
 
     /// Whether the file has this content, and no change is unfinished.
     pub(super) fn holds(&self, content: &[u8]) -> bool {
-        !self.is_unfinished() && fs::read(&self.0).is_ok_and(|found| found == content)
+        !self.is_unfinished() && self.read().is_ok_and(|found| found.content == content)
     }
 
+    /// The new file has the owner and mode of the old one, so that the app can still read it.
     pub(super) fn begin(&self, content: &[u8], secret: bool) -> io::Result<()> {
+        let old = optional(self.read())?;
+        let access = match &old {
+            Some(old) => old.access,
+            None => self.first_access(secret)?,
+        };
         if !self.is_unfinished() {
-            match optional(fs::read(&self.0))? {
-                Some(old) => self.write(&self.sibling("previous"), &old, secret)?,
-                None => self.write(&self.sibling("absent"), &[], secret)?,
+            match old {
+                Some(old) => self.write(&self.sibling("previous"), &old.content, access)?,
+                None => self.write(&self.sibling("absent"), &[], access)?,
             }
         }
-        self.write(&self.0, content, secret)
+        self.write(&self.target(), content, access)
     }
 
     pub(super) fn commit(&self) -> io::Result<()> {
@@ -72,9 +92,9 @@ impl Swap {
 
     pub(super) fn undo(&self) -> io::Result<()> {
         if self.sibling("absent").exists() {
-            optional(fs::remove_file(&self.0))?;
+            optional(fs::remove_file(self.target()))?;
         } else {
-            fs::rename(self.sibling("previous"), &self.0)?;
+            fs::rename(self.sibling("previous"), self.target())?;
         }
         self.commit()
     }
@@ -89,29 +109,67 @@ impl Swap {
         })
     }
 
-    fn sibling(&self, suffix: &str) -> PathBuf {
-        self.0.with_file_name(format!(
-            ".{}.{suffix}",
-            self.0.file_name().unwrap_or_default().display()
-        ))
+    fn target(&self) -> PathBuf {
+        self.0.parent().join(self.0.name())
     }
 
-    /// Writes `path` atomically, with the target's owner and mode, so that the app can still read it.
-    fn write(&self, path: &Path, content: &[u8], secret: bool) -> io::Result<()> {
+    fn sibling(&self, suffix: &str) -> PathBuf {
+        let name = format!(".{}.{suffix}", self.0.name().display());
+        self.0.parent().join(name)
+    }
+
+    /// The content and the access come from one descriptor, so no copy is more open than its original.
+    fn read(&self) -> io::Result<Current> {
+        let mut file = self.0.open(OFlags::RDONLY, 0)?;
+        let metadata = file.metadata()?;
+        if !metadata.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let mut content = Vec::new();
+        file.read_to_end(&mut content)?;
+        let access = Access::of(&metadata);
+        Ok(Current { content, access })
+    }
+
+    fn first_access(&self, secret: bool) -> io::Result<Access> {
+        let directory = Owner::of(&self.0.parent().metadata()?);
+        Ok(Access::first(directory, app_account::owner(), secret))
+    }
+
+    fn write(&self, path: &Path, content: &[u8], access: Access) -> io::Result<()> {
         // The name is fixed, so that a file left by a crash does not stay in the app's directory.
         let temporary = atomic::draft(&self.sibling("new"))?;
         let mut file = temporary.as_file();
         file.write_all(content)?;
-        if let Some(old) = optional(fs::metadata(&self.0))? {
-            // Only root can change the owner. Other users keep at least the group, if they belong
-            // to it.
-            let _ = fchown(file, Some(old.uid()), Some(old.gid()))
-                .or_else(|_| fchown(file, None, Some(old.gid())));
-            file.set_permissions(old.permissions())?;
-        } else if !secret {
-            file.set_permissions(Permissions::from_mode(0o644))?;
+        if let Some(owner) = access.owner {
+            owner.give(file)?;
         }
+        file.set_permissions(Permissions::from_mode(access.mode))?;
         atomic::persist(temporary, path)
+    }
+}
+
+impl Access {
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            owner: Some(Owner::of(metadata)),
+            mode: metadata.mode() & 0o7777,
+        }
+    }
+
+    /// A new file belongs to the owner of its directory. An app with another account reads a secret through its group:
+    /// as the owner, it could change a file that root's programs read.
+    fn first(directory: Owner, app: Option<Owner>, secret: bool) -> Self {
+        match app.filter(|app| secret && app.user != directory.user) {
+            Some(Owner { group, .. }) => Self {
+                owner: Some(Owner { group, ..directory }),
+                mode: 0o640,
+            },
+            None => Self {
+                owner: Some(directory).filter(|it| it.user != 0),
+                mode: if secret { 0o600 } else { 0o644 },
+            },
+        }
     }
 }
 
@@ -125,6 +183,26 @@ fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_secret_is_readable_by_the_app_and_its_directorys_owner_alone() {
+        let [root, app, deploy] = [0, 33, 1000].map(|id| Owner {
+            user: id,
+            group: id,
+        });
+        let first = |directory, app, secret| {
+            let Access { owner, mode } = Access::first(directory, app, secret);
+            let Owner { user, group } = owner.unwrap_or(root);
+            format!("{user}:{group} {mode:o}")
+        };
+        assert_eq!(first(app, Some(app), true), "33:33 600");
+        assert_eq!(first(app, None, true), "33:33 600");
+        assert_eq!(first(deploy, Some(app), true), "1000:33 640");
+        assert_eq!(first(root, Some(app), true), "0:33 640");
+        assert_eq!(first(root, None, true), "0:0 600");
+        assert_eq!(first(root, Some(app), false), "0:0 644");
+        assert_eq!(first(app, Some(app), false), "33:33 644");
+    }
 
     #[test]
     fn an_interrupted_change_is_repeated_and_can_still_be_undone() {

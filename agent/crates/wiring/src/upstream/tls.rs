@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use basic_os::paths;
 use http::uri::Scheme;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
@@ -131,7 +132,7 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, Encrypte
         path: file.to_owned(),
         source,
     };
-    let bytes = std::fs::read(file).map_err(|error| unusable(pem::Error::Io(error)))?;
+    let bytes = paths::read(file).map_err(|error| unusable(pem::Error::Io(error)))?;
     let text = basic_os::text::pem(bytes);
     let found = CertificateDer::pem_slice_iter(&text);
     let listed: Vec<_> = found.collect::<Result<_, _>>().map_err(unusable)?;

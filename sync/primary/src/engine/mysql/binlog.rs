@@ -1,11 +1,11 @@
 //! Reads the events of binary log files, as far as joining the logs of two servers needs it. Blocking.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::data::history::Log;
+use basic_os::paths;
 
 const MAGIC_BYTES: usize = 4;
 /// The time (4 bytes), the type (1), the server's id (4), the length (4), the next offset (4) and flags (2).
@@ -23,7 +23,7 @@ const GTID_LIST: u8 = 163;
 /// Whether the server has created the file at its start. The file before it may end within a transaction.
 pub(super) fn follows_restart(path: &Path) -> io::Result<bool> {
     let mut time = [0; 4];
-    File::open(path)?.read_exact_at(&mut time, STARTED_AT as u64)?;
+    paths::open(path)?.read_exact_at(&mut time, STARTED_AT as u64)?;
     Ok(time != [0; 4])
 }
 

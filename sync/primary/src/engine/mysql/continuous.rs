@@ -3,10 +3,10 @@
 //! Each server has log files of its own, so a new writer ships its own from the file in which its predecessor's
 //! stream ends. The replay skips the transactions that both have, by their GTIDs.
 
-use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
 
+use basic_os::paths;
 use basic_sql::{Code, Error};
 
 use super::session::Connection;
@@ -108,7 +108,7 @@ impl Mysql {
         if self.is_mariadb {
             let missing = || Error::new(Code::Server, "mariadb-backup is not installed");
             let backup = self.snapshot(port).ok_or_else(missing)?;
-            let output = File::create_new(copy.0.join(BASE))?;
+            let output = paths::create_new(copy.0.join(BASE), 0o666)?;
             backup.spawn(Stdio::null(), output)?.finish().await?;
             return match write_range(&copy.0, BASE, 0, None, to)? {
                 true => Ok(()),

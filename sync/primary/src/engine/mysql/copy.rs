@@ -6,6 +6,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use basic_os::paths;
 use basic_sql::{Code, Error};
 use basic_writer::Node;
 use tokio::io::AsyncRead;
@@ -128,7 +129,7 @@ impl Mysql {
         let names = ["mariadb_backup_binlog_info", "xtrabackup_binlog_info"];
         let info = names
             .iter()
-            .find_map(|name| std::fs::read_to_string(target.join(name)).ok());
+            .find_map(|name| paths::read_to_string(target.join(name)).ok());
         info.ok_or_else(|| {
             Error::new(
                 Code::Server,

@@ -3,10 +3,9 @@
 //! A shutdown marks the log as closed before InnoDB writes its last commits. A server that is killed in between skips
 //! the log's recovery, finds prepared transactions, and never starts again.
 
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::OFlags;
 
 use crate::Result;
 use crate::data::directory::Directory;
@@ -25,11 +24,11 @@ pub(super) fn mark_log_in_use(directory: &Directory) -> Result<()> {
         return Ok(());
     };
     // The owner could put a link in its place. The server reports a log that is missing or truncated.
-    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let Ok(log) = rustix::fs::open(directory.join(name), flags, Mode::empty()) else {
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW;
+    let Ok(log) = basic_os::paths::open_with(directory.join(name), flags, 0) else {
         return Ok(());
     };
-    let (log, mut head) = (File::from(log), [0; FLAGS_AT + 1]);
+    let mut head = [0; FLAGS_AT + 1];
     if log.read_exact_at(&mut head, 0).is_ok() && head.starts_with(MAGIC) {
         log.write_all_at(&[head[FLAGS_AT] | IN_USE], FLAGS_AT as u64)?;
         log.sync_data()?;

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use basic_os::paths;
 use basic_writer::Node;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
@@ -315,7 +316,7 @@ impl Engine for Mysql {
             )
         };
         (["ibdata1", "aria_log_control"].iter())
-            .any(|name| File::open(self.directory.join(name)).is_ok_and(is_locked))
+            .any(|name| paths::open(self.directory.join(name)).is_ok_and(is_locked))
     }
 
     fn has_run_unsupervised(&self) -> bool {

@@ -4,19 +4,19 @@
 //! syncs after every event, and such a standby never catches up. So the agent syncs the log before
 //! it passes confirmations on, once for all that are waiting.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
 use super::gtid;
 use crate::data::history::Log;
+use basic_os::paths;
 
 pub(super) const INDEX: &str = "basic-agent-relay.index";
 pub(super) const INFO: &str = "relay-log.info";
 
 /// The names of the relay log's files, oldest first.
 pub(super) fn files(directory: &Path) -> io::Result<Vec<String>> {
-    let index = match fs::read_to_string(directory.join(INDEX)) {
+    let index = match paths::read_to_string(directory.join(INDEX)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         index => index?,
     };
@@ -27,7 +27,7 @@ pub(super) fn files(directory: &Path) -> io::Result<Vec<String>> {
 /// The server syncs a file when it closes it, but may have listed the next one by then.
 pub(super) fn sync(directory: &Path) -> io::Result<()> {
     for name in files(directory)?.iter().rev().take(2) {
-        match File::open(directory.join(name)) {
+        match paths::open(directory.join(name)) {
             // The server has applied and deleted the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             file => file?.sync_data()?,

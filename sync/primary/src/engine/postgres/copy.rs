@@ -1,5 +1,6 @@
 //! Makes a PostgreSQL data directory a standby of another server: by a new copy, or by a rewind.
 
+use basic_os::paths;
 use basic_os::saved;
 use basic_sql::{Code, Error};
 
@@ -128,7 +129,7 @@ impl Postgres {
         // The server's own messages about the crash would be replaced by the source's.
         let messages = self.directory.join("log");
         if messages.symlink_metadata().is_ok_and(|it| it.is_dir()) {
-            std::fs::rename(messages, saved.join("log"))?;
+            paths::rename(messages, saved.join("log"))?;
         }
         let copy = Tool::new(&tool::find(&["cp"], None)?, self.directory.owner);
         let copy = copy.in_directory(&log.path).args(names);

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use basic_os::paths;
 use basic_sql::{Code, Error};
 use basic_writer::{Confirmation, Node};
 use parking_lot::Mutex;
@@ -82,7 +83,7 @@ struct OwnSettings {
 
 impl Postgres {
     pub(super) async fn open(config: Arc<Config>, directory: Directory) -> Result<Self> {
-        let stored = fs::read_to_string(directory.join("PG_VERSION")).ok();
+        let stored = paths::read_to_string(directory.join("PG_VERSION")).ok();
         let stored = stored.as_deref().map(str::trim);
         let program = match config.command.first() {
             Some(program) => tool::find(&[program], None)?,
@@ -215,7 +216,7 @@ impl Postgres {
     /// PostgreSQL mistakes any process of its user that has the old id for a running server. The rest
     /// of the file stays, because it lets the server find processes that still use the shared memory.
     fn disown_lock_file(&self) -> Result<()> {
-        let text = fs::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
+        let text = paths::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
         match text.split_once('\n') {
             _ if self.is_in_use() => Ok(()),
             Some((_, rest)) => {
@@ -278,7 +279,7 @@ impl Engine for Postgres {
     }
 
     fn is_in_use(&self) -> bool {
-        let text = fs::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
+        let text = paths::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
         let Some(pid) = text
             .lines()
             .next()
@@ -301,7 +302,7 @@ impl Engine for Postgres {
     }
 
     fn has_run_unsupervised(&self) -> bool {
-        let options = fs::read_to_string(self.directory.join("postmaster.opts"));
+        let options = paths::read_to_string(self.directory.join("postmaster.opts"));
         options.is_ok_and(|options| !options.contains(SETTINGS_FILE))
             && !self.directory.join(STANDBY_SIGNAL).exists()
     }

@@ -4,9 +4,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use basic_os::paths::{self, Intent};
 use rusqlite::config::DbConfig;
 use rusqlite::types::{Assign, ValueRef};
-use rusqlite::{Connection, ErrorCode, ToSql};
+use rusqlite::{Connection, ErrorCode, OpenFlags, ToSql, ffi};
 
 use super::Sqlite;
 use crate::engine::{Engine, Sink};
@@ -19,8 +20,19 @@ const LOCK_ATTEMPTS: i32 = 2000;
 
 impl Sqlite {
     pub(in crate::engine) fn connect(url: &DatabaseUrl) -> Result<Self> {
-        let is_new = !Path::new(&url.name).exists();
-        let mut conn = Connection::open(&url.name)?;
+        let place = paths::resolve(&url.name, Intent::Write).map_err(|error| {
+            let message = format!("unable to open database file: {}: {error}", url.name);
+            rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CANTOPEN), Some(message))
+        })?;
+        let is_new = place.metadata().is_err();
+        let mut conn = place.with_owners_rights(|path| {
+            let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+            let conn = Connection::open_with_flags(path, flags)?;
+            conn.busy_timeout(Duration::ZERO)?;
+            // The first read opens the log by path. The statements below report a file that is busy or corrupt.
+            let _ = conn.query_row("PRAGMA schema_version", [], |_| Ok(()));
+            rusqlite::Result::<_>::Ok(conn)
+        })?;
         conn.busy_handler(Some(|attempts| {
             std::thread::sleep(Duration::from_millis(1));
             attempts < LOCK_ATTEMPTS
@@ -28,9 +40,9 @@ impl Sqlite {
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         conn.set_prepared_statement_cache_capacity(64);
-        let path = std::fs::canonicalize(&url.name)?;
+        let path = place.path();
         if is_new {
-            crate::ownership::share_new_database(&path);
+            crate::ownership::share_new_database(&place);
         }
         let mut db = Self {
             conn,

@@ -7,6 +7,7 @@ mod keyless;
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
 
+use basic_os::paths;
 use rusqlite::Connection;
 
 use super::{Dialect, Edits, Engine, Event, Phase, Sink, joined};
@@ -48,7 +49,8 @@ impl Engine for Sqlite {
             )
         };
         // Another user's `doctor` may have created it, and a lock needs no write access.
-        let file = (File::open(&path).or_else(|_| File::create_new(&path))).map_err(failed)?;
+        let file = paths::open(&path).or_else(|_| paths::create_new(&path, 0o666));
+        let file = file.map_err(failed)?;
         crate::share_sqlite_files(&self.path);
         match self.lock.insert(file).try_lock() {
             Err(TryLockError::Error(error)) => Err(failed(error)),
