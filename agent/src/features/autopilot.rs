@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::backups::{Backups, Included};
+use basic_agent_autopilot::backup_service::{CurrentBackups, Node, Service};
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
-use basic_agent_autopilot::continuous::Continuous;
 use basic_agent_autopilot::drill::Drills;
 use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
@@ -46,7 +45,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         advisor
     });
     features.routes.extend([
-        api::autopilot::routes(context.apps.clone(), backups, advisor),
+        api::autopilot::routes_following(context.apps.clone(), backups, advisor),
         api::discovery::routes(core.cluster.clone()),
     ]);
 }
@@ -56,7 +55,7 @@ fn start_backups(
     context: &Context<'_>,
     tasks: &mut Tasks,
     features: &mut Features,
-) -> Option<Arc<Backups>> {
+) -> CurrentBackups {
     let Context {
         settings,
         core,
@@ -69,37 +68,23 @@ fn start_backups(
         rpc,
         ..
     } = core;
-    let node = cluster.identity().id.as_str();
-    let continuous = roles.primary.clone().and_then(|primary| {
-        Continuous::with_redis(
-            settings,
-            &settings.offsite,
-            node,
-            primary,
-            context.directories.cloned(),
-            records.clone(),
-            settings.redis.is_some(),
-        )
-    });
-    let included = Included {
+    let service = Service::new(Node {
+        cluster: cluster.clone(),
+        replica: core.replica.clone(),
+        records: records.clone(),
+        rpc: rpc.clone(),
+        reloader: context.reloader.clone(),
         database: context.database.cloned(),
+        primary: roles.primary.clone(),
         directories: context.directories.cloned(),
-        redis: Some(roles.writer.redis().clone()),
-        settings: Some(context.reloader.loaded()),
-        continuous: continuous.clone(),
-    };
-    let backups = Backups::open(
-        settings,
-        node,
-        core.replica.clone(),
-        records.clone(),
-        included,
-    );
+        redis: roles.writer.redis().clone(),
+    });
+    let backups = service.current();
     let drills = Drills::new(
         (settings.config(), &settings.offsite),
         (cluster.clone(), records.clone(), rpc.clone()),
         roles.writer.clone(),
-        backups.clone(),
+        backups.get(),
     );
     let safety = SafetyMonitor::with_drills(
         cluster.clone(),
@@ -112,15 +97,10 @@ fn start_backups(
     features.monitored.push(drills.clone());
     tasks.spawn("data safety", safety.clone().run());
     features.monitored.push(safety.clone());
-    if let Some(continuous) = continuous {
-        tasks.spawn("continuous backup", continuous.run());
-    }
-    if let Some(backups) = &backups {
-        tasks.spawn("scheduled backups", backups.clone().run(cluster.clone()));
-        features.monitored.push(backups.clone());
-    }
+    tasks.spawn("backups", service.run(drills.clone()));
+    features.monitored.push(Arc::new(backups.clone()));
     features.routes.extend([
-        api::nodes::backup_routes(ClusterBackups::new(backups.clone(), rpc.clone())),
+        api::nodes::backup_routes(ClusterBackups::following(backups.clone(), rpc.clone())),
         api::autopilot::safety_routes(safety),
         api::autopilot::drill_routes(drills),
     ]);

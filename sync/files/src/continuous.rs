@@ -1,6 +1,7 @@
 //! The directories' part of a continuous backup: their feeds, with the content of each version. Blocking.
 //!
-//! The stream is [`Change`]s in frames of [`crate::codec`]. A file's content follows its item as a transfer.
+//! The stream is [`Change`]s in frames of [`crate::codec`]. A file's content follows its item as a transfer,
+//! unless it is in a chunk store: see [`crate::chunked`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::{Item, ROLLBACK_VERSION, write_version};
 use crate::entry::{Content, Entry, Key};
+use crate::tree::Tree;
 use crate::{Directories, codec, transfer};
 
 const OMITTED_MAX: usize = 20;
@@ -39,13 +41,34 @@ pub struct ReplayedFiles {
     databases: BTreeMap<(String, Key), (Entry, Option<PathBuf>)>,
     /// The directories that the stream has, also the empty ones.
     names: BTreeSet<String>,
+    /// How many contents were read. It numbers their files.
+    count: u64,
 }
 
 #[derive(Encode, Decode)]
-enum Change {
+pub(crate) enum Change {
     /// The directory of this name is empty. All of its paths follow.
     Clear(String),
     Put(Item),
+    /// Like `Put`, with the ids of the chunks that hold the transfer.
+    Stored(Item, Vec<[u8; 32]>),
+    /// The transfer that follows extends the file's previous content.
+    Append(Item),
+}
+
+/// A version that a stream lacks.
+pub(crate) struct Version<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) key: Key,
+    pub(crate) entry: Entry,
+    /// It is part of the list of all paths that follows a [`Change::Clear`].
+    pub(crate) is_listed: bool,
+}
+
+impl FeedCursor {
+    pub(crate) fn feed_ids(&self) -> Vec<u64> {
+        self.feeds.values().map(|(id, _)| *id).collect()
+    }
 }
 
 impl Directories {
@@ -53,7 +76,18 @@ impl Directories {
     ///
     /// # Errors
     /// A directory has not caught up, or a file cannot be read. The output must then be discarded.
-    pub fn write_changes(&self, cursor: &mut FeedCursor, mut to: impl Write) -> io::Result<()> {
+    pub fn write_changes(&self, cursor: &mut FeedCursor, to: impl Write) -> io::Result<()> {
+        self.write_versions(cursor, to, |it, to| {
+            write_version(it.tree, &it.key, it.entry, Change::Put, to)
+        })
+    }
+
+    pub(crate) fn write_versions<W: Write>(
+        &self,
+        cursor: &mut FeedCursor,
+        mut to: W,
+        mut write: impl FnMut(Version<'_>, &mut W) -> io::Result<()>,
+    ) -> io::Result<()> {
         cursor.omitted = Vec::from_iter(self.0.archiving.ignored_files());
         for tree in &self.0.trees {
             tree.require_caught_up()?;
@@ -63,14 +97,21 @@ impl Directories {
             };
             let known = cursor.feeds.get(&tree.name).filter(|(id, _)| *id == feed);
             let mut position = known.map_or(0, |(_, position)| *position);
-            if known.is_none() {
+            let is_listed = known.is_none();
+            if is_listed {
                 codec::write(&mut to, &Change::Clear(tree.name.clone()))?;
             }
             while position < head {
                 let (records, end) = tree.index().after(position)?;
                 for (key, record) in records {
                     if !tree.ignore.covers(&key) {
-                        write_version(tree, &key, record.entry, Change::Put, &mut to)?;
+                        let version = Version {
+                            tree,
+                            key,
+                            entry: record.entry,
+                            is_listed,
+                        };
+                        write(version, &mut to)?;
                     }
                 }
                 position = end;
@@ -98,19 +139,32 @@ impl ReplayedFiles {
     /// # Errors
     /// The stream is corrupt, or `scratch` cannot be written.
     pub fn read(
-        mut stream: impl BufRead,
+        stream: impl BufRead,
         databases: BTreeMap<String, PathBuf>,
         scratch: &Path,
     ) -> io::Result<Self> {
-        let (mut files, mut count) = (
-            BTreeMap::<(String, Key), (_, Option<PathBuf>)>::new(),
-            0_u64,
-        );
-        let mut names = BTreeSet::new();
+        let mut this = Self {
+            files: BTreeMap::new(),
+            databases: BTreeMap::new(),
+            names: BTreeSet::new(),
+            count: 0,
+        };
+        this.apply(stream, scratch)?;
+        this.set_databases(databases)?;
+        Ok(this)
+    }
+
+    /// Reads a later part of the stream.
+    ///
+    /// # Errors
+    /// As [`Self::read`]. The files are then in between two states.
+    #[doc(hidden)]
+    pub fn apply(&mut self, mut stream: impl BufRead, scratch: &Path) -> io::Result<()> {
+        let files = &mut self.files;
         while !stream.fill_buf()?.is_empty() {
             let replaced = match codec::read(&mut stream)? {
                 Change::Clear(name) => {
-                    names.insert(name.clone());
+                    self.names.insert(name.clone());
                     let old = files.extract_if(.., |(directory, _), _| *directory == name);
                     old.map(|(_, old)| old).collect()
                 }
@@ -118,37 +172,55 @@ impl ReplayedFiles {
                     Vec::from_iter(files.remove(&(item.directory, item.key)))
                 }
                 Change::Put(item) => {
-                    count += 1;
+                    self.count += 1;
                     let is_file = matches!(item.entry.content, Content::File { .. });
-                    let path = is_file.then(|| scratch.join(format!("file-{count}")));
+                    let path = is_file.then(|| scratch.join(format!("file-{}", self.count)));
                     if let Some(path) = &path {
                         transfer::receive_plain(&mut stream, &mut File::create_new(path)?)?;
                     }
                     Vec::from_iter(files.insert((item.directory, item.key), (item.entry, path)))
                 }
+                Change::Append(item) => {
+                    let Some((entry, Some(path))) = files.get_mut(&(item.directory, item.key))
+                    else {
+                        return Err(codec::corrupt());
+                    };
+                    let mut file = File::options().append(true).open(path)?;
+                    transfer::receive_plain(&mut stream, &mut file)?;
+                    *entry = item.entry;
+                    Vec::new()
+                }
+                Change::Stored(..) => return Err(codec::corrupt()),
             };
             let mut unused = replaced.into_iter().filter_map(|(_, path)| path);
             unused.try_for_each(fs::remove_file)?;
         }
+        Ok(())
+    }
+
+    /// Adds the copies of SQLite files, once the stream has ended.
+    ///
+    /// # Errors
+    /// A name is malformed, or a copy is missing.
+    #[doc(hidden)]
+    pub fn set_databases(&mut self, databases: BTreeMap<String, PathBuf>) -> io::Result<()> {
         let database = |(name, path): (String, PathBuf)| {
             let (directory, key) = name.split_once('/').ok_or_else(codec::corrupt)?;
-            let (size, hash) = (0, [0; 32]);
             let entry = Entry {
-                content: Content::File { size, hash },
+                content: Content::File {
+                    size: 0,
+                    hash: [0; 32],
+                },
                 mode: path.metadata()?.mode() & 0o777,
                 modified: crate::entry::now().cast_signed(),
                 ..Entry::default()
             };
-            Ok(((directory.to_owned(), key.into()), (entry, Some(path))))
+            io::Result::Ok(((directory.to_owned(), key.into()), (entry, Some(path))))
         };
-        let databases: io::Result<BTreeMap<_, _>> = databases.into_iter().map(database).collect();
-        let databases = databases?;
-        files.retain(|path, _| !databases.contains_key(path));
-        Ok(Self {
-            files,
-            databases,
-            names,
-        })
+        self.databases = (databases.into_iter().map(database)).collect::<io::Result<_>>()?;
+        let databases = &self.databases;
+        self.files.retain(|path, _| !databases.contains_key(path));
+        Ok(())
     }
 
     /// The name of each path's directory.

@@ -10,12 +10,13 @@
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `catch_up`: the waits of a response, and of a starting node.
 //! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
-//! - `kept`, `versions`, `verify`, `archive`, `continuous`, `report`: the trash, conflicts and the operator's commands.
+//! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
 
 mod archive;
 mod calls;
 mod catch_up;
 mod check;
+mod chunked;
 mod codec;
 mod continuous;
 mod databases;
@@ -62,6 +63,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use archive::{Archive, FilesRestored, SqliteAccess};
 pub use check::{ArchiveCheck, check_archive};
+#[doc(hidden)]
+pub use chunked::{ArchiveScanner, ChunkStore, Growth, StreamPart, plan_expansion};
 pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;

@@ -168,6 +168,11 @@ pub(crate) fn receive_plain(from: &mut impl Read, to: &mut impl Write) -> io::Re
     }
 }
 
+/// Whether a frame's content is the last piece of a transfer.
+pub(crate) fn is_end(content: &[u8]) -> bool {
+    content == codec::encode(&Piece::End)
+}
+
 fn chunks<R: Read>(content: R) -> StreamCDC<R> {
     StreamCDC::new(content, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX)
 }

@@ -90,7 +90,8 @@ kinds! {
     KeysDiffer;
     BackupFailed:
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,
-        ContinuousBackupBehind, BaseCopyFailed, DrillFailed, DrillOverdue;
+        ContinuousBackupBehind, ContinuousBackupPartial, BaseCopyFailed, BackupPlaceTaken,
+        BackupHostCopied, BackupKeyChanged, DrillFailed, DrillOverdue;
     TooFewNodes;
     TokenExpiring: CertificateExpiring, CertificateExpired;
     TenantQuota;

@@ -12,6 +12,7 @@ use basic_agent_api_types::autopilot::{
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::safety::{Drill, Safety};
 use basic_agent_autopilot::apps::{Apps, RestartError};
+use basic_agent_autopilot::backup_service::CurrentBackups;
 use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::drill::{DrillError, Drills};
 use basic_agent_autopilot::inspection::Inspections;
@@ -30,6 +31,16 @@ const RESTART_TIMEOUT_MS: u32 = 60_000;
 pub fn routes(
     apps: Arc<Apps>,
     backups: Option<Arc<Backups>>,
+    advisor: Option<Arc<Advisor>>,
+) -> OpenApiRouter {
+    routes_following(apps, backups.into(), advisor)
+}
+
+/// Like [`routes`], for backups whose settings may change.
+#[doc(hidden)]
+pub fn routes_following(
+    apps: Arc<Apps>,
+    backups: CurrentBackups,
     advisor: Option<Arc<Advisor>>,
 ) -> OpenApiRouter {
     OpenApiRouter::new()
@@ -114,8 +125,10 @@ async fn restart(
 
 /// Lists this node's scheduled backups.
 #[utoipa::path(get, path = "/v1/backups", responses((status = 200, body = BackupReport)))]
-async fn list_backups(State(backups): State<Option<Arc<Backups>>>) -> Reply<BackupReport> {
-    Ok(Json(backups.ok_or_else(|| unset("[backup] dir"))?.report()))
+async fn list_backups(State(backups): State<CurrentBackups>) -> Reply<BackupReport> {
+    Ok(Json(
+        backups.get().ok_or_else(|| unset("[backup] dir"))?.report(),
+    ))
 }
 
 /// Returns the recommended node count.

@@ -20,6 +20,8 @@ pub mod supervisor;
 
 pub use basic_os::{process, systemd};
 
+#[doc(hidden)]
+pub use basic_agent_backup::service as backup_service;
 pub use basic_agent_backup::{
     continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
 };

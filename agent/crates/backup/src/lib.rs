@@ -3,8 +3,11 @@
 //! In the agent:
 //!
 //! - [`storage`]: the objects in a bucket or a directory.
+//! - `place`: whether this cluster, on these hosts, may store there.
 //! - [`schedule`]: takes the scheduled backups.
 //! - [`continuous`]: ships the writer's log.
+//! - `settings`: stores the node's settings when they change.
+//! - `service`, `setup`: run these with the settings in force, and give a node those of `backup setup`.
 //! - [`drill`]: restores the backups on trial.
 //! - [`safety`]: sums up how safe the data is.
 //!
@@ -22,10 +25,16 @@ pub mod drill;
 mod error;
 #[doc(hidden)]
 pub mod file;
+mod place;
 #[doc(hidden)]
 pub mod restore;
 pub mod safety;
 pub mod schedule;
+#[doc(hidden)]
+pub mod service;
+mod settings;
+#[doc(hidden)]
+pub mod setup;
 pub mod storage;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 mod application;
 mod backup;
+mod backup_setup;
 mod database;
 mod https;
 mod observe;

@@ -21,12 +21,14 @@ pub struct Sources {
 
 impl Sources {
     pub(super) fn read(&self) -> Layer {
-        let file = self
-            .file()
-            .map(|path| file::read(&path))
-            .unwrap_or_default();
-        file.then(self.environment.read())
-            .then(flag::read(&self.flags))
+        let overrides = self.environment.read().then(flag::read(&self.flags));
+        let file = self.read_file().with_backup_setup(&overrides);
+        file.then(overrides)
+    }
+
+    pub(super) fn read_file(&self) -> Layer {
+        let file = self.file().map(|path| file::read(&path));
+        file.unwrap_or_default()
     }
 
     pub(super) fn file(&self) -> Option<PathBuf> {

@@ -1,23 +1,30 @@
 //! Reads the changes of the database and the files once a second, and cuts them into pieces. It blocks its thread.
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use basic_directories::FeedCursor;
 use basic_primary::LogCursor;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::sleep;
 
+use super::files::Files;
 use super::pieces::{MARK_DISTANCE_MAX, Span};
 use super::{Continuous, now, other};
 use crate::storage::Result;
 
 pub(super) const PIECE_BYTES: usize = 4 << 20;
-/// A piece is complete after this many marks.
-const PIECE_MARKS: usize = 3;
+/// A piece is complete this long after its first change.
+const BUSY_INTERVAL: Duration = Duration::from_secs(3);
+/// Without a change, it only proves that there was none, and is complete after this long.
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+/// Marks are a second apart, give or take this.
+const JITTER: Duration = Duration::from_millis(500);
 /// Pieces wait in memory while the storage is slow. Beyond this, the changes wait in the server's log.
 const QUEUE_BYTES: usize = 32 << 20;
 /// Small pieces count as this much, which bounds their number.
@@ -43,6 +50,53 @@ pub(super) struct Mark {
     pub(super) files: Option<FeedCursor>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) omits_redis: bool,
+    /// The files are only as of this earlier time, because their changes were still being uploaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) files_at: Option<i64>,
+    /// The scheduled backups that were complete by now, although they are dated later.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) misdated_backups: Vec<Timestamp>,
+    /// The id of the agent's run, and for how long that had lasted.
+    #[serde(default)]
+    run: u64,
+    #[serde(default)]
+    uptime: Duration,
+}
+
+impl Mark {
+    /// Whether one agent has written it after `other`.
+    pub(super) fn follows(&self, other: &Self) -> bool {
+        self.run == other.run && self.uptime > other.uptime
+    }
+}
+
+/// Decides when a piece is complete. No IO.
+struct Cadence {
+    completed: Instant,
+    /// The first change that no piece follows by [`BUSY_INTERVAL`] yet, and the last.
+    changes: Option<Range<Instant>>,
+}
+
+impl Cadence {
+    /// Takes a mark, and whether anything has changed since the one before.
+    fn is_complete(&mut self, now: Instant, has_changed: bool) -> bool {
+        if has_changed {
+            self.changes.get_or_insert(now..now).end = now;
+        }
+        let has_passed = |since: Instant, interval: Duration| now + JITTER >= since + interval;
+        let is_complete = match &self.changes {
+            Some(changes) => has_passed(changes.start, BUSY_INTERVAL),
+            None => has_passed(self.completed, IDLE_INTERVAL),
+        };
+        if is_complete {
+            self.completed = now;
+            // The seconds after a change are those that someone is going to ask for.
+            let last = self.changes.take().map(|changes| changes.end);
+            let last = last.filter(|last| !has_passed(*last, BUSY_INTERVAL));
+            self.changes = last.map(|last| last..last);
+        }
+        is_complete
+    }
 }
 
 /// A piece that waits for its upload.
@@ -59,17 +113,23 @@ pub(super) struct Cutter {
     marks: Vec<(i64, usize)>,
     /// The kind of frame that a write produces.
     kind: u8,
+    /// Something was written since the last mark.
+    has_changed: bool,
+    cadence: Cadence,
     space: Arc<Semaphore>,
     queue: mpsc::UnboundedSender<Queued>,
 }
 
 impl Continuous {
     /// Continues after `last`, or begins with a base copy. Returns `Ok` once the log has a gap.
-    pub(super) async fn capture(&self, last: Option<Mark>, to: &mut Cutter) -> Result<()> {
-        let (mut database, mut files) = match last {
-            Some(mark) => (Some(mark.database), mark.files.unwrap_or_default()),
-            None => (None, FeedCursor::default()),
-        };
+    pub(super) async fn capture(
+        &self,
+        chain: &str,
+        last: Option<Mark>,
+        to: &mut Cutter,
+    ) -> Result<()> {
+        let mut files = Files::new(self, chain, last.as_ref());
+        let mut database = last.map(|mark| mark.database);
         loop {
             let began = now();
             let round = Instant::now();
@@ -80,23 +140,38 @@ impl Continuous {
                 return Ok(());
             };
             database = Some(cursor.clone());
-            if let Some(directories) = &self.directories {
+            // The files come second, so that they include those that the database refers to.
+            if let Some(files) = &mut files {
                 to.kind = FILES;
-                directories.write_changes(&mut files, &mut *to)?;
+                files.write(to).await?;
             }
             // A base copy is consistent only with the log that was written meanwhile.
             if is_base || round.elapsed() > ROUND_MAX {
                 continue;
             }
-            to.mark(&Mark {
-                omits_redis: self.has_redis.load(Ordering::Relaxed),
-                began: Some(began),
-                time: now() + 1,
-                database: cursor,
-                files: self.directories.as_ref().map(|_| files.clone()),
-            })?;
+            let mut mark = self.mark(began, cursor);
+            if files.as_ref().is_none_or(|files| files.describe(&mut mark)) {
+                to.mark(&mark)?;
+            }
             let delay = 1000 - (now() - ROUND_OFFSET).rem_euclid(1000);
             sleep(Duration::from_millis(delay.unsigned_abs())).await;
+        }
+    }
+
+    fn mark(&self, began: i64, database: LogCursor) -> Mark {
+        let mut misdated_backups = crate::safety::newest_backups(&self.records);
+        let time = now() + 1;
+        misdated_backups.retain(|taken| taken.as_millisecond() > time);
+        Mark {
+            began: Some(began),
+            time,
+            database,
+            files: None,
+            omits_redis: self.has_redis.load(Ordering::Relaxed),
+            files_at: None,
+            misdated_backups,
+            run: self.run,
+            uptime: self.started.elapsed(),
         }
     }
 }
@@ -108,6 +183,11 @@ impl Cutter {
             frames: Vec::new(),
             marks: Vec::new(),
             kind: DATABASE,
+            has_changed: true,
+            cadence: Cadence {
+                completed: Instant::now(),
+                changes: None,
+            },
             space: Arc::new(Semaphore::new(QUEUE_BYTES)),
             queue,
         };
@@ -131,11 +211,11 @@ impl Cutter {
         }
         self.frame(MARK, &serde_json::to_vec(mark)?)?;
         self.marks.push((mark.time, self.frames.len()));
-        if self.marks.len() < PIECE_MARKS {
-            Ok(())
-        } else {
-            self.cut_at_mark()
+        let has_changed = std::mem::take(&mut self.has_changed);
+        if self.cadence.is_complete(Instant::now(), has_changed) {
+            self.cut_at_mark()?;
         }
+        Ok(())
     }
 
     fn frame(&mut self, kind: u8, content: &[u8]) -> io::Result<()> {
@@ -176,6 +256,7 @@ impl Write for Cutter {
             }
         }
         let bytes = &bytes[..bytes.len().min(PIECE_BYTES)];
+        self.has_changed = true;
         self.frame(self.kind, bytes).map(|()| bytes.len())
     }
 
@@ -194,4 +275,31 @@ pub(super) fn frames(mut piece: &[u8]) -> Option<Vec<(u8, &[u8])>> {
         piece = rest;
     }
     Some(frames)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds at which pieces are complete.
+    fn pieces(changes: &[u64]) -> Vec<u64> {
+        let start = Instant::now();
+        let mut cadence = Cadence {
+            completed: start,
+            changes: None,
+        };
+        let is_complete = |second: &u64| {
+            let now = start + Duration::from_secs(*second);
+            cadence.is_complete(now, changes.contains(second))
+        };
+        (1..=40).filter(is_complete).collect()
+    }
+
+    #[test]
+    fn a_change_is_stored_within_three_seconds_and_idle_time_seldom() {
+        assert_eq!(pieces(&[]), [15, 30]);
+        assert_eq!(pieces(&[5]), [8, 23, 38]);
+        assert_eq!(pieces(&[5, 7]), [8, 10, 25, 40]);
+        assert_eq!(pieces(&Vec::from_iter(1..=40))[..4], [4, 7, 10, 13]);
+    }
 }

@@ -1,9 +1,10 @@
 //! Downloads the streams of the database and the files, up to a moment.
 
 use std::fs::File;
-use std::io::{Seek as _, Write};
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write};
 use std::path::Path;
 
+use basic_directories::{StreamPart, plan_expansion};
 use basic_primary::LogCursor;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
@@ -11,10 +12,12 @@ use jiff::Timestamp;
 use super::capture::{self, DATABASE, FILES, MARK, Mark};
 use super::pieces::{self, Chain, MARK_DISTANCE_MAX, Piece};
 use super::{Storage, other};
-use crate::storage::{CONCURRENCY, Error, Result};
+use crate::storage::{CONCURRENCY, Error, Id, Result};
 
 /// The spans that a refusal names.
 const SPANS_LISTED: usize = 5;
+/// Most chunks are one small file, so the time for a request decides.
+const CHUNKS_IN_FLIGHT: usize = 32;
 
 /// A continuous backup up to one moment. Its files have no names, so they vanish with the process.
 #[derive(Debug)]
@@ -90,7 +93,11 @@ impl Storage {
             progress(bytes);
         }
         let mark = found.ok_or_else(|| Error::Corrupt(last.to_string()))?;
-        files.rewind()?;
+        let files = self.expand_files(files, scratch).await?;
+        let behind = mark.files_at.map(Timestamp::from_millisecond).transpose();
+        let behind = behind.map_err(other)?.map(|time| {
+            format!("changes to files after {time:.0}, which were still being uploaded")
+        });
         Ok(Fetched {
             moment: Timestamp::from_millisecond(mark.began.unwrap_or(mark.time)).map_err(other)?,
             database,
@@ -98,8 +105,41 @@ impl Storage {
             files: Some(files).filter(|_| mark.files.is_some()),
             omitted: (mark.files.into_iter().flat_map(|files| files.omitted))
                 .chain(mark.omits_redis.then(|| crate::schedule::REDIS.to_owned()))
+                .chain(behind)
                 .collect(),
         })
+    }
+
+    /// Replaces the references in a run of the files' frames with the contents. Only the last version of each file is
+    /// downloaded. The result is in the directory `scratch`, and positioned at its start.
+    pub(crate) async fn expand_files(&self, mut stream: File, scratch: &Path) -> Result<File> {
+        stream.rewind()?;
+        let parts = plan_expansion(BufReader::new(&stream))?;
+        stream.rewind()?;
+        if parts.iter().all(|it| matches!(it, StreamPart::Original(_))) {
+            return Ok(stream);
+        }
+        let download = |part: StreamPart| async move {
+            match part {
+                StreamPart::Chunk(id) => self.read_chunk(Id(id)).await.map(StreamPart::Bytes),
+                part => Ok(part),
+            }
+        };
+        let mut parts = stream::iter(parts).map(download).buffered(CHUNKS_IN_FLIGHT);
+        let mut expanded = BufWriter::new(tempfile::tempfile_in(scratch)?);
+        while let Some(part) = parts.try_next().await? {
+            match part {
+                StreamPart::Original(range) => {
+                    stream.seek(SeekFrom::Start(range.start))?;
+                    io::copy(&mut (&stream).take(range.end - range.start), &mut expanded)?;
+                }
+                StreamPart::Bytes(bytes) => expanded.write_all(&bytes)?,
+                StreamPart::Chunk(_) => unreachable!("it was downloaded"),
+            }
+        }
+        let mut expanded = expanded.into_inner().map_err(io::Error::from)?;
+        expanded.rewind()?;
+        Ok(expanded)
     }
 }
 
@@ -116,7 +156,12 @@ fn last_mark(frames: &[(u8, &[u8])], time: i64) -> Option<(usize, Mark)> {
 }
 
 /// The piece with the last mark up to `time`, or why that time cannot be restored.
-fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
+pub(super) fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
+    // The exact time of a chain's end means that end, even if a clock has shown it before.
+    let mut tips = chains.iter().filter_map(|it| Some((it, it.tip()?)));
+    if let Some(tip) = tips.rfind(|(_, piece)| piece.marks.is_some_and(|it| it.until == time)) {
+        return Ok(tip);
+    }
     let spans = pieces::join(chains.iter().flat_map(Chain::marks));
     let covers = |chain: &Chain| {
         pieces::join(chain.marks())
@@ -128,7 +173,8 @@ fn choose(chains: &[Chain], time: i64) -> Result<(&Chain, Piece), String> {
         (time - reach <= MARK_DISTANCE_MAX).then_some((reach, chain, piece))
     });
     // After a clock was set back, two chains have that time. The later one may hold the mistake.
-    let near = Vec::from_iter(near);
+    let mut near = Vec::from_iter(near);
+    near.sort_by_key(|(_, chain, _)| chain.is_withdrawn);
     let best = near.iter().find(|(_, chain, _)| covers(chain));
     let best = best.or(near.iter().max_by_key(|(reach, ..)| *reach));
     if let Some((_, chain, piece)) = best.filter(|_| spans.iter().any(|it| it.contains(time))) {
@@ -192,6 +238,24 @@ mod tests {
     fn the_times_after_a_jump_into_the_future_can_be_restored() {
         let marks = [(10_000, 12_000), (900_000, 902_000), (20_000, 22_000)];
         assert_eq!(chosen(&[chain("a", "x", &marks)], 21), Ok(("a", 3)));
+    }
+
+    #[test]
+    fn the_end_of_the_log_is_selected_although_the_clock_has_shown_its_time_before() {
+        let chains = [chain("a", "x", &[(10_000, 15_000), (11_000, 13_000)])];
+        assert_eq!(chains[0].tip().unwrap().number, 2);
+        assert_eq!(chosen(&chains, 13), Ok(("a", 2)));
+    }
+
+    #[test]
+    fn a_chain_that_has_failed_a_drill_is_the_last_resort() {
+        let mut chains = [
+            chain("a", "x", &[(10_000, 20_500)]),
+            chain("b", "x", &[(15_000, 30_000)]),
+        ];
+        chains[0].is_withdrawn = true;
+        assert_eq!(chosen(&chains, 17), Ok(("b", 1)));
+        assert_eq!(chosen(&chains, 12), Ok(("a", 1)));
     }
 
     #[test]

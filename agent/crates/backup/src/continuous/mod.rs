@@ -3,7 +3,11 @@
 //! ```text
 //! chains/CHAIN      the id of the cluster. A chain is a base copy and its log, and needs no other chain
 //! log/CHAIN/PIECE   a compressed part of the chain's stream. Its name links it to its predecessor
+//! failed/CHAIN      the chain has failed a drill or lacks chunks, so it is not listed as restorable
+//! uses/, redis/     see crate::storage::chunks, and `redis`
 //! ```
+//!
+//! Order never depends on a clock: the names of chains grow, and so do the numbers of a chain's pieces.
 //!
 //! The stream is frames: a kind (1 byte), a length (4, big-endian) and the content. Those of the database and of the
 //! files each join into a stream of their own. About once a second a mark follows, at which both can be cut.
@@ -11,16 +15,23 @@
 //! - `pieces`: the names of pieces, and the spans of time that they cover. No IO.
 //! - `chains`: the chains in the storage.
 //! - `capture`, `shipper`: produce one chain's pieces, and upload them.
-//! - `schedule`: continues, begins and deletes chains.
+//! - `files`, `uploader`: store the changed files beside the log, in chunks.
+//! - `redis`: stores snapshots of Redis.
+//! - `schedule`, `upkeep`: continue and begin chains; check and delete them.
 //! - `fetch`: downloads a chain up to a moment.
 
 mod capture;
 mod chains;
 mod fetch;
+mod files;
 mod pieces;
+mod redis;
 mod schedule;
 mod shipper;
+mod upkeep;
+mod uploader;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,20 +39,31 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
 use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_config::{Config, OffsiteConfig};
+use basic_agent_config::{Config, Loaded, OffsiteConfig, Settings};
 use basic_agent_control::records::{Records, Table};
 use basic_directories::Directories;
 use basic_primary::Primary;
+use basic_primary::redis::Redis;
 use jiff::Timestamp;
 use tokio::sync::watch;
+use tracing::warn;
 
+use crate::place::Place;
+use crate::service::Node;
 pub use crate::storage::{Location, Storage};
+pub(crate) use capture::IDLE_INTERVAL;
+pub(crate) use chains::Newest;
 pub use fetch::Fetched;
 use pieces::Span;
 
-/// The table's only key is [`SPANS`].
 const STATE: Table = Table::new("agent.state.continuous-backup");
 const SPANS: &str = "spans";
+/// The location to which the spans belong.
+const PLACE: &str = "place";
+/// The moment that a drill has failed to restore, until the writer has withdrawn its chain.
+const FAILED: &str = "failed";
+/// A part beside the log is reported once it has been behind for this long.
+const LAG_MAX: Duration = Duration::from_secs(30);
 /// A failure is reported once it has lasted this long. Shorter ones are part of every start and change of writer.
 const FAILURE_DELAY: Duration = Duration::from_secs(5);
 /// Every node reports that the newest restorable moment is older than this.
@@ -53,21 +75,47 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(900);
 #[derive(Debug)]
 pub struct Continuous {
     node: String,
-    location: Location,
-    config: OffsiteConfig,
+    place: Arc<Place>,
     check_interval: Duration,
     primary: Primary,
     directories: Option<Directories>,
     records: Records,
     /// The released [`Continuous::omit_redis`] sets it late.
     has_redis: AtomicBool,
+    redis: Option<Redis>,
+    /// `None` unless they may be stored.
+    settings: Option<watch::Receiver<Loaded>>,
     started: Instant,
+    /// A random id of this object. With `started`, it orders the marks of two chains that overlap.
+    run: u64,
     /// What can be restored, oldest first. Current only on the writer.
     spans: watch::Sender<Vec<Span>>,
+    /// The marks that were stored since the storage was last listed.
+    unlisted: watch::Sender<Vec<Span>>,
+    /// The chains whose marks do not count.
+    withdrawn: watch::Sender<Vec<String>>,
+    /// The parts beside the log that are behind.
+    lags: watch::Sender<BTreeMap<Part, Lag>>,
+    /// Another cluster with the same id and the same hosts' fingerprints stores a log.
+    has_twin: AtomicBool,
     /// Why the log is not shipped, and since when.
     failure: watch::Sender<Option<(String, Instant)>>,
     /// Why the chains were not checked, begun or deleted, while the log is shipped.
     maintenance_failure: watch::Sender<Option<String>>,
+}
+
+/// What the writer stores beside the log, without delaying it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Files,
+    Redis,
+    Settings,
+}
+
+#[derive(Clone, Debug)]
+struct Lag {
+    since: Instant,
+    cause: String,
 }
 
 impl Continuous {
@@ -83,42 +131,101 @@ impl Continuous {
         (primary, directories): (Primary, Option<Directories>),
         records: Records,
     ) -> Option<Arc<Self>> {
-        Self::with_redis(config, offsite, node, primary, directories, records, false)
+        let location = Location::of(config, offsite).filter(|_| offsite.continuous)?;
+        let place = Place::new(location, offsite, records.clone(), None);
+        let this = Self::at(config, place, node, primary, records);
+        Some(Arc::new(Self {
+            directories,
+            ..this
+        }))
     }
 
-    /// Like [`Continuous::new`]. With `has_redis`, a restore says that it lacks Redis.
-    #[doc(hidden)]
-    pub fn with_redis(
+    /// `None` without `[backup] continuous`.
+    pub(crate) fn open(settings: &Settings, place: &Arc<Place>, node: &Node) -> Option<Arc<Self>> {
+        let offsite = &settings.offsite;
+        let primary = node.primary.clone().filter(|_| offsite.continuous)?;
+        let records = node.records.clone();
+        Some(Arc::new(Self {
+            directories: node.directories.clone(),
+            has_redis: settings.redis.is_some().into(),
+            redis: node.redis.store().cloned(),
+            settings: offsite.key_file.as_ref().map(|_| node.reloader.loaded()),
+            ..Self::at(settings, place.clone(), node.name(), primary, records)
+        }))
+    }
+
+    fn at(
         config: &Config,
-        offsite: &OffsiteConfig,
+        place: Arc<Place>,
         node: &str,
         primary: Primary,
-        directories: Option<Directories>,
         records: Records,
-        has_redis: bool,
-    ) -> Option<Arc<Self>> {
-        Some(Arc::new(Self {
+    ) -> Self {
+        Self {
             node: node.to_owned(),
-            location: Location::of(config, offsite).filter(|_| offsite.continuous)?,
-            config: offsite.clone(),
+            place,
             check_interval: config.backup.interval.min(CHECK_INTERVAL),
             primary,
-            directories,
+            directories: None,
             records,
-            has_redis: has_redis.into(),
+            has_redis: false.into(),
+            redis: None,
+            settings: None,
             started: Instant::now(),
+            run: getrandom::u64().unwrap_or_default(),
             spans: watch::Sender::default(),
+            unlisted: watch::Sender::default(),
+            withdrawn: watch::Sender::default(),
+            lags: watch::Sender::default(),
+            has_twin: false.into(),
             failure: watch::Sender::default(),
             maintenance_failure: watch::Sender::default(),
-        }))
+        }
     }
 
     /// The spans of time that can be restored, oldest first, as the writer has last published them.
     pub(crate) fn restorable(&self) -> Vec<RestorableSpan> {
-        pieces::describe(&published(&self.records))
+        let mut spans = claimed(&self.records);
+        if self.has_moved() {
+            spans.clear();
+        }
+        pieces::describe(&spans)
+    }
+
+    /// Whether the published spans are those of another bucket or prefix. A directory's path may differ between nodes.
+    fn has_moved(&self) -> bool {
+        let own = self.place.access.location.to_string();
+        let published = self.records.get::<String>(STATE, PLACE).ok().flatten();
+        published.is_some_and(|it| it != own && [&it, &own].iter().any(|it| it.starts_with("s3:")))
+    }
+
+    /// Notes why a part is behind, or that it is not.
+    fn note_lag(&self, part: Part, cause: Option<String>) {
+        self.lags.send_modify(|lags| {
+            let since = lags.remove(&part).map_or_else(Instant::now, |it| it.since);
+            lags.extend(cause.map(|cause| (part, Lag { since, cause })));
+        });
     }
 
     pub(crate) fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.log_finding());
+        for (part, lag) in self.lags.borrow().iter() {
+            if lag.since.elapsed() >= LAG_MAX && self.failure.borrow().is_none() {
+                findings.push(part.finding(lag));
+            }
+        }
+        if self.has_twin.load(Ordering::Relaxed) {
+            let place = &self.place.access.location;
+            let fact = format!("an exact copy of this cluster also stores its backups in {place}");
+            let finding = Finding::error(Kind::BackupHostCopied, fact)
+                .cause("two writers store a log there, so a restore may return the other's data")
+                .next("stop the copy, or give it its own place with `basic-agent backup setup`");
+            findings.push(finding.subject("twin"));
+        }
+        (findings.into_iter().map(|it| it.about(&self.node))).collect()
+    }
+
+    fn log_finding(&self) -> Option<Finding> {
         let newest = newest_moment(&self.records);
         let evidence = match newest {
             Some(newest) => format!("the newest restorable moment is {newest:.0}"),
@@ -130,7 +237,7 @@ impl Continuous {
         let failure = failure.filter(|(_, since)| since.elapsed() >= FAILURE_DELAY);
         let finding = match (failure, self.maintenance_failure.borrow().clone()) {
             (Some((error, _)), _) => {
-                let fact = format!("the continuous backup to {} failed", self.location);
+                let fact = format!("the continuous backup to {} failed", self.place.access.location);
                 (Finding::error(Kind::ContinuousBackupFailed, fact).cause(error))
                     .next("remove the cause; the agent retries automatically")
             }
@@ -142,19 +249,65 @@ impl Continuous {
                 (Finding::warning(Kind::BaseCopyFailed, fact).cause(error))
                     .next("remove the cause; until then the stored log grows")
             }
-            (None, None) => return Vec::new(),
+            (None, None) => return None,
         };
-        let finding = finding.about(&self.node).subject("continuous");
-        vec![finding.evidence(evidence)]
+        Some(finding.subject("continuous").evidence(evidence))
+    }
+}
+
+impl Part {
+    fn finding(self, lag: &Lag) -> Finding {
+        let name = match self {
+            Self::Files => "the files",
+            Self::Redis => "Redis",
+            Self::Settings => "the settings",
+        };
+        let fact = format!("the continuous backup of {name} is behind the database's");
+        Finding::warning(Kind::ContinuousBackupPartial, fact)
+            .subject(format!("{self:?}").to_lowercase())
+            .cause(&lag.cause)
+            .evidence(format!("for {} s", lag.since.elapsed().as_secs()))
+            .next("remove the cause, or wait for the upload; the agent retries automatically")
     }
 }
 
 /// The newest moment that the cluster's continuous backup can restore.
 pub(crate) fn newest_moment(records: &Records) -> Option<Timestamp> {
+    last_moment(claimed(records))
+}
+
+/// Like [`newest_moment`], even if the last drill has failed on it.
+pub(crate) fn stored_moment(records: &Records) -> Option<Timestamp> {
+    last_moment(published(records))
+}
+
+/// Withdraws the claim to a moment that a drill has failed to restore, or notes that one has passed.
+pub(crate) async fn note_drill(records: &Records, failed: Option<Timestamp>) {
+    let noted = match failed {
+        Some(moment) => records.put(STATE, FAILED, &moment.as_millisecond()).await,
+        None => records.delete(STATE, FAILED).await.map(drop),
+    };
+    if let Err(error) = noted {
+        warn!(%error, "the writer cannot be told the result of the drill");
+    }
+}
+
+fn last_moment(spans: Vec<Span>) -> Option<Timestamp> {
     // A span from a clock that was far ahead must not hide that the backup has stopped.
     let limit = (Timestamp::now() + AGE_MAX).as_millisecond();
-    let newest = (published(records).into_iter()).rfind(|span| span.from <= limit)?;
+    let newest = spans.into_iter().rfind(|span| span.from <= limit)?;
     Timestamp::from_millisecond(newest.until).ok()
+}
+
+fn failed_moment(records: &Records) -> Option<i64> {
+    records.get(STATE, FAILED).ok().flatten()
+}
+
+fn claimed(records: &Records) -> Vec<Span> {
+    let failed = failed_moment(records);
+    let mut spans = published(records);
+    spans.retain(|span| failed.is_none_or(|moment| !span.contains(moment)));
+    spans
 }
 
 fn published(records: &Records) -> Vec<Span> {

@@ -33,7 +33,7 @@ pub(super) struct Span {
 
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
-    /// The time at which it was begun, in 13 digits.
+    /// The time at which it was begun, in 13 digits, or a later one if an earlier chain has that.
     pub(super) name: String,
     /// The id of its cluster.
     pub(super) owner: String,
@@ -41,6 +41,8 @@ pub(super) struct Chain {
     pub(super) pieces: HashMap<u64, Piece>,
     /// The marks of the others.
     pub(super) lost: Vec<Span>,
+    /// It has failed a drill, or lacks chunks.
+    pub(super) is_withdrawn: bool,
 }
 
 impl Piece {
@@ -94,6 +96,7 @@ impl Chain {
             owner,
             pieces,
             lost,
+            is_withdrawn: false,
         }
     }
 
@@ -101,8 +104,23 @@ impl Chain {
         self.pieces.values().filter_map(|piece| piece.marks)
     }
 
+    /// The marks that are listed as restorable.
+    pub(super) fn claimed_marks(&self) -> impl Iterator<Item = Span> {
+        self.marks().filter(|_| !self.is_withdrawn)
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.lost.is_empty() && !self.is_withdrawn
+    }
+
+    /// The piece with the mark that was written last, whatever the clock has said.
+    pub(super) fn tip(&self) -> Option<Piece> {
+        let marked = self.pieces.values().filter(|piece| piece.marks.is_some());
+        marked.max_by_key(|piece| piece.number).copied()
+    }
+
     /// The piece with the last mark up to `time`, and an upper bound of that mark.
-    pub(super) fn piece_at(&self, time: i64) -> Option<(i64, Piece)> {
+    fn piece_at(&self, time: i64) -> Option<(i64, Piece)> {
         let reach = |piece: &Piece| {
             let marks = piece.marks.filter(|marks| marks.from <= time)?;
             Some((marks.until.min(time), *piece))

@@ -13,12 +13,15 @@ use tracing::{debug, warn};
 
 use super::capture::{Cutter, Mark};
 use super::pieces::{self, Piece, Span};
-use super::{Continuous, SPANS, STATE, Storage, other};
+use super::{Continuous, SPANS, STATE, other};
 use crate::storage::Result;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// After this long the queue is dropped, and the credentials are read again.
+/// After this long the queue is dropped.
 const RETRY_MAX: Duration = Duration::from_secs(120);
+/// A writer that continues a chain skips this many numbers, which is more than its predecessor can have queued. So
+/// the highest number is always the latest writer's.
+const NUMBERS_SKIPPED: u64 = 10_000;
 /// The newest spans that are published. The storage's listing has all.
 const SPANS_MAX: usize = 50;
 
@@ -33,15 +36,12 @@ impl Shipper {
     /// Continues a chain after a piece and its last mark, or writes its base copy.
     pub(super) fn start(
         continuous: &Arc<Continuous>,
-        storage: &Storage,
         chain: String,
         last: Option<(Piece, Mark)>,
     ) -> Self {
         let (marked, has_mark) = watch::channel(false);
-        let this = continuous.clone();
-        let storage = storage.clone();
         let mut task = JoinSet::new();
-        task.spawn(this.ship(storage, chain.clone(), last, marked));
+        task.spawn(continuous.clone().ship(chain.clone(), last, marked));
         Self {
             chain,
             task,
@@ -70,32 +70,34 @@ impl Shipper {
 impl Continuous {
     async fn ship(
         self: Arc<Self>,
-        storage: Storage,
         chain: String,
         last: Option<(Piece, Mark)>,
         marked: watch::Sender<bool>,
     ) -> Result<()> {
         let (previous, mark) = last.unzip();
+        let mut number = previous.map_or(0, |piece| piece.number + NUMBERS_SKIPPED);
         let mut previous = previous.unwrap_or_default();
+        let name = chain.clone();
         let (mut cutter, mut queue) = Cutter::new();
         let this = self.clone();
         let runtime = Handle::current();
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let capturing = spawn_blocking(move || {
-            let capture = stop.run_until_cancelled(this.capture(mark, &mut cutter));
+            let capture = stop.run_until_cancelled(this.capture(&name, mark, &mut cutter));
             let outcome = runtime.block_on(capture).unwrap_or(Ok(()));
             outcome.and(cutter.cut_at_mark().map_err(Into::into))
         });
         while let Some(queued) = queue.recv().await {
+            number += 1;
             let piece = Piece {
-                number: previous.number + 1,
+                number,
                 id: getrandom::u64().map_err(other)?.max(1),
                 previous: previous.id,
                 marks: queued.marks,
             };
             let began = Instant::now();
-            while let Err(error) = (storage.put_piece(&chain, piece, queued.packed.clone())).await {
+            while let Err(error) = self.upload(&chain, piece, &queued.packed).await {
                 if began.elapsed() > RETRY_MAX || !self.primary.is_open_writer() {
                     return Err(error);
                 }
@@ -105,11 +107,19 @@ impl Continuous {
             previous = piece;
             if let Some(marks) = piece.marks {
                 self.failure.send_replace(None);
-                self.extend_spans(marks).await;
+                let is_withdrawn = self.withdrawn.borrow().contains(&chain);
+                if !is_withdrawn {
+                    self.extend_spans(marks).await;
+                }
                 marked.send_replace(true);
             }
         }
         capturing.await.map_err(io::Error::from)?
+    }
+
+    async fn upload(&self, chain: &str, piece: Piece, packed: &[u8]) -> Result<()> {
+        let storage = self.place.access.open().await?;
+        storage.put_piece(chain, piece, packed.to_owned()).await
     }
 
     pub(super) fn fail(&self, error: &impl ToString) {
@@ -117,13 +127,16 @@ impl Continuous {
             let known = failure.take();
             let error = error.to_string();
             if known.as_ref().is_none_or(|(known, _)| *known != error) {
-                warn!(error, location = %self.location, "the continuous backup failed");
+                warn!(error, location = %self.place.access.location, "the continuous backup failed");
             }
             *failure = Some((error, known.map_or_else(Instant::now, |(_, since)| since)));
         });
     }
 
     async fn extend_spans(&self, marks: Span) {
+        self.unlisted.send_modify(|spans| {
+            *spans = pieces::join(spans.iter().copied().chain([marks]));
+        });
         self.spans.send_modify(|spans| {
             let before = spans.len();
             *spans = pieces::join(spans.iter().copied().chain([marks]));

@@ -29,7 +29,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info};
 
-use crate::continuous::newest_moment;
+use crate::continuous::{note_drill, stored_moment};
 use crate::schedule::Backups;
 pub use plan::{Outcome, Plan, PlannedDatabase};
 use schedule::{Nodes, Record};
@@ -50,7 +50,9 @@ pub struct Drills {
     rpc: Rpc,
     writer: Writer,
     /// `None` on a node that runs none.
-    own: Option<Own>,
+    own: watch::Sender<Option<Arc<Own>>>,
+    /// Held during a drill, and for each change of this node's record.
+    turn: Mutex<()>,
     published: watch::Sender<Vec<(String, Record)>>,
 }
 
@@ -60,8 +62,6 @@ struct Own {
     plan: Plan,
     is_continuous: bool,
     interval: Option<Duration>,
-    /// Held during a drill, and for each change of this node's record.
-    turn: Mutex<()>,
 }
 
 /// Why no drill was run. One that has failed is a result.
@@ -86,24 +86,36 @@ impl Drills {
         writer: Writer,
         backups: Option<Arc<Backups>>,
     ) -> Arc<Self> {
-        let backups = backups.filter(|_| !config.node.is_witness());
         let this = Arc::new(Self {
             cluster,
             records,
             rpc,
             writer,
-            own: backups.map(|backups| Own {
-                backups,
-                plan: Plan::new(config, offsite),
-                is_continuous: offsite.continuous,
-                interval: offsite.drill_interval,
-                turn: Mutex::default(),
-            }),
+            own: watch::Sender::default(),
+            turn: Mutex::default(),
             published: watch::Sender::default(),
         });
+        this.follow(config, offsite, backups);
         let weak = Arc::downgrade(&this);
         this.rpc.handle(METHOD, move |()| Self::serve(weak.clone()));
         this
+    }
+
+    /// Makes later drills use these settings.
+    pub(crate) fn follow(
+        &self,
+        config: &Config,
+        offsite: &OffsiteConfig,
+        backups: Option<Arc<Backups>>,
+    ) {
+        let backups = backups.filter(|_| !config.node.is_witness());
+        let own = backups.map(|backups| Own {
+            backups,
+            plan: Plan::new(config, offsite),
+            is_continuous: offsite.continuous,
+            interval: offsite.drill_interval,
+        });
+        self.own.send_replace(own.map(Arc::new));
     }
 
     /// Runs a drill now, on a standby if there is one, and waits for its result.
@@ -153,25 +165,26 @@ impl Drills {
         let this = this.upgrade().ok_or("the agent is stopping")?;
         // A client that disconnects must not end it.
         let running = tokio::spawn(async move {
-            let own = this.own.as_ref().ok_or("it has no backups")?;
+            let own = this.own.borrow().clone().ok_or("it has no backups")?;
             // Publishing the record takes a turn too.
-            let turn = timeout(crate::CALL_TIMEOUT, own.turn.lock()).await;
+            let turn = timeout(crate::CALL_TIMEOUT, this.turn.lock()).await;
             let _turn = turn.map_err(|_| "another drill is running there")?;
-            this.drill(own).await.map_err(|error| error.to_string())
+            this.drill(&own).await.map_err(|error| error.to_string())
         });
         running.await.map_err(|error| error.to_string())?
     }
 
     async fn attend(&self) -> Result<(), RecordError> {
         let node = self.node();
-        let Some(own) = &self.own else {
+        let own = self.own.borrow().clone();
+        let Some(own) = own.as_deref() else {
             let is_published = self.published.borrow().iter().any(|(of, _)| *of == node);
             if is_published {
                 self.records.delete(RECORDS, node).await?;
             }
             return Ok(());
         };
-        let _turn = own.turn.lock().await;
+        let _turn = self.turn.lock().await;
         // A crash may have left one.
         scratch::remove(&own.plan.scratch).await;
         if self.cluster.metadata().announced != AnnouncedState::Active {
@@ -232,12 +245,18 @@ impl Drills {
         plan.name = newest.name;
         if own.is_continuous {
             // The moment that `status` claims. What the storage lists would hide the loss of the newest log.
-            plan.moment = newest_moment(&self.records);
+            plan.moment = stored_moment(&self.records);
             if plan.moment.is_none() {
                 return Outcome::failure("the continuous backup has no restorable moment");
             }
         }
-        scratch::run(&plan, newest.bytes).await
+        let outcome = scratch::run(&plan, newest.bytes).await;
+        if let Some(moment) = plan.moment
+            && (outcome.failed_log || outcome.error.is_none())
+        {
+            note_drill(&self.records, outcome.failed_log.then_some(moment)).await;
+        }
+        outcome
     }
 
     fn nodes<T>(&self, judge: impl FnOnce(&Nodes<'_>) -> T) -> T {

@@ -50,6 +50,10 @@ pub struct Outcome {
     pub skipped_database: bool,
     /// Why it has failed.
     pub error: Option<String>,
+    /// It has read the continuous backup, and cannot restore it.
+    #[serde(default)]
+    #[doc(hidden)]
+    pub failed_log: bool,
 }
 
 impl Plan {

@@ -34,6 +34,7 @@ struct Worker {
     private: PathBuf,
     checked: Vec<String>,
     skipped_database: bool,
+    failed_log: bool,
 }
 
 /// Carries out the plan in this process. `launcher` runs the scratch server.
@@ -46,12 +47,14 @@ pub async fn work(plan: Plan, launcher: Launcher) -> Outcome {
         launcher,
         checked: Vec::new(),
         skipped_database: false,
+        failed_log: false,
     };
     let result = worker.run().await;
     let mut outcome = Outcome::default();
     let lines = worker.checked.iter().take(LINES_MAX);
     outcome.checked = lines.map(|line| shorten(line, LINE_CHARS_MAX)).collect();
     outcome.skipped_database = worker.skipped_database;
+    outcome.failed_log = worker.failed_log;
     outcome.error = (result.err()).map(|error| shorten(&error.to_string(), ERROR_CHARS_MAX));
     outcome
 }
@@ -63,7 +66,17 @@ impl Worker {
             return Ok(());
         };
         let failed = |error| format!("the continuous backup up to {moment:.0}: {error}").into();
-        self.continuous(moment).await.map_err(failed)
+        let replayed = self.continuous(moment).await;
+        // A storage that fails, or a full disk, says nothing about what is stored.
+        let is_passing = |error: &(dyn Error + 'static)| {
+            use crate::storage::Error::{File, Local, Storage};
+            match error.downcast_ref::<crate::storage::Error>() {
+                Some(Local(error)) => error.kind() == io::ErrorKind::StorageFull,
+                error => matches!(error, Some(Storage(_) | File(..))),
+            }
+        };
+        self.failed_log = replayed.as_ref().is_err_and(|error| !is_passing(&**error));
+        replayed.map_err(failed)
     }
 
     async fn scheduled(&mut self) -> Result {

@@ -19,15 +19,18 @@ use toml_edit::{DocumentMut, value};
 use super::attachments::{Report, Uploads};
 use super::rebuild::client_at;
 use super::recovery_key::RecoveryKey;
-use crate::continuous::{Location, Storage};
+use crate::continuous::{IDLE_INTERVAL, Location, Newest, Storage};
 use crate::file::{ArchiveError, Source, Survey, key, split_name, url};
-use crate::storage::{Parts, Repository, time_of};
+use crate::settings::Series;
+use crate::storage::{Parts, time_of};
 use crate::{Console, Error, unusable};
 
 /// A cluster whose log is this recent may still run.
 const RECENT: SignedDuration = SignedDuration::from_secs(60);
-/// A running cluster stores its log twice in this time.
-const SILENCE: Duration = Duration::from_secs(7);
+/// A running cluster stores its log within this time, even if it is idle.
+const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(4));
+/// The least time for which the log is watched, because its clock may differ from this host's.
+const SILENCE_MIN: Duration = Duration::from_secs(7);
 
 /// The backup that a new cluster starts from.
 pub struct Recovery {
@@ -38,6 +41,8 @@ pub struct Recovery {
     pub location: Location,
     /// The time to restore from the continuous backup, instead of the backup's database and files.
     pub moment: Option<Timestamp>,
+    /// When Redis held what is restored.
+    redis_taken: Option<Timestamp>,
     pub(super) offsite: OffsiteConfig,
     /// A private directory with the key, the credentials, and the backup's documents and Redis.
     pub(super) scratch: TempDir,
@@ -60,19 +65,29 @@ impl Recovery {
             backup: place.to_owned(),
             location,
             moment: at,
+            redis_taken: None,
             offsite,
             scratch,
         };
         let mut survey = recovery.read_documents(named.clone()).await?;
-        recovery.take_settings(&survey)?;
-        match (at, named) {
+        let taken = time_of(&recovery.backup.to_string_lossy());
+        let mut choices = recovery.settings_in(&survey)?;
+        match (at, &named) {
             (Some(time), _) => recovery.require_restorable(time).await?,
             (None, Some(_)) => {}
             (None, None) => {
-                let is_newer =
-                    |time: &Timestamp| Some(*time) >= time_of(&recovery.backup.to_string_lossy());
-                recovery.moment = recovery.newest_moment().await?.filter(is_newer);
+                let newest = recovery.newest_moment().await?;
+                let newest = newest.filter(|it| taken.is_none_or(|taken| it.follows(taken)));
+                recovery.moment = newest.map(|it| it.time);
             }
+        }
+        if named.is_none() {
+            choices = recovery.latest_settings(choices, &survey, at).await?;
+        }
+        recovery.take_settings(choices)?;
+        recovery.redis_taken = taken;
+        if recovery.moment.is_some() {
+            recovery.take_latest_redis(output).await?;
         }
         if recovery.moment.is_some() {
             // The replay reports the other databases that it does not bring back.
@@ -120,10 +135,17 @@ impl Recovery {
             client: &client_at(api),
         };
         Report::default().note_redis(uploads.redis(snapshot).await?, output);
-        if self.moment.is_some() {
+        if let Some((moment, taken)) = self.moment.zip(self.redis_taken) {
+            let distance = moment.duration_since(taken);
+            let side = if distance.is_negative() {
+                "after"
+            } else {
+                "before"
+            };
+            let distance = Duration::from_secs(distance.as_secs().unsigned_abs());
             output.remark(&format!(
-                "Redis is as of the scheduled backup {}, because the continuous backup does not have it",
-                self.backup.display()
+                "Redis is as of {taken:.0}, {} {side} the database",
+                humantime::format_duration(distance)
             ));
         }
         Ok(())
@@ -131,26 +153,43 @@ impl Recovery {
 
     /// Fails if a cluster still stores its log there.
     pub async fn require_silence(&self) -> Result<(), Error> {
-        let before = self.newest_moment().await?;
-        if before.is_some_and(|time| Timestamp::now().duration_since(time) < RECENT) {
-            tokio::time::sleep(SILENCE).await;
-            if self.newest_moment().await? != before {
-                return Err(unusable(format!(
-                    "a cluster still stores its backups in {}. Stop it, or give the new one another place with --set backup.url or backup.dir",
-                    self.location
-                )));
-            }
+        let Some(before) = self.newest_moment().await? else {
+            return Ok(());
+        };
+        let age = Timestamp::now().duration_since(before.time);
+        if age >= RECENT {
+            return Ok(());
+        }
+        let remaining = SILENCE.saturating_sub(age.try_into().unwrap_or_default());
+        tokio::time::sleep(remaining.max(SILENCE_MIN)).await;
+        if self.newest_moment().await? != Some(before) {
+            return Err(unusable(format!(
+                "a cluster still stores its backups in {}. Stop it, or give the new one another place with --set backup.url or backup.dir",
+                self.location
+            )));
         }
         Ok(())
     }
 
-    /// Lets the new cluster store its backups where the lost one did.
+    /// Lets the new cluster store its backups where the lost one did. Without a log, no silence shows that the owner is
+    /// lost, so it gets time to object.
     pub async fn release(&self) -> Result<(), Error> {
-        if let Location::Bucket(url) = &self.location {
-            let repository = Repository::open(&self.offsite, url).map_err(unusable)?;
-            repository.release().await.map_err(unusable)?;
+        if is_continuous(&self.choices) {
+            self.take_over().await
+        } else if let Location::Bucket(_) = self.location {
+            self.storage()?.request().await.map_err(unusable)
+        } else {
+            Ok(())
         }
-        Ok(())
+    }
+
+    /// Like [`Self::release`], even if the owner still runs. It then stops storing, and reports an error.
+    pub async fn take_over(&self) -> Result<(), Error> {
+        self.storage()?.take_over().await.map_err(unusable)
+    }
+
+    fn storage(&self) -> Result<Storage, Error> {
+        Storage::open(&self.location, &self.offsite).map_err(unusable)
     }
 
     fn key_file(&self) -> PathBuf {
@@ -208,7 +247,7 @@ impl Recovery {
         })?)
     }
 
-    fn take_settings(&mut self, survey: &Survey) -> Result<(), Error> {
+    fn settings_in(&self, survey: &Survey) -> Result<Choices, Error> {
         let lacking = || {
             unusable(format!(
                 "{} has no settings: it was taken by hand or by an earlier release, or could not read them. Name another backup, or set the node up with `init` and run `restore --all`",
@@ -216,8 +255,66 @@ impl Recovery {
             ))
         };
         let json = survey.notes.settings.as_ref().ok_or_else(lacking)?;
-        let mut choices: Choices = serde_json::from_str(json).map_err(|_| lacking())?;
-        let mut settings: DocumentMut = choices.settings.parse().map_err(|_| lacking())?;
+        serde_json::from_str(json).map_err(|_| lacking())
+    }
+
+    /// Replaces a backup's settings with those that were stored since.
+    async fn latest_settings(
+        &self,
+        of_backup: Choices,
+        survey: &Survey,
+        at: Option<Timestamp>,
+    ) -> Result<Choices, Error> {
+        let series = if self.moment.is_some() || is_continuous(&of_backup) {
+            Series::Writer
+        } else {
+            Series::Node(&survey.manifest.node)
+        };
+        let storage = self.storage()?;
+        let read = async |at| match storage.settings(series, at).await {
+            // In a directory, the key may have changed since. The backup is then the newer.
+            Err(crate::storage::Error::WrongKey) => Ok(None),
+            settings => settings.map_err(unusable),
+        };
+        let mut choices = read(None).await?.unwrap_or(of_backup);
+        // The server of that time has the account of that time.
+        if at.is_some()
+            && let Some(then) = read(at).await?
+        {
+            let mut settings = parse(&choices)?;
+            if let Some(url) = parse(&then)?.get("database").and_then(|it| it.get("url"))
+                && then.password.is_some() == choices.password.is_some()
+                && settings.contains_key("database")
+            {
+                settings["database"]["url"] = url.clone();
+                choices.password = then.password;
+            }
+            choices.settings = settings.to_string();
+        }
+        Ok(choices)
+    }
+
+    /// Replaces a backup's snapshot of Redis with the continuous backup's, unless that is older.
+    async fn take_latest_redis(&mut self, output: &mut dyn Console) -> Result<(), Error> {
+        let mut file = tempfile::NamedTempFile::new_in(self.scratch.path()).map_err(unusable)?;
+        let downloaded = self.storage()?.download_redis(&mut file).await;
+        let taken = downloaded.unwrap_or_else(|error| {
+            output.remark(&format!(
+                "the newest snapshot of Redis is unusable: {error}"
+            ));
+            None
+        });
+        let known = self.redis_taken.filter(|time| *time <= Timestamp::now());
+        let is_missing = self.snapshot().metadata().is_ok_and(|it| it.len() == 0);
+        if taken.is_some() && (is_missing || taken >= known) {
+            file.persist(self.snapshot()).map_err(unusable)?;
+            self.redis_taken = taken;
+        }
+        Ok(())
+    }
+
+    fn take_settings(&mut self, mut choices: Choices) -> Result<(), Error> {
+        let mut settings = parse(&choices)?;
         let access = RecoveryKey::of(&self.offsite)?;
         let backup = &mut settings["backup"];
         if let (Location::Bucket(url), Some(backup)) = (&self.location, backup.as_table_mut()) {
@@ -235,14 +332,14 @@ impl Recovery {
 
     /// The first and the last second of each span of the continuous backup, oldest first.
     async fn spans(&self) -> Result<Vec<(Timestamp, Timestamp)>, Error> {
-        let storage = Storage::open(&self.location, &self.offsite).map_err(unusable)?;
-        let spans = storage.restorable().await.map_err(unusable)?.into_iter();
+        let spans = self.storage()?.stored_spans().await;
+        let spans = spans.map_err(unusable)?.into_iter();
         let spans = spans.map(|span| Ok((span.from.parse()?, span.until.parse()?)));
         spans.collect::<Result<_, jiff::Error>>().map_err(unusable)
     }
 
-    async fn newest_moment(&self) -> Result<Option<Timestamp>, Error> {
-        Ok(self.spans().await?.last().map(|(_, until)| *until))
+    async fn newest_moment(&self) -> Result<Option<Newest>, Error> {
+        self.storage()?.newest_moment().await.map_err(unusable)
     }
 
     async fn require_restorable(&self, time: Timestamp) -> Result<(), Error> {
@@ -258,6 +355,16 @@ impl Recovery {
             ),
         }))
     }
+}
+
+fn parse(choices: &Choices) -> Result<DocumentMut, Error> {
+    // The parser's message would quote the text.
+    (choices.settings.parse()).map_err(|_| unusable("the backup's settings are malformed"))
+}
+
+fn is_continuous(choices: &Choices) -> bool {
+    let flag = |settings: DocumentMut| settings.get("backup")?.get("continuous")?.as_bool();
+    parse(choices).ok().and_then(flag) == Some(true)
 }
 
 /// Settings that reach the storage, with their files in `scratch`.

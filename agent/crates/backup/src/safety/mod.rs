@@ -24,6 +24,7 @@ use tracing::debug;
 
 use crate::drill::Drills;
 use crate::schedule::Backups;
+use crate::service::CurrentBackups;
 use redundancy::Live;
 use schedules::Schedule;
 
@@ -40,7 +41,7 @@ pub struct SafetyMonitor {
     cluster: Cluster,
     records: Records,
     writer: Writer,
-    backups: Option<Arc<Backups>>,
+    backups: CurrentBackups,
     /// The released [`SafetyMonitor::report_on`] sets it late.
     drills: OnceLock<Arc<Drills>>,
     schedules: watch::Sender<Vec<(String, Schedule)>>,
@@ -60,7 +61,7 @@ impl SafetyMonitor {
         writer: Writer,
         backups: Option<Arc<Backups>>,
     ) -> Arc<Self> {
-        Self::with_drills(cluster, records, writer, backups, None)
+        Self::with_drills(cluster, records, writer, backups.into(), None)
     }
 
     /// Like [`SafetyMonitor::new`], and also reports on `drills`.
@@ -69,7 +70,7 @@ impl SafetyMonitor {
         cluster: Cluster,
         records: Records,
         writer: Writer,
-        backups: Option<Arc<Backups>>,
+        backups: CurrentBackups,
         drills: Option<Arc<Drills>>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -160,7 +161,7 @@ impl SafetyMonitor {
             .iter()
             .find(|(of, _)| *of == node)
             .map(|(_, it)| it);
-        let Some(backups) = &self.backups else {
+        let Some(backups) = self.backups.get() else {
             return match published {
                 Some(_) => self.records.delete(SCHEDULES, &node).await.map(drop),
                 None => Ok(()),
@@ -180,6 +181,7 @@ impl SafetyMonitor {
                 .as_ref()
                 .and_then(|taken| taken.parse().ok()),
             omits: omitted.is_some_and(|omitted| !omitted.is_empty()),
+            shares_chunks: true,
         };
         if let Some(published) = published.filter(|it| it.is_offsite == schedule.is_offsite) {
             if published.interval_ms == schedule.interval_ms {
@@ -241,6 +243,18 @@ impl SafetyMonitor {
             replicas: members.iter().filter(is_live).filter(is_replica).count(),
         }
     }
+}
+
+/// When each node's newest scheduled backup began.
+pub(crate) fn newest_backups(records: &Records) -> Vec<Timestamp> {
+    let schedules = records.all::<Schedule>(SCHEDULES).unwrap_or_default();
+    schedules.iter().filter_map(|(_, it)| it.newest).collect()
+}
+
+/// Whether no other node with backups is of a release that would delete a continuous backup's chunks.
+pub(crate) fn all_share_chunks(records: &Records, own: &str) -> bool {
+    let schedules = records.all::<Schedule>(SCHEDULES);
+    schedules.is_ok_and(|all| all.iter().all(|(node, it)| it.shares_chunks || node == own))
 }
 
 impl Monitored for SafetyMonitor {

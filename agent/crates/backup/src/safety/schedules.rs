@@ -29,6 +29,8 @@ pub(super) struct Schedule {
     pub(super) newest: Option<Timestamp>,
     /// The newest backup omits something.
     pub(super) omits: bool,
+    /// The node knows that a continuous backup may refer to chunks.
+    pub(super) shares_chunks: bool,
 }
 
 impl Schedule {
@@ -63,7 +65,7 @@ pub(super) fn judge(
                 "they were taken by {}, and no remaining node has a schedule",
                 names(&gone)
             ))
-            .next("set [backup] on another node, and restart its agent")
+            .next("set [backup] on another node, and reload its agent")
     } else if current.iter().all(|(_, schedule)| schedule.is_late(now)) {
         Finding::error(Kind::BackupsLate, "scheduled backups have stopped")
             .cause(format!(

@@ -9,6 +9,7 @@ use basic_agent_control::rpc::Rpc;
 
 use crate::CALL_TIMEOUT;
 use crate::schedule::Backups;
+use crate::service::CurrentBackups;
 
 const METHOD: &str = "backups.report";
 
@@ -21,8 +22,14 @@ pub struct ClusterBackups {
 impl ClusterBackups {
     /// Serves this node's report, or the fact that it has no schedule.
     pub fn new(own: Option<Arc<Backups>>, rpc: Rpc) -> Self {
+        Self::following(own.into(), rpc)
+    }
+
+    /// Like [`Self::new`], for backups whose settings may change.
+    #[doc(hidden)]
+    pub fn following(own: CurrentBackups, rpc: Rpc) -> Self {
         rpc.handle(METHOD, move |()| {
-            ready(Ok(own.as_deref().map(Backups::report)))
+            ready(Ok(own.get().as_deref().map(Backups::report)))
         });
         Self { rpc }
     }

@@ -4,11 +4,13 @@
 //! once a new one is durable, and only those of the same data directory and database: an empty replacement must not
 //! delete the backups of the original.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
 
 use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
@@ -20,10 +22,13 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::Contents;
-use crate::storage::{MARKER_FILE, backup_name, time_of};
+use crate::storage::{MARKER_FILE, backup_name, misdated, note_misdated, time_of};
 
 /// This file is in the data directory.
 const SERIES_FILE: &str = "backups.json";
+
+/// After a reload, a backup with the earlier settings may still be writing the partial file.
+static STORING: Mutex<()> = Mutex::new(());
 
 /// All methods block.
 #[derive(Debug)]
@@ -72,13 +77,17 @@ impl Local {
     }
 
     pub(super) fn store(&self, contents: Contents, position: Position) -> io::Result<()> {
+        let _turn = STORING.lock().unwrap_or_else(PoisonError::into_inner);
+        // The directory may have been unmounted during the dump.
+        self.prepare_directory()?;
         let series = self.stored_series();
-        self.prepare_directory(&series)?;
-        let name = self.name(Timestamp::now());
+        let taken = Timestamp::now();
+        let name = self.name(taken);
         let partial = format!("{}.backup.partial", self.node);
         let mut file = draft(&self.directory.join(partial))?;
         let omitted = self.write(file.as_file_mut(), contents)?;
         persist(file, &self.directory.join(&name))?;
+        note_misdated(&self.directory, taken)?;
         info!(name, "scheduled backup completed");
         if !omitted.is_empty() {
             warn!(name, ?omitted, "the scheduled backup omits some data");
@@ -87,7 +96,8 @@ impl Local {
     }
 
     /// Backups below an empty mount point would be lost with the host, unnoticed.
-    fn prepare_directory(&self, series: &Series) -> io::Result<()> {
+    pub(super) fn prepare_directory(&self) -> io::Result<()> {
+        let series = self.stored_series();
         let marker = self.directory.join(MARKER_FILE);
         if fs::exists(&marker)? {
             return Ok(());
@@ -183,7 +193,8 @@ impl Local {
             })
         });
         let mut files: Vec<_> = own.collect();
-        files.sort_by(|a, b| b.name.cmp(&a.name));
+        let misdated = misdated(&self.directory);
+        files.sort_by_key(|file| (misdated.contains(&file.name), Reverse(file.name.clone())));
         files
     }
 }

@@ -5,6 +5,7 @@ mod contents;
 mod local;
 mod remote;
 
+use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
@@ -24,8 +25,8 @@ use basic_sync::net::Handle;
 use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-use tracing::error;
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{debug, error};
 
 pub use cluster::ClusterBackups;
 pub use contents::Contents;
@@ -33,9 +34,12 @@ pub(crate) use contents::REDIS;
 use contents::Snapshot;
 use local::Local;
 use remote::Remote;
-pub(crate) use remote::cluster_ids;
 
 use crate::continuous::Continuous;
+use crate::place::{OWNER_INTERVAL, Place};
+use crate::service::Node;
+use crate::settings::{self, Series};
+use crate::storage::{Error, Location};
 
 const RETRY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(10), Duration::from_secs(3600));
@@ -46,6 +50,8 @@ const REMOTE_RETRY_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Backups {
     destination: Destination,
+    /// `None` only for the released [`Backups::new`].
+    place: Option<Arc<Place>>,
     config: BackupConfig,
     about: About,
     replica: Handle,
@@ -61,15 +67,14 @@ pub struct Backups {
 
 /// What the backups include besides the documents.
 #[derive(Debug, Default)]
-#[doc(hidden)]
-pub struct Included {
-    pub database: Option<Database>,
-    pub directories: Option<Directories>,
-    pub redis: Option<RedisNode>,
+struct Included {
+    place: Option<Arc<Place>>,
+    database: Option<Database>,
+    directories: Option<Directories>,
+    redis: Option<RedisNode>,
     /// The node's settings and secrets. Only an encrypted backup has them.
-    pub settings: Option<watch::Receiver<Loaded>>,
-    /// It is only part of the reports and the findings.
-    pub continuous: Option<Arc<Continuous>>,
+    settings: Option<watch::Receiver<Loaded>>,
+    continuous: Option<Arc<Continuous>>,
 }
 
 #[derive(Debug)]
@@ -97,28 +102,38 @@ impl Destination {
         Some(Self::Local(Arc::new(Local::new(config, node)?)))
     }
 
-    fn remote(offsite: &OffsiteConfig, records: Records) -> Option<Self> {
-        Some(Self::Remote(Box::new(Remote {
-            url: offsite.url.clone()?,
-            config: offsite.clone(),
-            records,
-        })))
+    fn remote(place: &Arc<Place>) -> Self {
+        Self::Remote(Box::new(Remote::new(place.clone())))
     }
 }
 
 impl Backups {
-    /// `None` without `[backup] dir` or `url`.
-    #[doc(hidden)]
-    pub fn open(
+    pub(crate) fn open(
         settings: &Settings,
-        node: &str,
-        replica: Handle,
-        records: Records,
-        included: Included,
+        place: Arc<Place>,
+        node: &Node,
+        continuous: Option<Arc<Continuous>>,
     ) -> Option<Arc<Self>> {
-        let destination = Destination::local(settings, node)
-            .or_else(|| Destination::remote(&settings.offsite, records))?;
-        Some(Self::to(destination, settings, node, replica, included))
+        let destination = match place.access.location {
+            Location::Bucket(_) => Destination::remote(&place),
+            Location::Directory(_) => Destination::local(settings, node.name())?,
+        };
+        let included = Included {
+            place: Some(place),
+            database: node.database.clone(),
+            directories: node.directories.clone(),
+            redis: Some(node.redis.clone()),
+            settings: Some(node.reloader.loaded()),
+            continuous,
+        };
+        let replica = node.replica.clone();
+        Some(Self::to(
+            destination,
+            settings,
+            node.name(),
+            replica,
+            included,
+        ))
     }
 
     /// `None` without `[backup] dir`.
@@ -143,8 +158,15 @@ impl Backups {
         (replica, records): (Handle, Records),
         database: Option<Database>,
     ) -> Option<Arc<Self>> {
-        let destination = Destination::remote(offsite, records)?;
+        let place = Place::new(
+            Location::Bucket(offsite.url.clone()?),
+            offsite,
+            records,
+            None,
+        );
+        let destination = Destination::remote(&place);
         let included = Included {
+            place: Some(place),
             database,
             ..Included::default()
         };
@@ -159,6 +181,7 @@ impl Backups {
         included: Included,
     ) -> Arc<Self> {
         let Included {
+            place,
             database,
             directories,
             redis,
@@ -167,6 +190,7 @@ impl Backups {
         } = included;
         Arc::new(Self {
             destination,
+            place,
             config: config.backup.clone(),
             about: About {
                 cluster: config.node.cluster.to_string(),
@@ -239,6 +263,57 @@ impl Backups {
 
     /// Takes backups for as long as the agent runs.
     pub async fn run(self: Arc<Self>, cluster: Cluster) {
+        let Some(place) = &self.place else {
+            return self.follow_schedule(&cluster).await;
+        };
+        tokio::select! {
+            () = self.follow_schedule(&cluster) => {}
+            never = place.observe() => match never {},
+            () = self.keep_settings(place, &cluster) => {}
+        }
+    }
+
+    /// Like [`Self::run`], with the continuous backup.
+    pub(crate) async fn run_all(self: Arc<Self>, cluster: Cluster) {
+        match self.continuous.get().cloned() {
+            Some(continuous) => {
+                tokio::join!(self.run(cluster), continuous.run());
+            }
+            None => self.run(cluster).await,
+        }
+    }
+
+    pub(crate) fn place(&self) -> Option<&Arc<Place>> {
+        self.place.as_ref()
+    }
+
+    /// With a continuous backup, the writer does that.
+    async fn keep_settings(&self, place: &Place, cluster: &Cluster) {
+        let Some(settings) = self
+            .secret_settings()
+            .filter(|_| self.continuous.get().is_none())
+        else {
+            return pending().await;
+        };
+        // The first backup has them, and prepares the place.
+        let mut history = self.history.subscribe();
+        let _ = history.wait_for(|it| !it.files.is_empty()).await.is_ok();
+        wait_active(cluster).await;
+        let series = Series::Node(&self.about.node);
+        // The backups report the same causes.
+        let report = |error: Option<String>| debug!(error, "attempted to store the settings");
+        match settings::keep(place, series, settings.clone(), report).await {}
+    }
+
+    /// The settings hold secrets, so they are stored only encrypted.
+    fn secret_settings(&self) -> Option<&watch::Receiver<Loaded>> {
+        let is_allowed = self.config.key_file.is_some() && !self.is_witness;
+        self.settings.get().filter(|_| is_allowed)
+    }
+
+    async fn follow_schedule(self: &Arc<Self>, cluster: &Cluster) {
+        let mut changes = self.place.as_ref().map(|place| place.changes());
+        let mut key = self.key().await;
         let interval = self.config.interval;
         let mut delay = Duration::ZERO;
         let mut failures = 0;
@@ -257,25 +332,32 @@ impl Backups {
                 let next = Timestamp::now().checked_add(delay).ok();
                 self.history.send_modify(|history| history.next = next);
             }
-            sleep(delay).await;
-            while cluster.metadata().announced != AnnouncedState::Active {
-                sleep(Duration::from_secs(1)).await;
+            let due = Instant::now() + delay;
+            while timeout_at(due, changed(&mut changes)).await.is_ok() {
+                // Looking at a bucket costs little. In a directory, a new key opens only a new backup.
+                if self.is_offsite() || failures > 0 || self.key().await != key {
+                    break;
+                }
             }
+            wait_active(cluster).await;
+            key = self.key().await;
             let outcome = match &self.destination {
                 Destination::Local(local) => {
                     let taken = self.take(local).await;
                     self.refresh(local).await;
-                    taken.map(|()| interval).map_err(|error| error.to_string())
+                    taken.map(|()| interval)
                 }
-                Destination::Remote(remote) => {
-                    (self.attend(remote, &cluster).await).map_err(|error| error.to_string())
-                }
+                Destination::Remote(remote) => self.attend(remote, cluster).await,
             };
+            let is_copy = matches!(outcome, Err(Error::Copied));
+            let outcome = outcome.map_err(|error| error.to_string());
             (failures, delay) = match &outcome {
                 Ok(delay) => (0, *delay),
                 Err(error) => {
                     error!(error, directory = %self.destination, "the scheduled backup failed");
-                    (failures + 1, RETRY.backoff(failures + 1).min(backoff_max))
+                    // `backup release` must take effect soon.
+                    let limit = if is_copy { OWNER_INTERVAL } else { backoff_max };
+                    (failures + 1, RETRY.backoff(failures + 1).min(limit))
                 }
             };
             self.history.send_modify(|history| {
@@ -287,6 +369,10 @@ impl Backups {
                 }
             });
         }
+    }
+
+    async fn key(&self) -> Option<blake3::Hash> {
+        self.place.as_ref()?.access.secrets().await.key
     }
 
     pub(crate) fn is_offsite(&self) -> bool {
@@ -310,12 +396,19 @@ impl Backups {
         self.history.borrow().files.first()?.file.taken.parse().ok()
     }
 
-    async fn take(self: &Arc<Self>, local: &Arc<Local>) -> io::Result<()> {
+    async fn take(self: &Arc<Self>, local: &Arc<Local>) -> Result<(), Error> {
+        let prepared = Arc::clone(local);
+        let preparing = spawn_blocking(move || prepared.prepare_directory());
+        preparing.await.map_err(io::Error::from)??;
+        if let Some(place) = &self.place {
+            place.add_members(&place.enter().await?).await?;
+        }
         let (rows, position) = self.rows().await?;
         let this = Arc::clone(self);
         let local = Arc::clone(local);
         let redis = self.snapshot().await;
-        spawn_blocking(move || local.store(this.contents(rows, redis)?, position)).await?
+        let storing = spawn_blocking(move || local.store(this.contents(rows, redis)?, position));
+        Ok(storing.await.map_err(io::Error::from)??)
     }
 
     async fn snapshot(&self) -> Snapshot {
@@ -337,13 +430,26 @@ impl Backups {
         let files = self.directories.get().map(Directories::archive);
         let mut contents =
             Contents::new(documents, rows, files.transpose()?, self.is_witness).with_redis(redis);
-        // The settings hold secrets.
-        let has_settings = self.config.key_file.is_some() && !self.is_witness;
-        let settings = self.settings.get().filter(|_| has_settings);
-        if let Some(loaded) = settings.map(|it| it.borrow().clone()) {
+        if let Some(loaded) = self.secret_settings().map(|it| it.borrow().clone()) {
             contents.add_settings(&loaded);
         }
         Ok(contents)
+    }
+}
+
+async fn wait_active(cluster: &Cluster) {
+    while cluster.metadata().announced != AnnouncedState::Active {
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn changed(changes: &mut Option<watch::Receiver<()>>) {
+    let has_changed = match changes {
+        Some(changes) => changes.changed().await.is_ok(),
+        None => false,
+    };
+    if !has_changed {
+        pending::<()>().await;
     }
 }
 
@@ -351,13 +457,19 @@ impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local(local) => local.directory.display().fmt(f),
-            Self::Remote(remote) => remote.url.fmt(f),
+            Self::Remote(remote) => remote.place.access.location.fmt(f),
         }
     }
 }
 
 impl Monitored for Backups {
     fn exact_findings(&self) -> Vec<Finding> {
+        let place = self.place.as_ref();
+        let of_place = place.and_then(|place| place.finding());
+        let of_place = of_place.map(|finding| finding.about(&self.about.node));
+        if place.is_some_and(|place| place.is_refused()) {
+            return Vec::from_iter(of_place);
+        }
         let history = self.history.borrow();
         let failed = history.error.iter().map(|error| {
             Finding::error(
@@ -401,6 +513,7 @@ impl Monitored for Backups {
             .chain(incomplete)
             .chain(unpruned)
             .chain(continuous)
+            .chain(of_place)
             .collect()
     }
 

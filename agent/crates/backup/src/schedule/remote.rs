@@ -3,49 +3,63 @@
 //! Every node with the settings looks at the storage when a backup is due, and the one that gets the lock takes it.
 //! So no node has to hand the duty over.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_config::{OffsiteConfig, StorageUrl};
-use basic_agent_control::records::{Records, Table};
 use basic_membership::{Cluster, MemberState};
 use jiff::Timestamp;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Backups;
-use crate::storage::{Catalog, Error, Owner, Repository, Summary, backup_name};
+use crate::place::{Entry, OWNER_INTERVAL, Place};
+use crate::storage::{Catalog, Error, Repository, Summary, Title, backup_name};
 
-/// The keys identify this cluster to the storage. Nodes that start together may each add one. A restore leaves them
-/// out, so that a copy of a cluster does not expire the original's backups.
-const IDS: Table = Table::new("agent.state.backup-ids");
 /// The longest time between two attempts to get the lock.
 const LOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// The storage is checked at least this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long the owner of a prefix has to object to a request for it.
+const OBJECTION_TIMEOUT: Duration = OWNER_INTERVAL.saturating_mul(3);
 
 #[derive(Debug)]
 pub(super) struct Remote {
-    pub(super) url: StorageUrl,
-    pub(super) config: OffsiteConfig,
-    pub(super) records: Records,
+    pub(super) place: Arc<Place>,
+    /// Since when this node has seen a request for the prefix.
+    requested: watch::Sender<Option<Instant>>,
 }
 
-/// The ids by which the storage knows this cluster. Not empty.
-pub(crate) async fn cluster_ids(records: &Records) -> io::Result<Vec<String>> {
-    let known = records.all::<bool>(IDS).map_err(io::Error::other)?;
-    let mut ids: Vec<_> = known.into_iter().map(|(id, _)| id).collect();
-    if ids.is_empty() {
-        let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        ids.push(format!("{id:016x}"));
-        records
-            .put(IDS, &ids[0], &true)
-            .await
-            .map_err(io::Error::other)?;
+/// The state of the prefix.
+struct Look {
+    entry: Entry,
+    catalog: Catalog,
+    /// The time until the next backup is due.
+    delay: Duration,
+}
+
+impl Remote {
+    pub(super) fn new(place: Arc<Place>) -> Self {
+        Self {
+            place,
+            requested: watch::Sender::default(),
+        }
     }
-    Ok(ids)
+
+    /// Takes a requested prefix over once its owner has failed to object. Until then, returns the remaining time.
+    async fn await_objection(&self, entry: &Entry) -> Result<Option<Duration>, Error> {
+        if entry.title != Title::Requested {
+            self.requested.send_replace(None);
+            return Ok(None);
+        }
+        let since = self.requested.borrow().unwrap_or_else(Instant::now);
+        self.requested.send_replace(Some(since));
+        let remaining = OBJECTION_TIMEOUT.saturating_sub(since.elapsed());
+        if remaining.is_zero() {
+            entry.storage.take_over().await?;
+        }
+        Ok(Some(remaining))
+    }
 }
 
 impl Backups {
@@ -55,11 +69,6 @@ impl Backups {
         remote: &Remote,
         cluster: &Cluster,
     ) -> Result<Duration, Error> {
-        let config = remote.config.clone();
-        let url = remote.url.clone();
-        let opening = spawn_blocking(move || Repository::open(&config, &url));
-        let repository = opening.await.map_err(io::Error::from)??;
-        let ids = cluster_ids(&remote.records).await?;
         let interval = self.config.interval;
         // The data of a node that is cut off may be stale, so the others go first.
         let period = if sees_majority(cluster) {
@@ -67,38 +76,36 @@ impl Backups {
         } else {
             interval + interval / 2
         };
-        let (_, delay) = self.look(&repository, &ids, period).await?;
-        if !delay.is_zero() {
+        let Look { entry, delay, .. } = self.look(remote, period).await?;
+        if let Some(remaining) = remote.await_objection(&entry).await? {
+            return Ok(remaining);
+        } else if !delay.is_zero() {
+            // The prefix may have been released, and the continuous backup waits for the claim.
+            self.claim(&entry).await?;
             return Ok(delay.min(CHECK_INTERVAL));
         }
         let work = || async {
-            match self.look(&repository, &ids, period).await? {
-                (owner, Duration::ZERO) => self.upload(remote, &repository, owner, &ids[0]).await,
-                _ => Ok(()),
+            let look = self.look(remote, period).await?;
+            if look.delay.is_zero() && look.entry.title != Title::Requested {
+                self.upload(&remote.place, look).await?;
             }
+            Ok(())
         };
-        let holder = format!("{}-{}", self.about.node, ids[0]);
-        while repository.locked(&holder, work()).await?.is_none() {
+        let holder = format!("{}-{}", self.about.node, entry.ids[0]);
+        while repository(&entry).locked(&holder, work()).await?.is_none() {
             let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
             sleep(LOCK_INTERVAL.min(interval).mul_f64(0.2 + 0.8 * share)).await;
+            // Another node's backup may take hours, and this one may have been replaced meanwhile.
+            remote.place.enter().await?;
         }
-        let (_, delay) = self.look(&repository, &ids, period).await?;
-        Ok(delay.min(CHECK_INTERVAL))
+        Ok(self.look(remote, period).await?.delay.min(CHECK_INTERVAL))
     }
 
-    /// Updates the list of backups, and returns the prefix's owner and the time until the next backup is due.
-    async fn look(
-        &self,
-        repository: &Repository,
-        ids: &[String],
-        period: Duration,
-    ) -> Result<(Option<Owner>, Duration), Error> {
-        let owner = repository.owner().await?;
-        if let Some(other) = owner.as_ref().filter(|owner| !ids.contains(&owner.id)) {
-            return Err(Error::Foreign(other.cluster.clone()));
-        }
-        let catalog = repository.catalog().await?;
-        let delay = remaining(&catalog, ids, period);
+    /// Also updates the list of backups.
+    async fn look(&self, remote: &Remote, period: Duration) -> Result<Look, Error> {
+        let entry = remote.place.enter().await?;
+        let catalog = repository(&entry).catalog().await?;
+        let delay = remaining(&catalog, &entry.ids, period);
         self.history.send_modify(|history| {
             history.files = catalog.files();
             history.is_listed = true;
@@ -107,34 +114,45 @@ impl Backups {
             let newest = history.files.first().map(|kept| &kept.file.name);
             history.unpruned.take_if(|(name, _)| Some(&*name) != newest);
         });
-        Ok((owner, delay))
+        Ok(Look {
+            entry,
+            catalog,
+            delay,
+        })
     }
 
-    async fn upload(
-        self: &Arc<Self>,
-        remote: &Remote,
-        repository: &Repository,
-        owner: Option<Owner>,
-        id: &str,
-    ) -> Result<(), Error> {
-        let id = owner.as_ref().map_or(id, |owner| &owner.id).to_owned();
-        if owner.is_none() {
-            let id = id.clone();
-            let cluster = self.about.cluster.clone();
-            repository.claim(&Owner { id, cluster }).await?;
+    /// Returns the id under which this cluster owns the prefix.
+    async fn claim(&self, entry: &Entry) -> Result<String, Error> {
+        let mut owner = entry.owner.clone();
+        if entry.title == Title::Free {
+            owner.id.clone_from(&entry.ids[0]);
+            owner.cluster.clone_from(&self.about.cluster);
+            entry.storage.set_owner(&owner).await?;
         }
+        Ok(owner.id)
+    }
+
+    async fn upload(self: &Arc<Self>, place: &Place, look: Look) -> Result<(), Error> {
+        let id = self.claim(&look.entry).await?;
+        place.add_members(&look.entry).await?;
         let this = Arc::clone(self);
         let taken = Timestamp::now();
         let name = backup_name(&self.about.node, taken);
         let (rows, position) = self.rows().await?;
         let redis = self.snapshot().await;
-        let summary = Summary::new(id, position, taken);
-        repository
-            .upload(&name, summary, move || this.contents(rows, redis))
+        let summary = Summary::new(id, position, taken).following(&look.catalog);
+        let config = &place.access.config;
+        let contents = move || this.contents(rows, redis);
+        let repository = repository(&look.entry);
+        let summary = repository
+            .upload(summary, config.continuous, contents)
             .await?;
+        // A replaced site's backup must not become the newest, nor expire any.
+        place.enter().await?;
+        repository.complete(&name, &summary).await?;
         info!(name, "scheduled backup completed");
         let pruned = repository
-            .prune(&name, self.config.keep.into(), remote.config.retention)
+            .prune(&name, self.config.keep.into(), config.retention)
             .await;
         let pruned = pruned.inspect_err(|error| warn!(%error, "expired backups were not deleted"));
         let unpruned = pruned.err().map(|error| (name, error.to_string()));
@@ -142,6 +160,10 @@ impl Backups {
             .send_modify(|history| history.unpruned = unpruned);
         Ok(())
     }
+}
+
+fn repository(entry: &Entry) -> &Repository {
+    entry.storage.bucket().expect("the place is a bucket")
 }
 
 /// A backup that a wrong clock has dated far ahead does not count.

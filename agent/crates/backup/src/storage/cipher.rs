@@ -8,13 +8,13 @@
 //! ```
 
 use std::io;
+use std::sync::Arc;
 
 use basic_sync::backup::BackupKey;
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
 
-use super::bucket::Id;
-use super::{Error, Result};
+use super::{Error, Id, Result};
 
 const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 9;
@@ -22,12 +22,30 @@ const NONCE_BYTES: usize = 24;
 /// How much longer an object is than its content.
 pub(super) const OVERHEAD: usize = HEAD_BYTES + NONCE_BYTES + 16;
 
+/// The key in `[backup] key_file`, and the key of the objects. See [`Cipher::envelope_name`].
+#[derive(Clone)]
+pub(super) struct Keys {
+    pub(super) given: Arc<Cipher>,
+    pub(super) objects: Arc<Cipher>,
+}
+
+impl Keys {
+    pub(super) fn new(given: Arc<Cipher>, envelope: Option<Vec<u8>>) -> Result<Self> {
+        let inner = envelope.map(|it| given.open_envelope(&it)).transpose()?;
+        Ok(Self {
+            objects: inner.map_or_else(|| given.clone(), Arc::new),
+            given,
+        })
+    }
+}
+
 pub(crate) struct Cipher {
     aead: XChaCha20Poly1305,
     head: [u8; HEAD_BYTES],
     id_key: [u8; 32],
     /// Encrypts a downloaded file.
     pub(super) file_key: BackupKey,
+    secret: String,
 }
 
 impl Cipher {
@@ -40,7 +58,23 @@ impl Cipher {
             head,
             id_key: derive("basic-agent off-site v1: chunk ids"),
             file_key: BackupKey::derive(secret),
+            secret: secret.to_owned(),
         }
+    }
+
+    /// The name of the object that holds the storage's own key, encrypted with this one. It exists only if they differ.
+    pub(super) fn envelope_name(&self) -> String {
+        let id = String::from_iter(self.head[1..].iter().map(|byte| format!("{byte:02x}")));
+        format!("keys/{id}")
+    }
+
+    pub(super) fn seal_envelope(&self, inner: &Self) -> io::Result<Vec<u8>> {
+        self.seal(&self.envelope_name(), inner.secret.as_bytes())
+    }
+
+    pub(super) fn open_envelope(&self, object: &[u8]) -> Result<Self> {
+        let secret = self.open(&self.envelope_name(), object)?;
+        Ok(Self::new(&String::from_utf8_lossy(&secret)))
     }
 
     /// The hash is keyed, so that the storage cannot confirm a guess of the content.

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use basic_agent_config::{Config, OffsiteConfig, StorageUrl};
-use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
-use super::{Repository, Result};
+use super::{MARKER_FILE, Repository, Result};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const CLOCK_OFFSET_MAX: SignedDuration = SignedDuration::from_secs(5);
 
 /// Where the backups are.
 #[derive(Clone, Debug)]
@@ -125,13 +126,35 @@ pub(crate) fn time_of(name: &str) -> Option<Timestamp> {
         .ok()
 }
 
-fn newest_file(directory: &Path) -> io::Result<Option<String>> {
-    let mut newest = None;
-    for entry in fs::read_dir(directory)? {
-        let name = entry?.file_name().display().to_string();
-        newest = newest.max(time_of(&name).map(|time| (time, name)));
+/// The backups in a directory that are dated after one that was taken later. They count as the oldest.
+pub(crate) fn misdated(directory: &Path) -> Vec<String> {
+    let text = fs::read_to_string(directory.join(MARKER_FILE)).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+/// Notes the backups that are dated after the one that was just stored.
+pub(crate) fn note_misdated(directory: &Path, newest: Timestamp) -> io::Result<()> {
+    let known = misdated(directory);
+    // Another node may have stored one in the same moment.
+    let limit = newest + CLOCK_OFFSET_MAX;
+    let mut names = file_names(directory)?;
+    names.retain(|name| known.contains(name) || time_of(name).is_some_and(|time| time > limit));
+    if names.iter().all(|name| known.contains(name)) {
+        return Ok(());
     }
-    Ok(newest.map(|(_, name)| name))
+    fs::write(directory.join(MARKER_FILE), names.join("\n"))
+}
+
+fn newest_file(directory: &Path) -> io::Result<Option<String>> {
+    let misdated = misdated(directory);
+    let rank = |name: String| Some((!misdated.contains(&name), time_of(&name)?, name));
+    let newest = file_names(directory)?.into_iter().filter_map(rank).max();
+    Ok(newest.map(|(.., name)| name))
+}
+
+fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().display().to_string());
+    fs::read_dir(directory)?.map(name).collect()
 }
 
 #[cfg(test)]
@@ -157,5 +180,10 @@ mod tests {
             location.newest(&config).await.unwrap(),
             "web-1-20260302T020000Z.backup"
         );
+        // The clock was a day ahead.
+        let corrected = "web-1-20260301T030000Z.backup";
+        fs::write(directory.path().join(corrected), "").unwrap();
+        note_misdated(directory.path(), time_of(corrected).unwrap()).unwrap();
+        assert_eq!(location.newest(&config).await.unwrap(), corrected);
     }
 }

@@ -3,25 +3,33 @@
 //! [`Location`] finds and reads the scheduled backups in either, and [`Storage`] reads and writes named objects in
 //! either. Only the writing of a scheduled backup differs: a bucket stores chunks, and a directory a whole file.
 
+mod access;
 mod bucket;
+mod chunks;
 mod cipher;
 mod directory;
 mod location;
+mod owner;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use basic_agent_config::{OffsiteConfig, read_backup_secret};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::task::spawn_blocking;
 
+pub(crate) use access::{Access, Secrets};
+pub(crate) use bucket::Summary;
 pub use bucket::{Catalog, Repository};
-pub(crate) use bucket::{Owner, Summary};
-use cipher::Cipher;
+pub(crate) use chunks::{Chunker, Id, Uses};
+use cipher::{Cipher, Keys};
 use directory::Directory;
 pub(crate) use directory::MARKER_FILE;
 pub use location::Location;
-pub(crate) use location::{Parts, StoredFile, backup_name, time_of};
+pub(crate) use location::{Parts, StoredFile, backup_name, misdated, note_misdated, time_of};
+pub(crate) use owner::{Owner, Title};
 
 /// Requests in flight.
 pub(crate) const CONCURRENCY: usize = 4;
@@ -55,6 +63,14 @@ pub enum Error {
         "the prefix belongs to another cluster, named {0:?}; choose another prefix, or if this cluster replaces that one, restore its backup and then run `basic-agent backup release URL`"
     )]
     Foreign(String),
+    /// A recovery or a promotion has replaced this cluster.
+    #[error("another site has taken over")]
+    Replaced,
+    /// The cluster runs on copies of its disks.
+    #[error(
+        "this cluster has stored its backups there from other hosts, so this one is a copy, or was moved"
+    )]
+    Copied,
     /// The backup cannot be read from the node, or written to a file.
     #[error(transparent)]
     Local(#[from] io::Error),
@@ -63,6 +79,13 @@ pub enum Error {
 /// An open [`Location`].
 #[derive(Clone, Debug)]
 pub struct Storage(Store);
+
+/// What a listing says about an object.
+pub(crate) struct Object {
+    pub(crate) size: u64,
+    /// When it was stored, in seconds since 1970.
+    pub(crate) stored: i64,
+}
 
 #[derive(Clone, Debug)]
 enum Store {
@@ -82,9 +105,7 @@ impl Storage {
             Location::Bucket(url) => Store::Bucket(Repository::open(config, url)?),
             Location::Directory(path) => {
                 let secret = config.key_file.as_ref().map(read).transpose()?;
-                let path = path.clone();
-                let cipher = secret.as_deref().map(Cipher::new);
-                Store::Directory(Arc::new(Directory { path, cipher }))
+                Store::Directory(Arc::new(Directory::open(path.clone(), secret.as_deref())?))
             }
         }))
     }
@@ -100,6 +121,44 @@ impl Storage {
         match &self.0 {
             Store::Bucket(repository) => Ok(repository.list(&folder).await?.into_keys().collect()),
             Store::Directory(it) => blocking(it, move |it| Ok(it.list(&folder)?)).await,
+        }
+    }
+
+    pub(crate) async fn objects(&self, folder: &'static str) -> Result<BTreeMap<String, Object>> {
+        let describe = |(name, meta): (String, object_store::ObjectMeta)| {
+            let object = Object {
+                size: meta.size,
+                stored: meta.last_modified.timestamp(),
+            };
+            (name, object)
+        };
+        match &self.0 {
+            Store::Bucket(it) => Ok(it.list(folder).await?.into_iter().map(describe).collect()),
+            Store::Directory(it) => blocking(it, move |it| Ok(it.objects(folder)?)).await,
+        }
+    }
+
+    /// `None` for a directory without a key.
+    async fn keys(&self) -> Result<Option<Keys>> {
+        match &self.0 {
+            Store::Bucket(repository) => Ok(Some(repository.keys().await?.clone())),
+            Store::Directory(directory) => Ok(directory.keys.clone()),
+        }
+    }
+
+    /// Like [`Self::get`], without decrypting.
+    async fn read(&self, name: String) -> Result<Vec<u8>> {
+        match &self.0 {
+            Store::Bucket(repository) => repository.read(&name).await,
+            Store::Directory(it) => blocking(it, move |it| it.read(&name)).await,
+        }
+    }
+
+    /// Like [`Self::put`], without encrypting.
+    async fn write(&self, name: String, object: Vec<u8>) -> Result<()> {
+        match &self.0 {
+            Store::Bucket(repository) => repository.put_sealed(&name, object).await,
+            Store::Directory(it) => blocking(it, move |it| Ok(it.write(&name, &object)?)).await,
         }
     }
 
@@ -127,6 +186,12 @@ impl Storage {
         }
     }
 
+    pub(crate) async fn delete_all(&self, folder: &str, names: Vec<String>) -> Result<()> {
+        let names = Vec::from_iter(names.iter().map(|name| format!("{folder}/{name}")));
+        let deletions = stream::iter(names).map(|name| self.delete(name));
+        deletions.buffered(CONCURRENCY).try_collect().await
+    }
+
     /// Removes a folder whose objects are deleted. In a directory, a crash may have left a temporary file there.
     pub(crate) async fn delete_folder(&self, folder: &str) {
         if let Store::Directory(directory) = &self.0 {
@@ -147,4 +212,34 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T> {
     let directory = directory.clone();
     (spawn_blocking(move || work(&directory)).await).map_err(io::Error::from)?
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::path::Path;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// A backup directory that holds its own key file.
+    pub(crate) fn storage(key: &str) -> (TempDir, Storage) {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(MARKER_FILE), "").unwrap();
+        set_key(directory.path(), key);
+        let (location, config) = settings(directory.path());
+        let storage = Storage::open(&location, &config).unwrap();
+        (directory, storage)
+    }
+
+    pub(crate) fn settings(directory: &Path) -> (Location, OffsiteConfig) {
+        let mut config = OffsiteConfig::default();
+        config.key_file = Some(directory.join("key"));
+        config.continuous = true;
+        (Location::Directory(directory.to_owned()), config)
+    }
+
+    pub(crate) fn set_key(directory: &Path, key: &str) {
+        basic_os::atomic::replace(&directory.join("key"), key.repeat(32).as_bytes()).unwrap();
+    }
 }

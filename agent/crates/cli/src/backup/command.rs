@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use super::drill::Drill;
 use super::recovery::PrintKey;
 use super::render;
+use super::setup::SetUp;
 use super::storage::{List, Release};
 use super::verify::Verify;
 use crate::client::{Client, Download, Target};
@@ -35,10 +36,12 @@ enum Action {
     Drill(Drill),
     /// List this node's scheduled backups.
     List(List),
-    /// Print the key with which `init --recover` reaches and decrypts the backups. Needs no agent.
+    /// Print the key with which `init --recover` reaches and decrypts the backups, after testing it. Needs no agent.
     RecoveryKey(PrintKey),
-    /// Let another cluster store its backups under an off-site prefix, after the one that owned it was lost. Deletes no backup.
+    /// Let another cluster or other hosts store their backups in a place, after its owner was lost. Deletes no backup.
     Release(Release),
+    /// Have all nodes store their backups in S3-compatible storage, prove that they restore, and print the recovery key.
+    Setup(SetUp),
     /// Read a whole backup, verify its checksums and summarise its contents. Needs no agent.
     Verify(Verify),
 }
@@ -83,6 +86,7 @@ impl Backup {
             Some(Action::List(list)) => list.execute(environment, output),
             Some(Action::RecoveryKey(print)) => print.execute(environment, output),
             Some(Action::Release(release)) => release.execute(environment, output),
+            Some(Action::Setup(setup)) => setup.execute(environment, output),
             Some(Action::Verify(verify)) => block_on(verify.execute(environment, output)),
             None => {
                 let client = Client::new(self.take.client.api(environment)?);

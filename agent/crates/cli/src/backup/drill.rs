@@ -16,7 +16,7 @@ use crate::time::span;
 use crate::{CliError, block_on};
 
 /// The agent ends a drill before that.
-const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Flags of `backup drill`.
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ fn work(output: &mut Output) -> Result<(), CliError> {
     output.text(&format!("\n{}{json}\n", Outcome::PREFIX))
 }
 
-fn describe(report: &Report) -> String {
+pub(super) fn describe(report: &Report) -> String {
     let node = shown(&report.node);
     let time = span(report.duration_ms);
     let verdict = match &report.error {

@@ -5,6 +5,7 @@ mod drill;
 mod recovery;
 mod render;
 mod restore;
+mod setup;
 mod storage;
 mod verify;
 

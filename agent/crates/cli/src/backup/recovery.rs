@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Recovery, RecoveryKey};
 use basic_agent_config::{Environment, FlagValue};
 use clap::Args;
@@ -40,10 +41,24 @@ impl PrintKey {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let key = RecoveryKey::of(&sources(self.config, environment).offsite()?)?;
-        output.remark("keep this outside the cluster; it can read and delete all backups");
-        output.text(&format!("{}\n", key.encode()))
+        let sources = sources(self.config, environment);
+        let config = sources.offsite()?;
+        let key = RecoveryKey::of(&config)?;
+        let bucket = config.url.clone().map(Location::Bucket);
+        let is_proven = match bucket.or(sources.backup_dir().map(Location::Directory)) {
+            Some(place) => crate::block_on(async { Ok(key.prove(&place, &config).await?) })?,
+            None => false,
+        };
+        if !is_proven {
+            output.remark("there is no backup yet with which to test this key");
+        }
+        print_key(&key, output)
     }
+}
+
+pub(super) fn print_key(key: &RecoveryKey, output: &mut Output) -> Result<(), CliError> {
+    output.remark("keep this outside the cluster; it can read and delete all backups");
+    output.text(&format!("{}\n", key.encode()))
 }
 
 impl RecoveryArgs {

@@ -1,9 +1,9 @@
 //! Reaches off-site backups without an agent, with the settings of `[backup]`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::autopilot::BackupReport;
-use basic_agent_backup::continuous::Storage;
+use basic_agent_backup::continuous::{Location, Storage};
 use basic_agent_backup::file::{Access, url};
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Sources, StorageUrl};
@@ -27,9 +27,9 @@ pub(super) struct List {
 /// Flags of `backup release`.
 #[derive(Debug, Args)]
 pub(super) struct Release {
-    /// The storage, such as s3://bucket/prefix.
-    #[arg(value_name = "URL", value_parser = url)]
-    url: StorageUrl,
+    /// The storage, such as s3://bucket/prefix, or a backup directory.
+    #[arg(value_name = "URL", value_parser = location)]
+    url: Location,
     /// The configuration file with the storage's settings.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -76,9 +76,10 @@ impl Release {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let access = access(self.config, None, environment);
+        let config = sources(self.config, environment).offsite()?;
+        let storage = Storage::open(&self.url, &config).map_err(unusable)?;
         block_on(async {
-            let was_owned = access.open(&self.url)?.release().await.map_err(unusable)?;
+            let was_owned = storage.release().await.map_err(unusable)?;
             let state = if was_owned {
                 "is released"
             } else {
@@ -109,5 +110,13 @@ pub(super) fn access(
     Access {
         sources: sources(config, environment),
         key_file,
+    }
+}
+
+fn location(text: &str) -> Result<Location, String> {
+    if Path::new(text).is_dir() {
+        Ok(Location::Directory(text.into()))
+    } else {
+        url(text).map(Location::Bucket)
     }
 }

@@ -32,7 +32,7 @@ mod running;
 mod sandbox;
 mod seeds;
 mod state;
-mod trust;
+pub(crate) mod trust;
 
 #[cfg(test)]
 mod tests;

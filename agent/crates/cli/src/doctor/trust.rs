@@ -16,7 +16,7 @@ const NAMELESS: &str = "doctor";
 
 /// Why this node has no usable credentials.
 #[derive(Debug, thiserror::Error)]
-enum TrustError {
+pub(crate) enum TrustError {
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     #[error(transparent)]
@@ -46,7 +46,7 @@ pub(super) fn examine(
     }
 }
 
-fn connector(
+pub(crate) fn connector(
     config: &Config,
     secret: &PeerSecret,
     id: Option<&str>,

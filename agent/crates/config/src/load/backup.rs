@@ -1,5 +1,6 @@
 //! Reads `[backup]`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::reader::Reader;
@@ -21,6 +22,12 @@ impl Sources {
         let mut reader = Reader::new(self.read());
         reader.backup();
         ConfigErrors::of(reader.problems).map_or(Ok(reader.application.offsite), Err)
+    }
+
+    /// Reads only `[backup] dir`.
+    #[doc(hidden)]
+    pub fn backup_dir(&self) -> Option<PathBuf> {
+        Reader::new(self.read()).optional(&keys::DIR)
     }
 }
 

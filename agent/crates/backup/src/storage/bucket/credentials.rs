@@ -8,6 +8,7 @@ use std::path::Path;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
+#[derive(Clone)]
 pub(super) struct Credentials {
     pub(super) id: String,
     pub(super) secret: String,
@@ -18,12 +19,11 @@ impl Credentials {
     /// The error completes the sentence "the file ...".
     pub(super) fn read(path: &Path) -> Result<Self, &'static str> {
         let file = File::open(path).map_err(|_| "cannot be read")?;
-        let mut text = String::new();
         if file.metadata().map_err(|_| "cannot be read")?.mode() & 0o007 != 0 {
             return Err("is world-readable; run `chmod 600` on it");
         }
-        (file.take(FILE_BYTES_MAX).read_to_string(&mut text)).map_err(|_| "is not UTF-8 text")?;
-        Self::parse(&text)
+        let text = basic_os::text::read_from(file.take(FILE_BYTES_MAX));
+        Self::parse(&text.map_err(|_| "is not UTF-8 or UTF-16 text")?)
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {

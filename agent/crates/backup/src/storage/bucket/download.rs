@@ -47,7 +47,7 @@ impl Repository {
                     self.get(&id.object()).await.map(|chunk| tag.frame(chunk))
                 })
                 .buffered(CONCURRENCY);
-        let sealer = Sealer::sealed(&self.cipher.file_key);
+        let sealer = Sealer::sealed(&self.login.given.file_key);
         let mut sealer = sealer.map_err(|error| io::Error::other(error.to_string()))?;
         let mut bytes = 0;
         file.write_all(&sealer.header())?;

@@ -1,31 +1,16 @@
 //! The list of a backup's frames.
 
 use basic_sync::backup::Kind;
-use serde::{Deserialize, Serialize};
 
-use super::{Error, Repository, Result, Summary};
+use super::{Error, Id, Repository, Result, Summary};
 
 pub(super) const ENTRY_BYTES: usize = 36;
 /// A kind's tag is its position here.
 const KINDS: [Kind; 4] = [Kind::Manifest, Kind::Writes, Kind::Claim, Kind::End];
 
-/// Names a chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Id(pub(crate) [u8; 32]);
-
 /// How a chunk becomes a frame: the kind of a whole frame, or the magic number that marks an attachment's.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Tag(pub(super) [u8; 4]);
-
-impl Id {
-    pub(super) fn parse(name: &str) -> Option<Self> {
-        Some(Self(*blake3::Hash::from_hex(name).ok()?.as_bytes()))
-    }
-
-    pub(super) fn object(self) -> String {
-        format!("chunks/{}", blake3::Hash::from(self.0))
-    }
-}
 
 impl Tag {
     pub(super) fn of(kind: Kind) -> Self {

@@ -1,11 +1,13 @@
 //! Backups in S3-compatible storage: encrypted, and with each chunk of content stored once.
 //!
 //! ```text
-//! owner/cluster   the cluster that may write here
+//! owner/, hosts/  who may write here; see crate::storage::owner
+//! keys/ID         the objects' key, encrypted with a later one
 //! locks/HOLDER    held while a node writes or deletes
 //! chunks/ID       compressed content, or a part of an index. The id is a keyed hash of it
 //! backups/NAME    a Summary in JSON. It is written last, so a backup is complete or absent
-//! chains/, log/   see crate::continuous
+//! settings/       see crate::settings
+//! all others      see crate::continuous
 //! ```
 //!
 //! A backup's index lists its frames, each as a tag (4 bytes) and a chunk's id (32). A download joins them into an
@@ -21,6 +23,7 @@ mod upload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
@@ -32,33 +35,50 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
-use super::{CONCURRENCY, Cipher, Error, Result};
+use super::{CONCURRENCY, Cipher, Error, Id, Keys, Result, Storage};
 use credentials::Credentials;
-pub(super) use index::Id;
+use transport::Address;
 
-const OWNER: &str = "owner/cluster";
 /// The backups below one prefix.
 #[derive(Clone)]
 pub struct Repository {
     url: StorageUrl,
+    login: Arc<Login>,
+}
+
+struct Login {
+    address: Address,
+    region: String,
+    credentials: Credentials,
     store: Arc<dyn ObjectStore>,
-    cipher: Arc<Cipher>,
+    given: Arc<Cipher>,
+    session: OnceCell<Session>,
+}
+
+/// What the first request has found out.
+struct Session {
+    store: Arc<dyn ObjectStore>,
+    keys: Keys,
 }
 
 /// What is known of a backup without its index.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Summary {
-    /// The [`Owner::id`] of its cluster.
+    /// The id of its cluster.
     pub(crate) owner: String,
     /// Identifies the history of the backup's rows.
     pub(crate) position: Position,
     pub(crate) taken: Timestamp,
     pub(crate) finished: Timestamp,
+    /// It replaces `taken` in the order of the backups, if a wrong clock has dated an earlier backup later.
+    #[serde(default)]
+    rank: Option<Timestamp>,
     pub(crate) omitted: Vec<String>,
     /// The compressed size, with the chunks that other backups share.
     bytes: u64,
-    index: Vec<index::Id>,
+    index: Vec<Id>,
 }
 
 /// The contents of `backups/`.
@@ -69,13 +89,6 @@ pub struct Catalog {
     pub(crate) backups: Vec<(String, Summary)>,
     /// The objects that are not a backup of this key.
     pub unreadable: Vec<Error>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Owner {
-    /// The id is random, because clusters often have the same name.
-    pub(crate) id: String,
-    pub(crate) cluster: String,
 }
 
 impl Repository {
@@ -89,10 +102,19 @@ impl Repository {
         let file = (config.credentials_file.as_ref()).ok_or(Error::Unset("credentials_file"))?;
         let credentials =
             Credentials::read(file).map_err(|fault| Error::File(file.clone(), fault))?;
+        let address = Address::of(config, &url.bucket)?;
+        let store = transport::connect(&address, &config.region, &url.bucket, credentials.clone())?;
+        let login = Login {
+            address,
+            region: config.region.clone(),
+            credentials,
+            store: Arc::new(store),
+            given: Arc::new(Cipher::new(&secret)),
+            session: OnceCell::new(),
+        };
         Ok(Self {
             url: url.clone(),
-            store: Arc::new(transport::connect(config, &url.bucket, credentials)?),
-            cipher: Arc::new(Cipher::new(&secret)),
+            login: Arc::new(login),
         })
     }
 
@@ -129,7 +151,7 @@ impl Repository {
         }
         catalog
             .backups
-            .sort_by_key(|(_, summary)| std::cmp::Reverse(summary.taken));
+            .sort_by_key(|(_, summary)| std::cmp::Reverse(summary.rank()));
         Ok(catalog)
     }
 
@@ -138,26 +160,38 @@ impl Repository {
     /// # Errors
     /// If the storage fails, or the key is wrong.
     pub async fn release(&self) -> Result<bool> {
-        match self.owner().await {
-            Ok(None) => Ok(false),
-            Ok(Some(_)) | Err(Error::Corrupt(_)) => self.delete(OWNER).await.map(|()| true),
-            Err(error) => Err(error),
-        }
+        Storage::from(self.clone()).release().await
     }
 
-    pub(crate) async fn owner(&self) -> Result<Option<Owner>> {
-        // With a policy that limits listing to a prefix, S3 responds to a GET of a missing object with 403.
-        if self.list("owner").await?.is_empty() {
-            return Ok(None);
-        }
-        match self.get_json(OWNER).await {
-            Err(Error::Missing(_)) => Ok(None),
-            owner => owner.map(Some),
-        }
+    /// Finds out how the storage wants the bucket named, and which key the objects have.
+    async fn session(&self) -> Result<&Session> {
+        let login = &*self.login;
+        let beginning = || async move {
+            let bucket = &self.url.bucket;
+            let mut store = login.store.clone();
+            let envelopes = match self.list_in(&*store, "keys").await {
+                Ok(envelopes) => envelopes,
+                Err(error) => {
+                    let address = login.address.after(&error, bucket).ok_or(error)?;
+                    let credentials = login.credentials.clone();
+                    let other = transport::connect(&address, &login.region, bucket, credentials)?;
+                    store = Arc::new(other);
+                    self.list_in(&*store, "keys").await?
+                }
+            };
+            let name = login.given.envelope_name();
+            let mut envelope = None;
+            if envelopes.contains_key(name.trim_start_matches("keys/")) {
+                envelope = Some(self.read_in(&*store, &name).await?);
+            }
+            let keys = Keys::new(login.given.clone(), envelope)?;
+            Ok::<_, Error>(Session { store, keys })
+        };
+        login.session.get_or_try_init(beginning).await
     }
 
-    pub(crate) async fn claim(&self, owner: &Owner) -> Result<()> {
-        self.put_json(OWNER, owner).await
+    pub(super) async fn keys(&self) -> Result<&Keys> {
+        Ok(&self.session().await?.keys)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -166,9 +200,18 @@ impl Repository {
 
     /// The objects directly in a folder, by name. Another cluster's prefix may lie below it.
     pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, ObjectMeta>> {
+        let session = self.session().await?;
+        self.list_in(&*session.store, folder).await
+    }
+
+    async fn list_in(
+        &self,
+        store: &dyn ObjectStore,
+        folder: &str,
+    ) -> Result<BTreeMap<String, ObjectMeta>> {
         let folder = self.path(folder);
         let mut found = BTreeMap::new();
-        let mut objects = self.store.list(Some(&folder));
+        let mut objects = store.list(Some(&folder));
         let start = format!("{folder}/");
         while let Some(object) = objects.try_next().await? {
             let name = object.location.as_ref().strip_prefix(&start);
@@ -179,19 +222,31 @@ impl Repository {
         Ok(found)
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>> {
-        match self.store.get(&self.path(name)).await {
+    /// The object as it is stored.
+    pub(super) async fn read(&self, name: &str) -> Result<Vec<u8>> {
+        let session = self.session().await?;
+        self.read_in(&*session.store, name).await
+    }
+
+    async fn read_in(&self, store: &dyn ObjectStore, name: &str) -> Result<Vec<u8>> {
+        match store.get(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(name.to_owned())),
-            object => self.cipher.open(name, &object?.bytes().await?),
+            object => Ok(object?.bytes().await?.into()),
         }
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>> {
+        let object = self.read(name).await?;
+        self.keys().await?.objects.open(name, &object)
     }
 
     async fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
         serde_json::from_slice(&self.get(name).await?).map_err(|_| Error::Corrupt(name.to_owned()))
     }
 
-    async fn put_sealed(&self, name: &str, sealed: Vec<u8>) -> Result<()> {
-        self.store.put(&self.path(name), sealed.into()).await?;
+    pub(super) async fn put_sealed(&self, name: &str, sealed: Vec<u8>) -> Result<()> {
+        let store = &self.session().await?.store;
+        store.put(&self.path(name), sealed.into()).await?;
         Ok(())
     }
 
@@ -201,15 +256,30 @@ impl Repository {
     }
 
     pub(crate) async fn put(&self, name: &str, content: &[u8]) -> Result<()> {
-        self.put_sealed(name, self.cipher.seal(name, content)?)
-            .await
+        let sealed = self.keys().await?.objects.seal(name, content)?;
+        self.put_sealed(name, sealed).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        match self.store.delete(&self.path(name)).await {
+        let store = &self.session().await?.store;
+        match store.delete(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             deleted => Ok(deleted?),
         }
+    }
+}
+
+impl Summary {
+    fn rank(&self) -> Timestamp {
+        self.rank.unwrap_or(self.taken)
+    }
+
+    /// Orders this backup after all in `catalog`.
+    pub(crate) fn following(mut self, catalog: &Catalog) -> Self {
+        let last = catalog.backups.first().map(|(_, summary)| summary.rank());
+        let next = last.and_then(|last| last.checked_add(Duration::from_millis(1)).ok());
+        self.rank = next.filter(|next| *next > self.taken);
+        self
     }
 }
 

@@ -1,11 +1,11 @@
 //! Deletes expired backups, and then the chunks that no backup uses.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 
-use super::{CONCURRENCY, Error, Repository, Result, Summary};
+use super::{Error, Repository, Result, Storage, Summary};
 
 impl Repository {
     /// Runs under the lock, once the backup `newest` is stored. No chunk is deleted unless every index is readable.
@@ -26,18 +26,13 @@ impl Repository {
         for name in expired {
             self.delete(&format!("backups/{name}")).await?;
         }
-        let mut unused = self.chunks().await?;
+        let mut used = HashSet::new();
         for summary in &kept {
-            let entries = self.index(summary).await?.into_iter().map(|(_, id)| id);
-            for id in entries.chain(summary.index.iter().copied()) {
-                unused.remove(&id);
-            }
+            used.extend(self.index(summary).await?.into_iter().map(|(_, id)| id));
+            used.extend(summary.index.iter().copied());
         }
-        stream::iter(unused)
-            .map(|(id, _)| async move { self.delete(&id.object()).await })
-            .buffer_unordered(CONCURRENCY)
-            .try_collect()
-            .await
+        let storage = Storage::from(self.clone());
+        storage.delete_unused_chunks(used, retention).await
     }
 }
 

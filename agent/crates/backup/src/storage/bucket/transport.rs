@@ -6,9 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use basic_agent_config::OffsiteConfig;
 use basic_agent_http::{Client, Url};
 use http_body_util::BodyExt as _;
+use md5::{Digest as _, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::client::{
     CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, HttpClient, HttpConnector,
@@ -23,20 +26,77 @@ use super::{Error, Result};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_CHARS_MAX: usize = 300;
+/// The domains of providers that accept a bucket's name only in the host: Alibaba's OSS, Tencent's COS, Huawei's OBS.
+const VIRTUAL_HOST_DOMAINS: [&str; 3] = [".aliyuncs.com", ".myqcloud.com", ".myhuaweicloud.com"];
+/// The codes with which such storage refuses a name in the path. Under another domain, only they reveal it.
+const PATH_REFUSALS: [&str; 3] = [
+    "SecondLevelDomainForbidden",
+    "PathStyleDomainForbidden",
+    "VirtualHostDomainRequired",
+];
+
+/// Where the requests for a bucket go.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Address {
+    url: Url,
+    /// The URL's host names the bucket. Otherwise each path does.
+    is_virtual_host: bool,
+}
+
+impl Address {
+    pub(super) fn of(config: &OffsiteConfig, bucket: &str) -> Result<Self> {
+        let region = &config.region;
+        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+        let amazon = || format!("https://s3.{region}.amazonaws.com{suffix}");
+        let endpoint = config.endpoint.clone().unwrap_or_else(amazon);
+        let this = Self {
+            url: Url::parse(&endpoint).map_err(|error| Error::Storage(error.to_string()))?,
+            is_virtual_host: false,
+        };
+        let host = this.url.domain().unwrap_or_default();
+        let is_known = VIRTUAL_HOST_DOMAINS.iter().any(|it| host.ends_with(it));
+        let virtual_host = this.virtual_host(bucket).filter(|_| is_known);
+        Ok(virtual_host.unwrap_or(this))
+    }
+
+    /// The address to try after a listing has failed at this one.
+    pub(super) fn after(&self, error: &Error, bucket: &str) -> Option<Self> {
+        let Error::Storage(text) = error else {
+            return None;
+        };
+        let other = self.virtual_host(bucket).filter(|it| it != self)?;
+        // If the endpoint names the bucket, the storage takes the path for an object's name.
+        let is_named = other.url == self.url && text.starts_with("NoSuchKey");
+        (is_named || PATH_REFUSALS.iter().any(|code| text.starts_with(code))).then_some(other)
+    }
+
+    /// `None` for an IP address.
+    fn virtual_host(&self, bucket: &str) -> Option<Self> {
+        let mut url = self.url.clone();
+        let host = self.url.domain()?;
+        if !host.starts_with(&format!("{bucket}.")) {
+            url.set_host(Some(&format!("{bucket}.{host}"))).ok()?;
+        }
+        Some(Self {
+            url,
+            is_virtual_host: true,
+        })
+    }
+}
 
 pub(super) fn connect(
-    config: &OffsiteConfig,
+    address: &Address,
+    region: &str,
     bucket: &str,
     credentials: Credentials,
 ) -> Result<AmazonS3> {
-    let amazon = || format!("https://s3.{}.amazonaws.com", config.region);
-    let endpoint = config.endpoint.clone().unwrap_or_else(amazon);
-    let url = Url::parse(&endpoint).map_err(|error| Error::Storage(error.to_string()))?;
+    let url = &address.url;
     let client =
-        Client::new(&url, REQUEST_TIMEOUT).map_err(|error| Error::Storage(error.to_string()))?;
+        Client::new(url, REQUEST_TIMEOUT).map_err(|error| Error::Storage(error.to_string()))?;
     let mut builder = AmazonS3Builder::new()
-        .with_endpoint(url.as_str())
-        .with_region(&config.region)
+        .with_endpoint(url.as_str().trim_end_matches('/'))
+        .with_virtual_hosted_style_request(address.is_virtual_host)
+        .with_region(region)
         .with_bucket_name(bucket)
         .with_access_key_id(credentials.id)
         .with_secret_access_key(credentials.secret)
@@ -107,7 +167,10 @@ impl HttpService for Transport {
         let mut request = self.0.request(head.method, url).headers(head.headers);
         // The body's `is_empty` is inverted for an object's content.
         if body.content_length() != 0 {
-            request = request.body(body.collect().await?.to_bytes());
+            let content = body.collect().await?.to_bytes();
+            // Object Lock requires a checksum, and not every provider knows the newer `x-amz-checksum-` headers.
+            let checksum = BASE64_STANDARD.encode(Md5::digest(&content));
+            request = request.header("content-md5", checksum).body(content);
         }
         let mut response = request.send().await.map_err(|error| self.failure(&error))?;
         let mut body = Vec::new();
@@ -193,5 +256,58 @@ impl HmacContext for Running<hmac::Context> {
     fn finish(&mut self) -> object_store::Result<&[u8]> {
         self.1 = self.0.clone().sign().as_ref().to_vec();
         Ok(&self.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(endpoint: Option<&str>, region: &str) -> Address {
+        let mut config = OffsiteConfig::default();
+        config.endpoint = endpoint.map(str::to_owned);
+        config.region = region.to_owned();
+        Address::of(&config, "shop").unwrap()
+    }
+
+    fn show(address: &Address) -> String {
+        let path = if address.is_virtual_host { "" } else { "shop" };
+        format!("{}{path}", address.url)
+    }
+
+    #[test]
+    fn each_provider_is_addressed_as_it_requires() {
+        let amazon = |region| show(&address(None, region));
+        assert_eq!(
+            amazon("eu-west-1"),
+            "https://s3.eu-west-1.amazonaws.com/shop"
+        );
+        assert_eq!(
+            amazon("cn-north-1"),
+            "https://s3.cn-north-1.amazonaws.com.cn/shop"
+        );
+        let at = |endpoint| show(&address(Some(endpoint), "r"));
+        let alibaba = "https://shop.oss-cn-hangzhou.aliyuncs.com/";
+        assert_eq!(at("https://oss-cn-hangzhou.aliyuncs.com"), alibaba);
+        assert_eq!(at(alibaba), alibaba);
+        assert_eq!(
+            at("https://shop.example.org"),
+            "https://shop.example.org/shop"
+        );
+    }
+
+    #[test]
+    fn only_a_refusal_of_the_path_moves_the_name_to_the_host() {
+        let after = |endpoint, code: &str| {
+            let error = Error::Storage(format!("{code}: no"));
+            let other = address(Some(endpoint), "r").after(&error, "shop");
+            other.as_ref().map(show)
+        };
+        let moved = Some("https://shop.example.org/".to_owned());
+        assert_eq!(after("https://example.org", PATH_REFUSALS[0]), moved);
+        assert_eq!(after("https://shop.example.org", "NoSuchKey"), moved);
+        assert_eq!(after("https://example.org", "NoSuchKey"), None);
+        assert_eq!(after("https://example.org", "InternalError"), None);
+        assert_eq!(after("http://127.0.0.1:1", PATH_REFUSALS[0]), None);
     }
 }

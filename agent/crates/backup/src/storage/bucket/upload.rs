@@ -1,30 +1,28 @@
 //! Splits a backup into chunks, and uploads those that the storage lacks.
 //!
 //! The dump and the files are cut where their content says (FastCDC), so a change moves no later boundary. For the
-//! same reason an interrupted upload resumes: the next attempt finds most of its chunks.
+//! same reason an interrupted upload resumes: the next attempt finds most of its chunks. Beside a continuous backup,
+//! large files are cut as that does, so both use the same chunks.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
+use basic_directories::ArchiveScanner;
 use basic_sql::Position;
 use basic_sync::backup::{Frame, Reader};
-use fastcdc::v2020::FastCDC;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::index::{ENTRY_BYTES, Id, Tag};
-use super::{CONCURRENCY, Error, Repository, Result, Summary};
+use super::index::{ENTRY_BYTES, Tag};
+use super::{CONCURRENCY, Error, Id, Repository, Result, Summary};
 use crate::schedule::Contents;
+use crate::storage::chunks::{CHUNK_MAX, Chunker};
 use crate::storage::cipher::{Cipher, OVERHEAD};
 
-const CHUNK_MIN: usize = 128 << 10;
-const CHUNK_AVERAGE: usize = 512 << 10;
-const CHUNK_MAX: usize = 2 << 20;
-const LEVEL: i32 = 3;
 /// One in this many chunks that are already stored is read back. Otherwise a corrupt one would spoil all later backups.
 const CHECKED_ONE_IN: u8 = 8;
 
@@ -45,7 +43,9 @@ struct Splitter {
     objects: mpsc::Sender<Object>,
     used: HashSet<Id>,
     /// Content of the attachment `tag` that is not yet cut.
-    pending: Vec<u8>,
+    pending: Chunker,
+    /// `None` unless chunks must end with the large files.
+    scanner: Option<ArchiveScanner>,
     tag: Tag,
     index: Vec<u8>,
     summary: Summary,
@@ -63,21 +63,22 @@ impl Summary {
 }
 
 impl Repository {
-    /// Stores a backup. The caller holds the lock.
+    /// Stores a backup's chunks, and returns the summary that completes it. The caller holds the lock.
     pub(crate) async fn upload(
         &self,
-        name: &str,
         summary: Summary,
+        is_continuous: bool,
         contents: impl FnOnce() -> io::Result<Contents> + Send + 'static,
-    ) -> Result<()> {
+    ) -> Result<Summary> {
         let (objects, mut queue) = mpsc::channel(1);
         let splitter = Splitter {
-            cipher: self.cipher.clone(),
+            cipher: self.keys().await?.objects.clone(),
             stored: self.chunks().await?,
             sample: getrandom::u32().unwrap_or(0).to_le_bytes()[0],
             objects,
             used: HashSet::new(),
-            pending: Vec::new(),
+            pending: Chunker::default(),
+            scanner: is_continuous.then(ArchiveScanner::default),
             tag: Tag::default(),
             index: Vec::new(),
             summary,
@@ -95,11 +96,15 @@ impl Repository {
             return Err(Error::Missing(lost.object()));
         }
         summary.finished = Timestamp::now();
-        self.put_json(&format!("backups/{name}"), &summary).await
+        Ok(summary)
+    }
+
+    pub(crate) async fn complete(&self, name: &str, summary: &Summary) -> Result<()> {
+        self.put_json(&format!("backups/{name}"), summary).await
     }
 
     /// The size of each stored chunk.
-    pub(super) async fn chunks(&self) -> Result<HashMap<Id, u64>> {
+    async fn chunks(&self) -> Result<HashMap<Id, u64>> {
         let objects = self.list("chunks").await?.into_iter();
         Ok(objects
             .filter_map(|(name, object)| Some((Id::parse(&name)?, object.size)))
@@ -153,27 +158,28 @@ impl Splitter {
         };
         let content = content.map_err(io::Error::other)?;
         let Some((content, magic)) = content.zip(frame.packed().first_chunk()) else {
-            self.cut(1)?;
+            self.cut(true)?;
             return self.append(Tag::of(frame.kind), frame.packed());
         };
         if self.tag != Tag(*magic) {
-            self.cut(1)?;
+            self.cut(true)?;
             self.tag = Tag(*magic);
         }
-        self.pending.extend(content);
-        self.cut(CHUNK_MAX)
+        let scanner = self.scanner.as_mut().filter(|_| frame.has_files());
+        let boundaries = scanner.map(|scanner| scanner.boundaries(&content));
+        let mut start = 0;
+        for end in boundaries.unwrap_or_default() {
+            self.pending.push(&content[start..end]);
+            self.cut(true)?;
+            start = end;
+        }
+        self.pending.push(&content[start..]);
+        self.cut(false)
     }
 
-    /// Takes chunks from the pending content while it has at least `least` bytes.
-    fn cut(&mut self, least: usize) -> io::Result<()> {
-        while self.pending.len() >= least {
-            let chunker = FastCDC::new(&self.pending, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX);
-            let (_, end) = chunker.cut(0, self.pending.len());
-            self.append(
-                self.tag,
-                &zstd::bulk::compress(&self.pending[..end], LEVEL)?,
-            )?;
-            self.pending.drain(..end);
+    fn cut(&mut self, is_end: bool) -> io::Result<()> {
+        while let Some(chunk) = self.pending.next_chunk(is_end)? {
+            self.append(self.tag, &chunk)?;
         }
         Ok(())
     }
