@@ -35,6 +35,13 @@ interface AppProcess {
   error: string | null;
 }
 
+interface Service {
+  node: string;
+  name: string;
+  kind: string;
+  phase: string;
+}
+
 type Props = ClusterProps & { node: ClusterNode };
 
 export function NodePage({ cluster, id }: ClusterProps & { id: string }) {
@@ -144,7 +151,10 @@ const Membership = ({ node }: Props) => (
 );
 
 function App({ cluster, node }: Props) {
-  const apps = useApi<{ nodes: AppProcess[] }>(node.agent && !node.down ? "apps" : null, fanOutInterval(cluster));
+  const path = node.agent && !node.down ? "apps" : null;
+  const apps = useApi<{ nodes: AppProcess[]; services?: Service[] }>(path, fanOutInterval(cluster));
+  const services = (apps.data?.services ?? []).filter((each) => each.node === node.id && each.kind !== "app");
+  const phases = services.map((each) => `${each.name}: ${term(each.phase)}`);
   const process = apps.data?.nodes.find((app) => app.node === node.id && app.state !== "unknown");
   const supervised = process && process.state !== "unsupervised";
   // The last report of an agent that is down says nothing about its app now.
@@ -164,6 +174,7 @@ function App({ cluster, node }: Props) {
               process && [term(process.state), process.pid && `PID ${process.pid}`].filter(Boolean).join(", "),
             ],
             ["Restarts", supervised && <Figure warn={process.restarts > 0}>{process.restarts}</Figure>],
+            ["Services", phases.length > 0 && <Tags items={phases} />],
             ["Requests", number(node.endpoint?.requests)],
             ["Latency", duration(node.latency)],
           ]}
