@@ -207,7 +207,10 @@ impl Agent {
     /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
     /// cut off; every wait has an end.
     async fn stop(mut self) {
-        systemd::notify("STOPPING=1");
+        // The process of a promoted standby site goes on.
+        if !self.reloaded.borrow().node.is_standby_site() {
+            systemd::notify("STOPPING=1");
+        }
         self.files.stop();
         let config = self.reloaded.borrow().clone();
         let withdrawing = async {

@@ -153,7 +153,7 @@ impl Traffic {
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
             .with_holds(holds.clone());
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
-        if !config.node.is_witness() {
+        if !config.node.is_witness() && !config.node.is_standby_site() {
             tasks.spawn(
                 "app health",
                 health::announce(cluster.clone(), supervisor.health()),
@@ -378,6 +378,9 @@ fn start_routing(
             "witness record",
             witnesses::announce(cluster.clone(), records.clone()),
         );
+        return registry;
+    }
+    if reloaded.borrow().node.is_standby_site() {
         return registry;
     }
     tasks.spawn(

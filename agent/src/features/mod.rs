@@ -7,6 +7,7 @@ mod inspection;
 mod links;
 pub(crate) mod observe;
 mod reload;
+mod restores;
 mod sinks;
 mod site;
 mod splits;
@@ -78,6 +79,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     observe::start(context, tasks, &mut features)?;
     autopilot::start(context, tasks, &mut features);
     directories::start(context, &mut features);
+    restores::start(context, tasks, &mut features)?;
     inspection::start(context, tasks, &mut features);
     files::start(context, tasks, &mut features).await?;
     Ok(features)

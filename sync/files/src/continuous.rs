@@ -223,6 +223,16 @@ impl ReplayedFiles {
         Ok(())
     }
 
+    /// The sum of the files' sizes.
+    #[doc(hidden)]
+    pub fn bytes(&self) -> u64 {
+        let all = self.files.values().chain(self.databases.values());
+        let size = |(_, content): &(Entry, Option<PathBuf>)| {
+            Some(content.as_ref()?.metadata().ok()?.len())
+        };
+        all.filter_map(size).sum()
+    }
+
     /// The name of each path's directory.
     pub fn directories(&self) -> impl Iterator<Item = &String> {
         (self.files.keys().chain(self.databases.keys())).map(|(directory, _)| directory)

@@ -11,6 +11,7 @@
 //! - `hold`, `catch_up`: the waits of a response, and of a starting node.
 //! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
 //! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
+//! - `mirror`: applies another cluster's continuous backup.
 
 mod archive;
 mod calls;
@@ -29,6 +30,7 @@ mod install;
 mod journal;
 mod kept;
 mod maintenance;
+mod mirror;
 mod owners;
 mod peers;
 mod report;
@@ -68,6 +70,8 @@ pub use chunked::{ArchiveScanner, ChunkStore, Growth, StreamPart, plan_expansion
 pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;
+#[doc(hidden)]
+pub use mirror::{Mirror, Selection};
 pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};
 pub use verify::DirectoryCheck;
 pub use versions::{Kept, KeptFile};

@@ -91,7 +91,8 @@ kinds! {
     BackupFailed:
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,
         ContinuousBackupBehind, ContinuousBackupPartial, BaseCopyFailed, BackupPlaceTaken,
-        BackupHostCopied, BackupKeyChanged, DrillFailed, DrillOverdue;
+        BackupHostCopied, BackupKeyChanged, DrillFailed, DrillOverdue, StandbySiteBehind,
+        StandbySiteFailed, StandbySiteOutdated;
     TooFewNodes;
     TokenExpiring: CertificateExpiring, CertificateExpired;
     TenantQuota;

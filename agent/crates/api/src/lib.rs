@@ -39,6 +39,8 @@ mod problem;
 mod proxy;
 pub mod redirect;
 mod redis;
+#[doc(hidden)]
+pub mod restores;
 pub mod series;
 mod server;
 mod servers;

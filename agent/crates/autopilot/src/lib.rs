@@ -22,10 +22,14 @@ pub use basic_os::{process, systemd};
 
 #[doc(hidden)]
 pub use basic_agent_backup::service as backup_service;
+#[doc(hidden)]
+pub use basic_agent_backup::standby;
 pub use basic_agent_backup::{
     continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
 };
 pub use basic_agent_setup::inspect::periodic as inspection;
+#[doc(hidden)]
+pub use basic_primary::Primary;
 
 /// How long another agent may take to report its state.
 const CALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -14,3 +14,16 @@ pub trait Console {
     /// Erases the progress.
     fn end_progress(&mut self);
 }
+
+/// For an operation that no operator watches.
+pub(crate) struct Unwatched;
+
+impl Console for Unwatched {
+    fn remark(&mut self, _: &str) {}
+
+    fn progress(&mut self, _: &str, _: u64, _: Option<u64>) {}
+
+    fn count(&mut self, _: &str, _: &str, _: u64) {}
+
+    fn end_progress(&mut self) {}
+}

@@ -9,6 +9,7 @@
 //! - `settings`: stores the node's settings when they change.
 //! - `service`, `setup`: run these with the settings in force, and give a node those of `backup setup`.
 //! - [`drill`]: restores the backups on trial.
+//! - `standby`: applies another cluster's continuous backup.
 //! - [`safety`]: sums up how safe the data is.
 //!
 //! In a command's process:
@@ -35,6 +36,8 @@ pub mod service;
 mod settings;
 #[doc(hidden)]
 pub mod setup;
+#[doc(hidden)]
+pub mod standby;
 pub mod storage;
 
 use std::time::Duration;

@@ -231,6 +231,36 @@ impl Init {
         Ok(())
     }
 
+    /// No node can join a standby site, so there is no token.
+    fn report_standby_site(
+        &self,
+        node: &NewNode,
+        identity: &Identity,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let run = self.setup.run_command(node);
+        if self.setup.json {
+            let response = json!({
+                "config": node.file,
+                "node": identity.id.as_str(),
+                "cluster": node.settings.node.cluster.as_str(),
+                "data_dir": node.settings.node.data_dir,
+                "next": [run],
+            });
+            return output.document(response.to_string().as_bytes());
+        }
+        let file = node.file.display();
+        output.remark(format_args!(
+            "node {} is set up as a standby site: {file}",
+            identity.id
+        ));
+        if !self.setup.service {
+            output.remark(format_args!("start it here:\n  {run}"));
+        }
+        output.remark("`basic-agent status` shows how far it is behind. If the other site is lost, run `basic-agent backup promote` here");
+        Ok(())
+    }
+
     fn report(
         &self,
         node: &NewNode,
@@ -238,6 +268,9 @@ impl Init {
         secret: PeerSecret,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if self.recovery.follows() {
+            return self.report_standby_site(node, identity, output);
+        }
         let config = &node.loaded.config;
         let token = token_of(config, secret)?.expose();
         let run = self.setup.run_command(node);

@@ -2,14 +2,19 @@
 
 use std::error::Error;
 use std::future::Future;
+use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
+use std::{env, io};
 
 use clap::Args;
 
+use basic_agent_backup::standby::StandbyFiles;
 use basic_agent_config::{Config, Environment, Loaded, PeerSecret};
 use basic_agent_control::os::resources::OpenFiles;
 use basic_agent_observe::telemetry;
+use basic_agent_setup::standby;
 use basic_agent_setup::takeover::Takeover;
+use basic_os::program::Program;
 
 use super::output::Output;
 use super::settings::{SettingsArgs, command_flag};
@@ -56,7 +61,10 @@ impl Run {
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
         Takeover::finish(&settings, &mut Output::stdio())?;
-        if let Err(error) = OpenFiles::raise() {
+        let reduced = standby::prepare(&loaded, &mut Output::stdio())?;
+        let is_standby_site = reduced.is_some();
+        // The promoted node would take a raised limit for the original one, which its app gets.
+        if !is_standby_site && let Err(error) = OpenFiles::raise() {
             tracing::warn!(%error, "cannot raise the open file limit");
         }
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -64,9 +72,29 @@ impl Run {
             .enable_all()
             .build()
             .map_err(CliError::Runtime)?;
-        let outcome = runtime.block_on(agent(loaded, secret));
+        let outcome = runtime.block_on(agent(reduced.unwrap_or(loaded), secret));
         // A pending DNS lookup must not delay the exit.
         runtime.shutdown_timeout(RUNTIME_CLOSE_MAX);
+        if is_standby_site && StandbyFiles::in_data_dir(&settings.node.data_dir).is_promoted() {
+            let error = start_again();
+            return Err(CliError::Agent(
+                format!("the site is promoted, and the agent must be started again: {error}")
+                    .into(),
+            ));
+        }
         outcome.map_err(|error| CliError::Agent(Box::new(error)))
+    }
+}
+
+/// Replaces this process with a new run of its command, so that a supervisor sees no exit.
+fn start_again() -> io::Error {
+    // An upgrade may have replaced the file.
+    let installed = env::current_exe().ok().filter(|path| path.exists());
+    match installed.map_or_else(basic_os::process::own_binary, Ok) {
+        Ok(path) => Program::new(path)
+            .command()
+            .args(env::args_os().skip(1))
+            .exec(),
+        Err(error) => error,
     }
 }

@@ -50,7 +50,21 @@ impl Status {
             output.document(&response.body)?;
         }
         let status: Report = response.json()?;
-        if !self.format.json {
+        let mut standby = None;
+        if !self.format.json && !status.ready {
+            standby = crate::backup::standby_line(client).await;
+        }
+        if let Some(mut text) = standby {
+            let Findings { findings } = response.json()?;
+            for finding in &findings {
+                let _ = write!(
+                    text,
+                    "\n{}",
+                    describe_finding(finding, SystemTime::now(), output)
+                );
+            }
+            output.text(&text)?;
+        } else if !self.format.json {
             // An older agent has neither route.
             let inspection = client.get(Target::new("/v1/inspection")).await.ok();
             let inspection = inspection.and_then(|response| response.json().ok());

@@ -221,7 +221,7 @@ impl Links {
             .count();
         if grant.database && (self.parts.database.is_none() || nodes > ID_STRIDE as usize / 2) {
             return refuse(format!(
-                "a database link needs [database] with the per-node topology, and at most {} nodes; with \"primary\" or \"shared\", the agents have no rows to send, so use the engine's own replication or backups",
+                "a database link needs [database] with the per-node topology, and at most {} nodes; with \"primary\" or \"shared\", the agents have no rows to send, so use the engine's own replication, or with \"primary\" a standby site: `basic-agent init --recover PLACE --follow`",
                 ID_STRIDE / 2
             ));
         }

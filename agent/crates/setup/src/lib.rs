@@ -8,7 +8,7 @@
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`: the new configuration file, and its checks against this host.
 //! - `apply`: shows the plan, asks, and hands the app to the agent, through `systemd` or at its first start (`takeover`).
-//! - `recover`: fills the node from a backup.
+//! - `recover`, `loader`: fill the node from a backup. `standby` does that for a standby site, once it is promoted.
 //! - `undo`: reverts a set-up that fails or is interrupted.
 
 #[doc(hidden)]
@@ -21,6 +21,7 @@ pub mod id;
 pub mod inspect;
 #[doc(hidden)]
 pub mod join;
+mod loader;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]
@@ -28,6 +29,8 @@ pub mod plan;
 #[doc(hidden)]
 pub mod preflight;
 mod recover;
+#[doc(hidden)]
+pub mod standby;
 #[doc(hidden)]
 pub mod systemd;
 #[doc(hidden)]

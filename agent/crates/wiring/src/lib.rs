@@ -23,6 +23,7 @@
 //! - [`choices`]: gives a joining node this one's settings.
 //! - [`readiness`]: decides when a starting node has caught up.
 //! - [`reload`], [`probes`]: apply changed settings to the running parts.
+//! - `rehearsal`: the settings of a node that must not act in its cluster's name.
 //! - [`scrub`]: compares all nodes' data periodically.
 //! - [`settings`]: converts the settings to each crate's configuration.
 
@@ -44,6 +45,8 @@ pub mod primary;
 pub mod probes;
 pub mod readiness;
 pub mod redis;
+#[doc(hidden)]
+pub mod rehearsal;
 pub mod reload;
 pub mod routing;
 mod servers;

@@ -19,7 +19,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::settings;
+use crate::{rehearsal, settings};
 
 /// How long reading the file may take, for example on a network file system.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,7 +140,10 @@ impl Reloader {
     }
 
     /// Replaces the cluster-wide settings.
-    pub async fn set_shared(&self, content: Vec<u8>) -> Result<(), ReloadError> {
+    pub async fn set_shared(&self, mut content: Vec<u8>) -> Result<(), ReloadError> {
+        if self.startup.config().node.is_rehearsal() {
+            content = rehearsal::restrict_shared(content);
+        }
         self.change(Source::Shared, move |live| live.with_shared(&content))
             .await
             .map(drop)

@@ -53,8 +53,8 @@ pub fn metadata(config: &Config, origin: &str, api: SocketAddr, app: Option<Stri
     metadata.api = Some(api);
     metadata.app.address = app;
     metadata.app.since_ms = health::millis(SystemTime::now());
-    // A witness has no app that could fail.
-    metadata.app.healthy = config.node.is_witness();
+    // These have no app that could fail.
+    metadata.app.healthy = config.node.is_witness() || config.node.is_standby_site();
     metadata.weight = u32::from(config.app.weight);
     metadata.labels.clone_from(&config.node.labels);
     metadata.replica = Some(origin.to_owned());

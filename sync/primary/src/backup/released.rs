@@ -42,7 +42,7 @@ pub async fn replay(
 ) -> Result<Replayed> {
     let config = config.filter(|_| !end.engine.is_empty());
     let mut replay = Replay::inside(config, scratch).await?;
-    replay.require_fit(end, 0)?;
+    replay.require_fit(end)?;
     io::copy(&mut stream, &mut replay)?;
     replay.complete(end).await?;
     let mut replayed = Replayed::default();

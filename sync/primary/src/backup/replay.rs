@@ -26,6 +26,8 @@ pub(super) const COMPLETE: &str = "complete";
 /// The ends of the names of a server's settings, keys and certificates in its data directory.
 const SETTINGS: [&str; 6] = [".conf", "conf.d", "-auto.cnf", ".pem", ".crt", ".key"];
 
+const SPACE_CHECK_BYTES: usize = 8 << 20;
+
 /// Receives the stream, and unpacks it meanwhile. All of its calls do blocking IO, and must come from one runtime.
 /// Dropping it stops its server, and deletes its data.
 pub struct Replay {
@@ -33,6 +35,8 @@ pub struct Replay {
     server: Option<Server>,
     stream: Unpacker,
     workspace: Workspace,
+    /// The bytes that were written since the last look at the disk.
+    unchecked: usize,
 }
 
 struct Server {
@@ -60,6 +64,7 @@ impl Replay {
                 server: None,
                 stream: Unpacker::new(workspace.directory.clone(), None),
                 workspace,
+                unchecked: 0,
             });
         };
         let engine = engine::open(&config).await?;
@@ -95,6 +100,7 @@ impl Replay {
             }),
             stream: Unpacker::new(workspace.directory.clone(), Some(base)),
             workspace,
+            unchecked: 0,
         })
     }
 
@@ -108,12 +114,11 @@ impl Replay {
         self.server.is_some()
     }
 
-    /// Fails unless this host has the engine and the space for a stream that ends at `end`. `spare` more bytes must fit
-    /// on the same disk.
-    pub fn require_fit(&self, end: &LogCursor, spare: u64) -> Result<()> {
+    /// Fails unless this host has the engine and the space for a stream that ends at `end`.
+    pub fn require_fit(&self, end: &LogCursor) -> Result<()> {
         self.require_version(end)?;
         let directory = &self.workspace.directory;
-        let needed = end.bytes + end.bytes / 10 + spare;
+        let needed = end.bytes + end.bytes / 10;
         if directory.has_space(needed) {
             return Ok(());
         }
@@ -293,7 +298,18 @@ impl Others {
 
 impl Write for Replay {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.write(bytes)
+        // A live server may share the disk, and gives up the writer's role once that is full.
+        if self.unchecked > SPACE_CHECK_BYTES {
+            self.unchecked = 0;
+            if !(self.workspace.directory).has_space(4 * SPACE_CHECK_BYTES as u64) {
+                let place = self.workspace.directory.parent().path;
+                let message = format!("there is too little free space in {}", place.display());
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+        }
+        let length = self.stream.write(bytes)?;
+        self.unchecked += length;
+        Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -50,6 +50,7 @@ const CLUSTER_READS: &[&str] = &[
     "audit",
     "backups",
     "backups/nodes",
+    "backups/standby",
     "certificates",
     "database",
     "database/writer",
@@ -95,9 +96,13 @@ pub(super) fn class(method: &Method, path: &str) -> Class {
     };
     let segments = Vec::from_iter(rest.split('/'));
     match (method.as_str(), segments.as_slice()) {
-        (_, ["status" | "safety"] | ["access", "self"] | ["discovery", "prometheus"]) if reads => {
-            Class::Other
-        }
+        (
+            _,
+            ["status" | "safety"]
+            | ["backups", "standby"]
+            | ["access", "self"]
+            | ["discovery", "prometheus"],
+        ) if reads => Class::Other,
         (_, ["data" | "data:batch" | "watch", ..] | ["sync", "tasks"]) => Class::App,
         // Root delivers shared files and runs their commands, so the app does not publish any.
         (_, ["config" | "members", ..] | ["sync", "tasks", _]) if reads => Class::App,

@@ -24,7 +24,8 @@ impl Service {
     /// Returns only if it has no health check.
     pub(super) async fn keep_checking(&self) {
         let mut settings = self.context.settings.clone();
-        if !self.is_checked() || settings.borrow().node.is_witness() {
+        let node = settings.borrow().node.clone();
+        if !self.is_checked() || node.is_witness() || node.is_standby_site() {
             return;
         }
         let mut target = self.is_app().then(|| self.context.app.clone());

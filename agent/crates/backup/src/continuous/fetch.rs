@@ -35,6 +35,22 @@ pub struct Fetched<W = File> {
     pub omitted: Vec<String>,
 }
 
+/// Consecutive pieces of a chain, up to a mark.
+pub(crate) struct Run {
+    pub(super) chain: String,
+    pub(super) pieces: Vec<Piece>,
+    /// The number of the last piece's frames before the mark.
+    pub(super) frames: usize,
+    pub(super) mark: Mark,
+}
+
+impl Run {
+    /// Where the database's stream ends.
+    pub(crate) fn end(&self) -> &LogCursor {
+        &self.mark.database
+    }
+}
+
 impl Storage {
     /// Stores the streams in the directory `scratch`. `progress` gets their bytes so far.
     ///
@@ -59,27 +75,59 @@ impl Storage {
     pub async fn fetch_to<W: Write>(
         &self,
         time: Timestamp,
+        database: W,
+        scratch: &Path,
+        progress: impl FnMut(u64),
+    ) -> Result<Fetched<W>> {
+        let run = self.run_to(time).await?;
+        let mut fetched = self.fetch_run(&run, database, scratch, progress).await?;
+        if let Some(stream) = fetched.files.take() {
+            fetched.files = Some(self.expand_files(stream, scratch).await?);
+        }
+        Ok(fetched)
+    }
+
+    /// The run from a base copy up to `time`.
+    pub(crate) async fn run_to(&self, time: Timestamp) -> Result<Run> {
+        let chains = self.chains().await?;
+        let time = time.as_millisecond();
+        let (chain, last) = choose(&chains, time).map_err(other)?;
+        self.run_of(&chain.name, chain.path_to(last), time).await
+    }
+
+    /// The run of these pieces that ends at the last one's last mark up to `time`.
+    pub(super) async fn run_of(&self, chain: &str, pieces: Vec<Piece>, time: i64) -> Result<Run> {
+        let last = pieces.last().copied().unwrap_or_default();
+        let content = self.read_piece(chain, last).await?;
+        let found = capture::frames(&content).and_then(|frames| last_mark(&frames, time));
+        let (frames, mark) = found.ok_or_else(|| Error::Corrupt(format!("log/{chain}/{last}")))?;
+        Ok(Run {
+            chain: chain.to_owned(),
+            pieces,
+            frames,
+            mark,
+        })
+    }
+
+    /// Downloads a run. Its files still need [`Self::expand_files`].
+    pub(crate) async fn fetch_run<W: Write>(
+        &self,
+        run: &Run,
         mut database: W,
         scratch: &Path,
         mut progress: impl FnMut(u64),
     ) -> Result<Fetched<W>> {
-        let chains = self.chains().await?;
-        let time = time.as_millisecond();
-        let (chain, last) = choose(&chains, time).map_err(other)?;
         let mut files = tempfile::tempfile_in(scratch)?;
         let mut bytes = 0;
-        let mut found = None;
         let read = |piece| async move {
-            Ok::<_, Error>((piece, self.read_piece(&chain.name, piece).await?))
+            Ok::<_, Error>((piece, self.read_piece(&run.chain, piece).await?))
         };
-        let mut pieces = (stream::iter(chain.path_to(last)).map(read)).buffered(CONCURRENCY);
+        let mut pieces = (stream::iter(run.pieces.clone()).map(read)).buffered(CONCURRENCY);
         while let Some((piece, content)) = pieces.try_next().await? {
-            let corrupt = || Error::Corrupt(format!("log/{}/{piece}", chain.name));
+            let corrupt = || Error::Corrupt(format!("log/{}/{piece}", run.chain));
             let mut frames = capture::frames(&content).ok_or_else(corrupt)?;
-            if piece == last {
-                let (count, mark) = last_mark(&frames, time).ok_or_else(corrupt)?;
-                frames.truncate(count);
-                found = Some(mark);
+            if run.pieces.last() == Some(&piece) {
+                frames.truncate(run.frames);
             }
             for (kind, content) in frames {
                 match kind {
@@ -92,8 +140,8 @@ impl Storage {
             }
             progress(bytes);
         }
-        let mark = found.ok_or_else(|| Error::Corrupt(last.to_string()))?;
-        let files = self.expand_files(files, scratch).await?;
+        files.rewind()?;
+        let mark = run.mark.clone();
         let behind = mark.files_at.map(Timestamp::from_millisecond).transpose();
         let behind = behind.map_err(other)?.map(|time| {
             format!("changes to files after {time:.0}, which were still being uploaded")

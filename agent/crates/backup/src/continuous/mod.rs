@@ -18,12 +18,13 @@
 //! - `files`, `uploader`: store the changed files beside the log, in chunks.
 //! - `redis`: stores snapshots of Redis.
 //! - `schedule`, `upkeep`: continue and begin chains; check and delete them.
-//! - `fetch`: downloads a chain up to a moment.
+//! - `fetch`, `follow`: download a chain up to a moment, and as it grows.
 
 mod capture;
 mod chains;
 mod fetch;
 mod files;
+mod follow;
 mod pieces;
 mod redis;
 mod schedule;
@@ -54,6 +55,8 @@ pub use crate::storage::{Location, Storage};
 pub(crate) use capture::IDLE_INTERVAL;
 pub(crate) use chains::Newest;
 pub use fetch::Fetched;
+pub(crate) use fetch::Run;
+pub(crate) use follow::Position;
 use pieces::Span;
 
 const STATE: Table = Table::new("agent.state.continuous-backup");

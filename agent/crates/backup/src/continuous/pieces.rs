@@ -46,7 +46,7 @@ pub(super) struct Chain {
 }
 
 impl Piece {
-    fn parse(name: &str) -> Option<Self> {
+    pub(super) fn parse(name: &str) -> Option<Self> {
         let [number, id, previous, from, until] = *Vec::from_iter(name.split('-')) else {
             return None;
         };

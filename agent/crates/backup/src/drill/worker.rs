@@ -9,14 +9,16 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::counted;
-use basic_directories::{ArchiveCheck, ReplayedFiles, check_archive};
-use basic_primary::{Launcher, check_dump, check_sqlite};
+use basic_directories::{ArchiveCheck, check_archive};
+use basic_primary::{Checked, Launcher, Replay, check_dump, check_sqlite};
 use basic_sync::backup::{Item, Scratch};
 use jiff::Timestamp;
 
 use super::{Outcome, Plan, PlannedDatabase};
+use crate::console::Unwatched;
 use crate::continuous::{Location, Storage};
 use crate::file::{Source, Survey, key};
+use crate::restore::{Failure, State};
 use crate::storage::{Parts, Repository};
 
 /// The outcome must fit in one line of output, of 16 KiB.
@@ -65,18 +67,10 @@ impl Worker {
         let Some(moment) = self.plan.moment else {
             return Ok(());
         };
-        let failed = |error| format!("the continuous backup up to {moment:.0}: {error}").into();
+        self.clear()?;
         let replayed = self.continuous(moment).await;
-        // A storage that fails, or a full disk, says nothing about what is stored.
-        let is_passing = |error: &(dyn Error + 'static)| {
-            use crate::storage::Error::{File, Local, Storage};
-            match error.downcast_ref::<crate::storage::Error>() {
-                Some(Local(error)) => error.kind() == io::ErrorKind::StorageFull,
-                error => matches!(error, Some(Storage(_) | File(..))),
-            }
-        };
-        self.failed_log = replayed.as_ref().is_err_and(|error| !is_passing(&**error));
-        replayed.map_err(failed)
+        self.failed_log = replayed.as_ref().is_err_and(Failure::blames_log);
+        replayed.map_err(|error| format!("the continuous backup up to {moment:.0}: {error}").into())
     }
 
     async fn scheduled(&mut self) -> Result {
@@ -125,30 +119,37 @@ impl Worker {
         Ok(())
     }
 
-    async fn continuous(&mut self, moment: Timestamp) -> Result {
-        self.clear()?;
+    /// Replays the backup as a recovery does.
+    async fn continuous(&mut self, moment: Timestamp) -> std::result::Result<(), Failure> {
         let (location, config) = self.plan.storage();
         let storage = Storage::open(&location, &config)?;
-        let fetched = storage.fetch(moment, &self.private, |_| {}).await?;
         let settings = self.plan.database.as_ref().map(PlannedDatabase::settings);
-        let stream = fetched.database;
-        let scratch = &self.plan.scratch;
-        let replayed = basic_primary::replay(settings, stream, &fetched.end, scratch).await?;
-        let moment = fetched.moment;
+        let replay = Replay::inside(settings, &self.plan.scratch).await;
+        let replay = replay.map_err(Failure::Unfit)?;
+        let mut state =
+            State::read(&storage, moment, replay, &self.private, &mut Unwatched).await?;
+        let moment = state.moment;
         (self.checked).push(format!("continuous backup: replayed up to {moment:.0}"));
-        if let Some(stream) = fetched.files {
-            let stream = BufReader::new(stream);
+        if let Some(files) = &state.files {
+            let mut databases = state.replay.sqlite_files();
+            databases.remove("");
             let mut unchecked = Vec::new();
-            for (name, path) in &replayed.sqlite_files {
+            for (name, path) in &databases {
                 unchecked.extend(check_file(name, path)?);
             }
-            let mut found = ReplayedFiles::read(stream, [].into(), &self.private)?.check()?;
-            found.databases = replayed.sqlite_files.len() as u64;
+            let mut found = files.check()?;
+            found.databases = databases.len() as u64;
             self.note_files(&found, &unchecked);
-            self.clear()?;
         }
-        self.database(replayed.database.as_deref()).await?;
-        self.omitted(&[fetched.omitted, replayed.omitted].concat());
+        if let Some(path) = &state.sqlite {
+            self.note_sqlite(&check_sqlite(path).map_err(Failure::Replay)?);
+        } else if state.replay.has_server() {
+            let checked = state.replay.check().await.map_err(Failure::Replay)?;
+            self.note_server("replayed in", &checked);
+        } else if self.plan.database.is_some() {
+            return Err(io::Error::other("it has no database").into());
+        }
+        self.omitted(&state.omitted);
         Ok(())
     }
 
@@ -234,24 +235,38 @@ impl Worker {
             )
             .await
         };
-        let checked = checked.map_err(|it| format!("the database cannot be restored: {it}"))?;
-        let engine = checked.engine;
-        let tables = counted(checked.tables, "table");
-        self.checked
-            .push(match (is_sqlite, checked.omitted.is_empty()) {
-                (true, true) => format!("database: {engine}'s integrity check passed on {tables}"),
-                (true, false) => format!("database: opened with {engine}"),
-                (false, _) => {
-                    format!("database: loaded into a new {engine} server, and read {tables}")
-                }
-            });
-        let label = if is_sqlite {
-            "not checked"
-        } else {
-            "not restored"
-        };
-        self.remarks(label, &checked.omitted);
+        match checked {
+            Ok(checked) if is_sqlite => self.note_sqlite(&checked),
+            Ok(checked) => self.note_server("loaded into", &checked),
+            // A recovery takes the database from the continuous backup, which is checked next.
+            Err(error) if !is_sqlite && self.plan.moment.is_some() => {
+                (self.checked).push(format!(
+                    "database: the scheduled backup's dump was NOT LOADED: {error}"
+                ));
+            }
+            Err(error) => return Err(format!("the database cannot be restored: {error}").into()),
+        }
         Ok(())
+    }
+
+    fn note_sqlite(&mut self, checked: &Checked) {
+        let engine = &checked.engine;
+        self.checked.push(if checked.omitted.is_empty() {
+            let tables = counted(checked.tables, "table");
+            format!("database: {engine}'s integrity check passed on {tables}")
+        } else {
+            format!("database: opened with {engine}")
+        });
+        self.remarks("not checked", &checked.omitted);
+    }
+
+    fn note_server(&mut self, how: &str, checked: &Checked) {
+        let engine = &checked.engine;
+        let tables = counted(checked.tables, "table");
+        (self.checked).push(format!(
+            "database: {how} a new {engine} server, and read {tables}"
+        ));
+        self.remarks("not restored", &checked.omitted);
     }
 
     fn omitted(&mut self, omitted: &[String]) {

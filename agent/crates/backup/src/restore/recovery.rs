@@ -1,6 +1,5 @@
 //! `init --recover`: chooses the backup, and reads its settings and documents. Changes nothing on this host.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -17,7 +16,7 @@ use tempfile::TempDir;
 use toml_edit::{DocumentMut, value};
 
 use super::attachments::{Report, Uploads};
-use super::rebuild::client_at;
+use super::new_node::client_at;
 use super::recovery_key::RecoveryKey;
 use crate::continuous::{IDLE_INTERVAL, Location, Newest, Storage};
 use crate::file::{ArchiveError, Source, Survey, key, split_name, url};
@@ -32,8 +31,20 @@ const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(4));
 /// The least time for which the log is watched, because its clock may differ from this host's.
 const SILENCE_MIN: Duration = Duration::from_secs(7);
 
+/// What the new node is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It replaces the lost cluster.
+    Replacement,
+    /// It shows that a recovery works, and does nothing in the cluster's name.
+    Rehearsal,
+    /// It follows the continuous backup until it is promoted.
+    StandbySite,
+}
+
 /// The backup that a new cluster starts from.
 pub struct Recovery {
+    pub purpose: Purpose,
     /// The settings of the backup's node, with the access to the storage that has worked here.
     pub choices: Choices,
     /// The backup's path or URL, as `restore` takes it.
@@ -60,9 +71,36 @@ impl Recovery {
         let scratch = tempfile::tempdir().map_err(unusable)?;
         let offsite = access(RecoveryKey::read(key)?, flags, scratch.path())?;
         let (location, named) = locate(place)?;
+        Self::choose(location, named, at, offsite, scratch, output).await
+    }
+
+    /// Like [`Self::open`], for the newest state and with a node's own access to the storage.
+    pub(crate) async fn newest(
+        location: Location,
+        offsite: &OffsiteConfig,
+        output: &mut dyn Console,
+    ) -> Result<Self, Error> {
+        let scratch = tempfile::tempdir().map_err(unusable)?;
+        Self::choose(location, None, None, offsite.clone(), scratch, output).await
+    }
+
+    /// Whether the cluster of the backup ships its log.
+    pub fn is_continuous(&self) -> bool {
+        is_continuous(&self.choices)
+    }
+
+    async fn choose(
+        location: Location,
+        named: Option<String>,
+        at: Option<Timestamp>,
+        offsite: OffsiteConfig,
+        scratch: TempDir,
+        output: &mut dyn Console,
+    ) -> Result<Self, Error> {
         let mut recovery = Recovery {
+            purpose: Purpose::Replacement,
             choices: Choices::default(),
-            backup: place.to_owned(),
+            backup: PathBuf::new(),
             location,
             moment: at,
             redis_taken: None,
@@ -97,28 +135,7 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// The arguments of each `restore` that brings the data back. A shared database may have outlived the hosts.
-    pub fn restores(&self, is_shared: bool, is_rebuilt: bool) -> Vec<Vec<OsString>> {
-        let with_key = |words: &[&str], place: OsString| {
-            let key = ["--key-file".into(), self.key_file().into(), place];
-            Vec::from_iter(words.iter().map(OsString::from).chain(key))
-        };
-        let backup = self.backup.clone().into();
-        match self.moment {
-            _ if is_rebuilt => vec![vec![self.documents().into()]],
-            Some(time) => vec![
-                with_key(
-                    &["--yes", "--at", &time.to_string()],
-                    self.location.to_string().into(),
-                ),
-                vec![self.documents().into()],
-            ],
-            None if is_shared => vec![with_key(&[], backup)],
-            None => vec![with_key(&["--all", "--force"], backup)],
-        }
-    }
-
-    /// Restores the backup's snapshot of Redis, unless one of [`Recovery::restores`] has.
+    /// Restores the backup's snapshot of Redis, unless [`Recovery::restore_backup`] has.
     pub async fn restore_redis(
         &self,
         api: SocketAddr,
@@ -174,18 +191,13 @@ impl Recovery {
     /// Lets the new cluster store its backups where the lost one did. Without a log, no silence shows that the owner is
     /// lost, so it gets time to object.
     pub async fn release(&self) -> Result<(), Error> {
-        if is_continuous(&self.choices) {
-            self.take_over().await
+        if self.is_continuous() {
+            self.storage()?.take_over().await.map_err(unusable)
         } else if let Location::Bucket(_) = self.location {
             self.storage()?.request().await.map_err(unusable)
         } else {
             Ok(())
         }
-    }
-
-    /// Like [`Self::release`], even if the owner still runs. It then stops storing, and reports an error.
-    pub async fn take_over(&self) -> Result<(), Error> {
-        self.storage()?.take_over().await.map_err(unusable)
     }
 
     fn storage(&self) -> Result<Storage, Error> {

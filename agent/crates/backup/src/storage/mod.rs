@@ -124,6 +124,16 @@ impl Storage {
         }
     }
 
+    /// Like [`Self::list`], with only the names that sort after `name`.
+    pub(crate) async fn list_after(&self, folder: String, name: String) -> Result<Vec<String>> {
+        let mut names = match &self.0 {
+            Store::Bucket(repository) => repository.list_after(&folder, &name).await?,
+            Store::Directory(_) => self.list(folder).await?,
+        };
+        names.retain(|it| *it > name);
+        Ok(names)
+    }
+
     pub(crate) async fn objects(&self, folder: &'static str) -> Result<BTreeMap<String, Object>> {
         let describe = |(name, meta): (String, object_store::ObjectMeta)| {
             let object = Object {

@@ -13,6 +13,7 @@ use super::drill::Drill;
 use super::recovery::PrintKey;
 use super::render;
 use super::setup::SetUp;
+use super::standby::Promote;
 use super::storage::{List, Release};
 use super::verify::Verify;
 use crate::client::{Client, Download, Target};
@@ -36,6 +37,8 @@ enum Action {
     Drill(Drill),
     /// List this node's scheduled backups.
     List(List),
+    /// Make this standby site the cluster, after the other site was lost. It then starts the app, and stores the backups.
+    Promote(Promote),
     /// Print the key with which `init --recover` reaches and decrypts the backups, after testing it. Needs no agent.
     RecoveryKey(PrintKey),
     /// Let another cluster or other hosts store their backups in a place, after its owner was lost. Deletes no backup.
@@ -84,6 +87,7 @@ impl Backup {
         match self.action {
             Some(Action::Drill(drill)) => drill.execute(environment, output),
             Some(Action::List(list)) => list.execute(environment, output),
+            Some(Action::Promote(promote)) => block_on(promote.execute(environment, output)),
             Some(Action::RecoveryKey(print)) => print.execute(environment, output),
             Some(Action::Release(release)) => release.execute(environment, output),
             Some(Action::Setup(setup)) => setup.execute(environment, output),

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use basic_agent_backup::continuous::Location;
-use basic_agent_backup::restore::{Recovery, RecoveryKey};
+use basic_agent_backup::restore::{Purpose, Recovery, RecoveryKey};
 use basic_agent_config::{Environment, FlagValue};
 use clap::Args;
-use jiff::Timestamp;
 
+use super::at::At;
 use super::storage::sources;
 use crate::CliError;
 use crate::output::Output;
@@ -30,9 +30,17 @@ pub(crate) struct RecoveryArgs {
     /// With --recover, the file with the output of `backup recovery-key`, or with the backup key.
     #[arg(long, value_name = "FILE", requires = "recover")]
     key_file: Option<PathBuf>,
-    /// With --recover, the time to restore from the continuous backup [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = super::restore::parse_time, requires = "recover")]
-    at: Option<Timestamp>,
+    /// With --recover, the time to restore from the continuous backup, as for `restore` [default: latest]
+    #[arg(long, value_name = "TIME", value_parser = At::parse, requires = "recover")]
+    at: Option<At>,
+    /// With --recover, try it beside a cluster that runs: the node gets no backups, workers, jobs, sinks, alert receivers
+    /// or certificates.
+    #[arg(long, requires = "recover")]
+    rehearse: bool,
+    /// With --recover, make this host a standby site: it applies the continuous backup as that grows, and runs no app until
+    /// `backup promote`.
+    #[arg(long, requires = "recover", conflicts_with_all = ["at", "rehearse"])]
+    follow: bool,
 }
 
 impl PrintKey {
@@ -66,6 +74,10 @@ impl RecoveryArgs {
         self.recover.is_some()
     }
 
+    pub(crate) fn follows(&self) -> bool {
+        self.follow
+    }
+
     /// Returns `None` without `--recover`.
     pub(crate) async fn open(
         &self,
@@ -75,8 +87,13 @@ impl RecoveryArgs {
         let Some((place, key)) = self.recover.as_ref().zip(self.key_file.as_ref()) else {
             return Ok(None);
         };
-        Ok(Some(
-            Recovery::open(place, key, self.at, flags, output).await?,
-        ))
+        let at = self.at.and_then(At::time);
+        let mut recovery = Recovery::open(place, key, at, flags, output).await?;
+        if self.rehearse {
+            recovery.purpose = Purpose::Rehearsal;
+        } else if self.follow {
+            recovery.purpose = Purpose::StandbySite;
+        }
+        Ok(Some(recovery))
     }
 }

@@ -4,14 +4,14 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::Attribution;
-use basic_agent_backup::restore::{Documents, FileRestore, PointInTime, Report, Target};
+use basic_agent_backup::restore::{Cluster, Documents, FileRestore, PointInTime, Report, Target};
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Printable};
 use clap::Args;
-use jiff::Timestamp;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::at::At;
 use super::render::{self, Summary};
 use super::storage::{access, sources};
 use crate::CliError;
@@ -30,15 +30,20 @@ pub(crate) struct Restore {
     /// --at, the backup directory or s3://BUCKET/PREFIX [default: the configured one]
     #[arg(value_name = "FILE", required_unless_present = "at")]
     file: Option<PathBuf>,
-    /// Roll the database and the files back to this time, such as 2026-03-01T14:30:00Z, from the continuous backup.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = MODES)]
-    at: Option<Timestamp>,
+    /// Roll the database and the files back to this time, from the continuous backup: such as 2026-03-01T14:30:00Z,
+    /// "2026-03-01 22:30 +0800", "10m ago" or latest.
+    #[arg(long, value_name = "TIME", value_parser = At::parse, conflicts_with_all = MODES)]
+    at: Option<At>,
     /// With --at: write that state into this empty directory, and leave the cluster alone. Needs no agent.
     #[arg(long, value_name = "DIR", requires = "at", conflicts_with_all = MODES)]
     to: Option<PathBuf>,
     /// With --at: do not ask for confirmation.
     #[arg(long, requires = "at", conflicts_with_all = MODES)]
     yes: bool,
+    /// With --at: also roll back the database server's other databases. Without it, a server that has any gets only the
+    /// app's back, from a dump.
+    #[arg(long, requires = "at", conflicts_with_all = ["to", "all", "merge", "as_new", "delete_newer"])]
+    whole_server: bool,
     /// The key file that the backup was encrypted with.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -82,7 +87,7 @@ impl Restore {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let report = match self.at {
-            Some(time) => self.restore_at(time, client, environment, output).await?,
+            Some(at) => self.restore_at(at, client, environment, output).await?,
             None => self.restore_file(client, environment, output).await?,
         };
         if !report.is_complete() {
@@ -137,32 +142,28 @@ impl Restore {
 
     async fn restore_at(
         &self,
-        time: Timestamp,
+        at: At,
         client: &Client,
         environment: &Environment,
         output: &mut Output,
     ) -> Result<Report, CliError> {
         let words = self.words();
+        let sources = sources(self.client.config.clone(), environment);
+        let place = self.file.as_deref();
+        let restore =
+            PointInTime::open(at.time(), place, self.key_file.as_deref(), &sources).await?;
         let target = match &self.to {
-            Some(directory) => Target::directory(directory)?,
-            None => Target::cluster(client, &words).await?,
-        };
-        if self.to.is_none() && !self.yes {
-            output.remark(format_args!(
-                "This replaces the cluster's database and files with those of {time}. Newer files go to the trash."
-            ));
-            if !io::stdin().is_terminal() || !output.confirms() {
-                return Err(
-                    unusable("the rollback was not confirmed; repeat it with --yes").into(),
-                );
+            Some(directory) => Target::Directory(directory),
+            None => {
+                let mut cluster = Cluster::examine(&restore, client, &words).await?;
+                cluster.force = self.force;
+                cluster.whole_server = self.whole_server;
+                cluster.check()?;
+                if !self.yes {
+                    confirm(&restore, &mut cluster, output)?;
+                }
+                Target::Cluster(cluster.into())
             }
-        }
-        let restore = PointInTime {
-            time,
-            place: self.file.as_deref(),
-            key_file: self.key_file.as_deref(),
-            sources: sources(self.client.config.clone(), environment),
-            force: self.force,
         };
         let mut terminate = signal(SignalKind::terminate()).map_err(CliError::Runtime)?;
         let reached = tokio::select! {
@@ -195,7 +196,36 @@ impl Restore {
     }
 }
 
-pub(super) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
-    let expected = "expected a date and a time with its zone, such as 2026-03-01T14:30:00Z or 2026-03-01T15:30:00+01:00";
-    text.parse().map_err(|_| expected)
+/// Asks first whether the other databases go back too, if there are any.
+fn confirm(
+    restore: &PointInTime,
+    cluster: &mut Cluster<'_>,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    let can_ask = io::stdin().is_terminal();
+    let others = Vec::from_iter(cluster.other_databases.iter().map(String::as_str)).join(", ");
+    let others = Printable::plain(&others).to_string();
+    if !others.is_empty() && !cluster.whole_server {
+        output.remark(format_args!(
+            "The server also has the databases {others}. A rollback of the whole server (--whole-server) is exact, and takes them back too. Otherwise the app's database comes from a dump."
+        ));
+        if can_ask {
+            output.remark("Roll back the whole server?");
+            cluster.whole_server = output.confirms();
+        }
+    }
+    let scope = if cluster.whole_server && !others.is_empty() {
+        format!(", and the databases {others},")
+    } else {
+        String::new()
+    };
+    output.remark(format_args!(
+        "This replaces the cluster's database and files{scope} with those of {:.0}. Newer files go to the trash.",
+        restore.time
+    ));
+    if can_ask && output.confirms() {
+        Ok(())
+    } else {
+        Err(unusable("the rollback was not confirmed; repeat it with --yes").into())
+    }
 }

@@ -1,5 +1,6 @@
 //! Reaches off-site backups without an agent, with the settings of `[backup]`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::autopilot::BackupReport;
@@ -7,6 +8,7 @@ use basic_agent_backup::continuous::{Location, Storage};
 use basic_agent_backup::file::{Access, url};
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Sources, StorageUrl};
+use basic_agent_setup::systemd::service;
 use clap::Args;
 
 use crate::autopilot::{Show, backups};
@@ -93,10 +95,15 @@ impl Release {
     }
 }
 
-/// The settings of this configuration file, or of the usual one.
+/// The settings of this configuration file, of the usual one, or of the service's.
 pub(super) fn sources(config: Option<PathBuf>, environment: &Environment) -> Sources {
+    let installed = || {
+        File::open(service::CONFIG)
+            .ok()
+            .map(|_| service::CONFIG.into())
+    };
     Sources {
-        file: file_or_default(config, environment),
+        file: file_or_default(config, environment).or_else(installed),
         environment: environment.clone(),
         flags: Vec::new(),
     }

@@ -31,6 +31,7 @@ mod round_trip;
 mod running;
 mod sandbox;
 mod seeds;
+mod standby_site;
 mod state;
 pub(crate) mod trust;
 
@@ -45,6 +46,7 @@ use tokio::time::timeout;
 
 pub use report::{Check, Report, Verdict};
 
+use basic_agent_backup::standby::StandbyFiles;
 use basic_agent_config::{Config, Sources};
 use basic_agent_peer::Connector;
 use data_dir::Store;
@@ -148,6 +150,15 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         ),
     )
     .await;
+    if StandbyFiles::in_data_dir(&subject.config.node.data_dir).exist() {
+        checks.extend(ports);
+        checks.extend(limited("data directory", data_dir::examine(&subject, &identity)).await);
+        checks.extend(limited("disk", disk::examine(&subject)).await);
+        checks.extend(limited("Redis", redis::examine(settings.redis.as_ref())).await);
+        checks.extend(standby_site::examine(&subject));
+        checks.extend(certificate::examine(&subject));
+        return Report::of(checks);
+    }
     let (data, disk, app, state, database, seeds, advertised) = tokio::join!(
         limited("data directory", data_dir::examine(&subject, &identity)),
         limited("disk", disk::examine(&subject)),

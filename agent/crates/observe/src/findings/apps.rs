@@ -17,7 +17,9 @@ const UNREACHABLE_AFTER: u32 = 3;
 /// Findings about this node's app and the other nodes' apps.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     // A witness has no app, and its proxy no endpoints.
-    let has_app = |member: &&Member| !facts.config.node.is_witness() && !is_witness(member);
+    let node = &facts.config.node;
+    let has_app =
+        |member: &&Member| !node.is_witness() && !node.is_standby_site() && !is_witness(member);
     let members = facts.members.iter().filter(has_app);
     let of_member = |member| {
         let unhealthy = unhealthy_elsewhere(facts, member);

@@ -35,6 +35,12 @@ impl Monitor {
     /// The reason why not, for an operator.
     pub fn readiness(&self) -> Result<(), String> {
         let sources = self.sources();
+        if sources.config.node.is_standby_site() {
+            return Err(
+                "this node is a standby site, and serves only after `basic-agent backup promote`"
+                    .into(),
+            );
+        }
         match sources.cluster.metadata().announced {
             AnnouncedState::Active if sources.database.as_ref().is_none_or(Database::is_ready) => {
                 Ok(())
@@ -164,7 +170,7 @@ impl Monitor {
                 .filter(|it| !health.is_healthy() || it.starts_with(NOT_SERVING)),
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         };
-        let is_witness = config.node.is_witness();
+        let lacks_app = config.node.is_witness() || config.node.is_standby_site();
         let status = Status {
             cluster: sources.config.node.cluster.to_string(),
             own_id: sources.cluster.identity().id.to_string(),
@@ -174,7 +180,7 @@ impl Monitor {
             version: env!("CARGO_PKG_VERSION").into(),
             uptime_seconds: sources.began.elapsed().as_secs_f64(),
             members: counts,
-            app: if is_witness { App::default() } else { app },
+            app: if lacks_app { App::default() } else { app },
             database: Some(database),
             proxy: self.proxy(),
             sync: Replication {

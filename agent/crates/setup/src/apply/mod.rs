@@ -13,7 +13,7 @@ use crate::inspect::coverage::Inspector;
 use crate::inspect::process::Process;
 use crate::inspect::roots::{Account, entries};
 use basic_agent_backup::continuous::Location;
-use basic_agent_backup::restore::Recovery;
+use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::Installation;
 use basic_agent_config::{DatabaseSettings, Settings};
 use basic_membership::replace::replace;
@@ -84,7 +84,11 @@ impl Chores {
             !settings.directories.paths.is_empty() || settings.database.sqlite_file().is_some();
         let takeover = Takeover {
             processes: plan.processes.clone(),
-            sets_aside: !is_first && has_data,
+            sets_aside: !is_first
+                && has_data
+                && !request
+                    .recovery()
+                    .is_some_and(|it| recover::is_standby_site_again(it, node)),
         };
         let own = settings.process.unit.as_deref().map(units::with_sockets);
         let app_units = [plan.service_units.clone(), own.unwrap_or_default()].concat();
@@ -97,6 +101,7 @@ impl Chores {
                 return Err(refuse(what, "give --service"));
             }
             recover::check_host(node, &plan)?;
+            check_purpose(recovery, &request, &plan, node)?;
             if keeps_place(recovery, node) {
                 block_on(recovery.require_silence())??;
             }
@@ -155,6 +160,7 @@ impl Chores {
             let lines = self.plan.crontab.iter();
             steps.extend(lines.map(|it| format!("comment out {}; a job replaces it", it.place())));
             let others = self.bystanders.iter();
+            let others = others.filter(|_| request.purpose() != Some(Purpose::StandbySite));
             steps.extend(others.map(|unit| {
                 format!("start {unit} again, which stops with a unit that it requires")
             }));
@@ -180,9 +186,17 @@ impl Chores {
             steps.extend(recovery_step(&node.settings.database));
             let redis = node.settings.redis.iter();
             steps.extend(redis.map(|it| format!("set {} aside", it.data_dir.display())));
-            steps.push(format!("restore {}", recovery.backup.display()));
-            let moment = recovery.moment.iter();
-            steps.extend(moment.map(|it| format!("take the database and the files as of {it}")));
+            if recovery.purpose == Purpose::StandbySite {
+                let place = &recovery.location;
+                steps.push(format!(
+                    "follow the backups in {place}, and run no app until a promotion"
+                ));
+            } else {
+                steps.push(format!("restore {}", recovery.backup.display()));
+                let moment = recovery.moment.iter();
+                steps
+                    .extend(moment.map(|it| format!("take the database and the files as of {it}")));
+            }
             if keeps_place(recovery, node) {
                 let place = &recovery.location;
                 steps.push(format!(
@@ -302,6 +316,8 @@ impl Chores {
             .write(&self.plan.data_dir)
             .map_err(about(&self.plan.data_dir))?;
         // The app had to be stopped for the recovery.
+        let is_standby_site =
+            (self.recovery.as_ref()).is_some_and(|it| it.purpose == Purpose::StandbySite);
         let awaits_operator = self.recovery.is_some() && !recover::launches_app(node);
         self.recover(node, output)?;
         self.undo.push(uninstall(node)?)?;
@@ -317,6 +333,12 @@ impl Chores {
             // Once it has started, the node is a member, and only the cluster can undo that.
             self.undo.commit()?;
             service::run(&start)?;
+            if is_standby_site {
+                for unit in &self.bystanders {
+                    output.remark(&format!("start {} after the promotion", shown(unit)));
+                }
+                return verify::standby_site(&node.settings);
+            }
             start_bystanders(&self.bystanders, node)?;
             verify::service(&node.settings, None, !awaits_operator)?;
         }
@@ -387,8 +409,51 @@ fn start_bystanders(units: &[String], node: &NewNode) -> Result<()> {
     Ok(())
 }
 
-/// Whether the new cluster stores its backups where it was recovered from.
+/// Refuses a rehearsal or a standby site that would act beside the cluster of the backup, or could not follow it.
+fn check_purpose(
+    recovery: &Recovery,
+    request: &Request,
+    plan: &Plan,
+    node: &NewNode,
+) -> Result<()> {
+    let settings = &node.settings;
+    let is_shared = matches!(settings.database, DatabaseSettings::Shared { .. });
+    let refusal = match (recovery.purpose, plan.crontab.first()) {
+        (Purpose::Replacement, _) => return Ok(()),
+        (_, Some(line)) if !request.is_service => refuse(
+            format!("{} would run on this host too", line.place()),
+            "comment it out, or give --service",
+        ),
+        (Purpose::StandbySite, _) if !recovery.is_continuous() => refuse(
+            format!(
+                "the cluster stores no continuous backup in {}",
+                recovery.location
+            ),
+            "run `basic-agent backup setup` on it, or set [backup] continuous there",
+        ),
+        (Purpose::Rehearsal, _) if has_same_place(recovery, node) => refuse(
+            "a rehearsal must not store backups in the cluster's place",
+            "leave out backup.url and backup.dir",
+        ),
+        (Purpose::Rehearsal, _) if !settings.node.is_rehearsal() => refuse(
+            "--label would remove the label that marks a rehearsal",
+            "leave it out",
+        ),
+        (Purpose::Rehearsal, _) if is_shared && !request.has("database.url") => refuse(
+            "the rehearsal would use the cluster's shared database",
+            "give it another with --database URL, and configure this host's app for that too",
+        ),
+        _ => return Ok(()),
+    };
+    Err(refusal)
+}
+
+/// Whether the new cluster now takes over the place that it was recovered from.
 fn keeps_place(recovery: &Recovery, node: &NewNode) -> bool {
+    recovery.purpose == Purpose::Replacement && has_same_place(recovery, node)
+}
+
+fn has_same_place(recovery: &Recovery, node: &NewNode) -> bool {
     let own = Location::of(&node.settings, &node.settings.offsite);
     own.is_some_and(|own| own.to_string() == recovery.location.to_string())
 }

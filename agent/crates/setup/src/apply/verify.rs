@@ -100,6 +100,21 @@ pub(super) fn service(
     }
 }
 
+/// Waits until the agent of a standby site responds. It never becomes ready.
+pub(super) fn standby_site(settings: &Settings) -> Result<()> {
+    let began = Instant::now();
+    while block_on(fetch::status_of(settings))?.is_none() {
+        let state = units::property(service::UNIT, "SubState");
+        if matches!(&*state, "failed" | "auto-restart") || began.elapsed() > TROUBLE_MAX {
+            let message =
+                "the agent does not respond\n  next: `journalctl -u basic-agent` has its log";
+            return Err(Error::Failed(message.to_owned()));
+        }
+        sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
 fn app_trouble(client: &Client, settings: &Settings, front_page_works: bool) -> Option<String> {
     let app = &settings.app;
     let health = match client.get(app.health.as_str()) {

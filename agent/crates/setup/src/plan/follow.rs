@@ -9,8 +9,10 @@ use crate::inspect::names::file_name;
 use crate::inspect::roots::Account;
 use crate::inspect::service::Server;
 use crate::inspect::sockets;
-use basic_agent_config::KEYS_FILE_NAME;
+use basic_agent_backup::restore::Purpose;
+use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL};
 use basic_agent_wiring::choices::{self, Choices};
+use basic_agent_wiring::rehearsal;
 use basic_os::process::is_executable;
 use basic_sql::DatabaseUrl;
 use toml_edit::{DocumentMut, InlineTable, Item};
@@ -41,7 +43,13 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
             "join without --detect",
         ));
     }
-    copy_settings(&mut plan, choices, request.recovery().is_some())?;
+    copy_settings(&mut plan, choices, request.purpose())?;
+    let is_rehearsal = request.purpose() == Some(Purpose::Rehearsal)
+        || request.recovery().is_none() && is_rehearsal(choices);
+    if is_rehearsal {
+        // A rehearsal gets no copy of the storage's credentials.
+        plan.settings.remove("backup");
+    }
     copy_files(&mut plan, choices)?;
     // A relay keeps the addresses of this host's own server.
     for table in ["database", "redis"] {
@@ -85,6 +93,10 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     redis::follow(&mut plan, request, AS_CLUSTER)?;
     check_data_is_own(&plan, request, choices)?;
     plan.found_placement(AS_CLUSTER);
+    // The units and the crontab lines are known by now, so they are still disabled.
+    if is_rehearsal {
+        rehearse(&mut plan);
+    }
     for (file, digest) in &choices.digests {
         let own = paths.translate(file);
         if choices::digest(&own).as_ref() != Some(digest) {
@@ -97,7 +109,24 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     Ok(plan)
 }
 
-fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Result<()> {
+fn is_rehearsal(choices: &Choices) -> bool {
+    let settings = choices.settings.parse::<DocumentMut>().unwrap_or_default();
+    let labels = settings.get("node").and_then(|node| node.get("labels"));
+    labels.is_some_and(|labels| labels.get(REHEARSAL_LABEL).is_some())
+}
+
+fn rehearse(plan: &mut Plan) {
+    rehearsal::restrict(&mut plan.settings);
+    plan.set(
+        "node",
+        "labels",
+        InlineTable::from_iter([(REHEARSAL_LABEL, "true")]),
+    );
+    plan.note("a rehearsal has no backups, workers, timers, jobs, sinks, alert receivers, hooks or certificate orders. The app itself runs with its own settings, so keep it from sending mail or taking payments");
+}
+
+fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -> Result<()> {
+    let is_recovery = purpose.is_some();
     // The parser's message would quote the text, which may hold a password.
     let invalid = |_| Error::Failed("the cluster's settings cannot be read".to_owned());
     plan.settings = choices.settings.parse::<DocumentMut>().map_err(invalid)?;
@@ -115,7 +144,9 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, is_recovery: bool) -> Resul
             plan.note("the lost node had a certificate of its own for other nodes; give a new one with --set peer.tls_cert, tls_key and tls_ca");
         }
         let proxy = plan.settings.get("proxy");
-        if proxy.is_some_and(|it| it.get("domains").is_some()) {
+        if purpose != Some(Purpose::Rehearsal)
+            && proxy.is_some_and(|it| it.get("domains").is_some())
+        {
             plan.note("certificates are not recovered, and HTTPS fails until new ones are issued. Point [proxy] domains to this host, then run `basic-agent certificates --renew DOMAIN`");
         }
         plan.settings.remove("peer");

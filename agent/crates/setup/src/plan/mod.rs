@@ -27,7 +27,7 @@ mod tracked;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::app::Hidden;
-use basic_agent_backup::restore::Recovery;
+use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
@@ -200,6 +200,10 @@ impl Request {
         }
     }
 
+    pub(crate) fn purpose(&self) -> Option<Purpose> {
+        self.recovery().map(|recovery| recovery.purpose)
+    }
+
     /// What the flags give for a key such as `app.url`.
     fn value(&self, key: &str) -> Option<&str> {
         let named = KEYS
@@ -215,7 +219,7 @@ impl Request {
             })
     }
 
-    fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.value(key).is_some()
     }
 

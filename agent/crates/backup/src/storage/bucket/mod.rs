@@ -204,6 +204,21 @@ impl Repository {
         self.list_in(&*session.store, folder).await
     }
 
+    /// The names in a folder, for which the storage is asked to begin after `name`.
+    pub(crate) async fn list_after(&self, folder: &str, name: &str) -> Result<Vec<String>> {
+        let session = self.session().await?;
+        let offset = self.path(&format!("{folder}/{name}"));
+        let folder = self.path(folder);
+        let start = format!("{folder}/");
+        let mut objects = session.store.list_with_offset(Some(&folder), &offset);
+        let mut names = Vec::new();
+        while let Some(object) = objects.try_next().await? {
+            let name = object.location.as_ref().strip_prefix(&start);
+            names.extend(name.filter(|name| !name.contains('/')).map(str::to_owned));
+        }
+        Ok(names)
+    }
+
     async fn list_in(
         &self,
         store: &dyn ObjectStore,

@@ -1,0 +1,175 @@
+//! `restore --at`: rolls a running cluster back to a replayed state.
+//!
+//! A database server gets the replayed data directory. A dump stands in for that if the directory would change other
+//! databases without the operator's consent, or if the agent cannot take it.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::Path;
+
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::restore::ServerRollback;
+use basic_agent_client::{Client, ClientError, Target};
+use basic_agent_config::Printable;
+use basic_agent_wiring::primary;
+use basic_primary::Replay;
+use basic_sql::Restored;
+
+use super::PointInTime;
+use super::attachments::{Report, Uploads};
+use super::directory::require_space;
+use super::moment::no_space;
+use super::preflight::Receiver;
+use super::source::State;
+use crate::{Console, DATABASE_TIMEOUT, Error, unusable};
+
+/// The cluster that is to be rolled back.
+pub struct Cluster<'a> {
+    /// The other databases of its server. They are rolled back too only with `whole_server`.
+    pub other_databases: BTreeSet<String>,
+    pub whole_server: bool,
+    /// Whether to go on although the cluster lacks a directory of the backup.
+    pub force: bool,
+    /// Why the agent cannot take a data directory from this process.
+    obstacle: Option<String>,
+    replay: Option<Replay>,
+    receiver: Receiver,
+    uploads: Uploads<'a>,
+}
+
+impl<'a> Cluster<'a> {
+    /// Finds out how the database can be replaced. Changes nothing.
+    pub async fn examine(
+        restore: &PointInTime,
+        client: &'a Client,
+        words: &'a Attribution,
+    ) -> Result<Self, Error> {
+        let mut this = Self {
+            other_databases: BTreeSet::new(),
+            whole_server: false,
+            force: false,
+            obstacle: None,
+            replay: None,
+            receiver: Receiver::read(client).await?,
+            uploads: Uploads { words, client },
+        };
+        let settings = &restore.settings;
+        let server = settings.database.server();
+        if let Some(server) = server.and_then(|_| primary::settings(settings, "")) {
+            this.obstacle = this.begin_replay(server).await.err();
+        }
+        Ok(this)
+    }
+
+    /// Fails if `whole_server` cannot be carried out.
+    pub fn check(&self) -> Result<(), Error> {
+        match self.obstacle.as_ref().filter(|_| self.whole_server) {
+            Some(cause) => Err(unusable(format!(
+                "the whole server cannot be rolled back from here: {cause}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn take_replay(&mut self) -> Option<Replay> {
+        self.replay.take()
+    }
+
+    /// Everything that can fail on this host comes before the first change.
+    pub(super) async fn roll_back(
+        &self,
+        state: &mut State,
+        scratch: &Path,
+        output: &mut dyn Console,
+    ) -> Result<Report, Error> {
+        let mut report = Report::default();
+        let mut archive = None;
+        if let Some(files) = state.files.take() {
+            if !self.force {
+                self.receiver.require_directories(files.directories())?;
+            }
+            require_space(scratch, files.bytes()).map_err(no_space)?;
+            let file = tempfile::tempfile_in(scratch).map_err(no_space)?;
+            files
+                .write_archive(BufWriter::new(&file))
+                .map_err(no_space)?;
+            archive = Some(file).filter(|_| !self.receiver.directories.is_empty());
+        }
+        if let Some(path) = &state.sqlite {
+            let file = File::open(path).map_err(no_space)?;
+            report.note_database(self.uploads.database(file).await?, output);
+        } else if state.replay.has_server() {
+            let restored = self.replace_server(state, scratch, output).await?;
+            report.note_database(restored, output);
+        }
+        if let Some(archive) = archive {
+            let files = self.uploads.files(archive).await?;
+            let deleted = files.deleted;
+            report.note_files(files, output);
+            output.remark(&format!(
+                "{deleted} newer files were moved to the trash; newer SQLite databases in directories remain"
+            ));
+        }
+        output.remark("documents and shared configuration are not part of the continuous backup");
+        Ok(report)
+    }
+
+    async fn begin_replay(&mut self, server: basic_primary::Config) -> Result<(), String> {
+        let mut replay = Replay::beside(server).await.map_err(|it| it.message)?;
+        let mut request = ServerRollback::default();
+        request.replay = replay.id().to_owned();
+        request.dry_run = true;
+        self.send(&request).await.map_err(|it| it.to_string())?;
+        self.other_databases = replay.other_databases().await.map_err(|it| it.message)?;
+        self.replay = Some(replay);
+        Ok(())
+    }
+
+    async fn replace_server(
+        &self,
+        state: &mut State,
+        scratch: &Path,
+        output: &mut dyn Console,
+    ) -> Result<Restored, Error> {
+        let mut obstacle = self.obstacle.clone();
+        if obstacle.is_none() && !self.whole_server {
+            let others = state.replay.other_databases().await.map_err(unusable)?;
+            let names = Vec::from_iter(others).join(", ");
+            obstacle = (!names.is_empty()).then(|| {
+                format!(
+                    "the server has other databases, which only --whole-server rolls back: {names}"
+                )
+            });
+        }
+        if let Some(cause) = obstacle {
+            let cause = Printable::plain(&cause);
+            output.remark(&format!(
+                "the database is restored from a dump, because {cause}"
+            ));
+            let path = scratch.join("database.sql");
+            let omitted = state.replay.dump(&path).await.map_err(unusable)?;
+            let dump = File::open(path).map_err(no_space)?;
+            let mut restored = self.uploads.database(dump).await?;
+            restored.omitted.extend(omitted.iter().cloned());
+            state.omitted.extend(omitted);
+            return Ok(restored);
+        }
+        let mut restored = state.replay.prepare_rollback().await.map_err(unusable)?;
+        let mut request = ServerRollback::default();
+        request.replay = state.replay.id().to_owned();
+        request.moment = Some(format!("{:.3}", state.moment));
+        request.by.clone_from(&self.uploads.words.by);
+        request.why.clone_from(&self.uploads.words.why);
+        restored.saved = self.send(&request).await?.saved;
+        output.remark("this node is the writer, and no host may fail until the standbys have their new copies");
+        Ok(restored)
+    }
+
+    async fn send(&self, request: &ServerRollback) -> Result<Restored, ClientError> {
+        let client = self.uploads.client.with_timeout(DATABASE_TIMEOUT);
+        let body = serde_json::json!(request).to_string();
+        let response = client.post(Target::new("/v1/database/rollback"), body.into());
+        response.await?.json()
+    }
+}

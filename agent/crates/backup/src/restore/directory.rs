@@ -1,0 +1,83 @@
+//! `restore --at --to`: writes a replayed state to a directory, as a dump and files.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use basic_agent_config::Printable;
+use basic_agent_control::os::resources::bytes;
+
+use super::source::State;
+use crate::{Console, Error, unusable};
+
+const SCRIPT: &str = "database.sql";
+const SQLITE: &str = "database.sqlite";
+const DIRECTORIES: &str = "directories";
+
+/// Fails unless the directory is empty or missing.
+pub(super) fn require_empty(path: &Path) -> Result<(), Error> {
+    if fs::read_dir(path).is_ok_and(|mut it| it.next().is_some()) {
+        return Err(unusable(format!("{} is not empty", path.display())));
+    }
+    Ok(())
+}
+
+/// After a failure, the directory is as it was.
+pub(super) async fn write(
+    state: &mut State,
+    target: &Path,
+    output: &mut dyn Console,
+) -> Result<(), Error> {
+    let existed = target.exists();
+    let written = write_parts(state, target, output).await;
+    if written.is_err() {
+        // What cannot be removed makes the next attempt refuse the directory.
+        let _ = fs::remove_file(target.join(SCRIPT));
+        let _ = fs::remove_file(target.join(SQLITE));
+        let _ = fs::remove_dir_all(target.join(DIRECTORIES));
+        if !existed {
+            let _ = fs::remove_dir(target);
+        }
+    }
+    written.map_err(|error| unusable(format!("{} cannot be written: {error}", target.display())))
+}
+
+/// Fails unless the disk of `directory` has that many free bytes.
+pub(crate) fn require_space(directory: &Path, needed: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(directory)?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if disk.f_blocks == 0 || free >= needed {
+        return Ok(());
+    }
+    let message = format!(
+        "the restore needs {} of free space in {}, which has {}",
+        bytes(needed),
+        directory.display(),
+        bytes(free)
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
+async fn write_parts(state: &mut State, target: &Path, output: &mut dyn Console) -> io::Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(target)?;
+    let sqlite = state.sqlite.as_deref().map(fs::metadata).transpose()?;
+    let files = state.files.as_ref().map_or(0, |files| files.bytes());
+    require_space(target, files + sqlite.map_or(0, |it| it.len()))?;
+    if let Some(path) = &state.sqlite {
+        fs::copy(path, target.join(SQLITE))?;
+    } else if state.replay.has_server() {
+        let dumped = state.replay.dump(&target.join(SCRIPT)).await;
+        for what in dumped.map_err(io::Error::other)? {
+            output.remark(&format!("not in the dump: {}", Printable::plain(&what)));
+            state.omitted.push(what);
+        }
+    }
+    match state.files.take() {
+        Some(files) => files.copy_to(&target.join(DIRECTORIES)),
+        None => Ok(()),
+    }
+}

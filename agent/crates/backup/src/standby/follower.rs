@@ -1,0 +1,345 @@
+//! Keeps a replay of the other site's continuous backup current, and promotes it. It blocks its thread.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Seek as _};
+use std::time::{Duration, Instant};
+
+use basic_agent_config::Settings;
+use basic_directories::{Directories, Mirror, ReplayedFiles, Selection};
+use basic_primary::{LogCursor, Replay};
+use rustix::process::{Signal, getpid, kill_process};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::files::{Origin, StandbyFiles, fingerprint};
+use super::{Progress, Promotion, Refusal};
+use crate::console::Unwatched;
+use crate::continuous::{Fetched, IDLE_INTERVAL, Location, Position, Run, Storage};
+use crate::restore::{Failure, Recovery, begin_replay, require_space};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Each look for a new base copy is one more request.
+const CHAINS_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A failed replay is repeated from the base copy, which may be large.
+const COPY_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the documents, the keys and Redis's snapshot are downloaded. A promotion downloads them again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
+/// A site that runs stores a piece within this time, even if it is idle.
+const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(3));
+const FAILURES_NAMED: usize = 3;
+
+pub(super) struct Follower {
+    files: StandbyFiles,
+    origin: Origin,
+    /// The settings of the node after its promotion.
+    settings: Settings,
+    progress: watch::Sender<Progress>,
+    /// It is opened again after a failure, which reads new credentials.
+    storage: Option<Storage>,
+    mirror: Option<Mirror>,
+    replica: Option<Replica>,
+    listed_chains: Instant,
+    refreshed: Option<Instant>,
+    /// When the storage last had something new.
+    changed: Instant,
+}
+
+struct Replica {
+    replay: Replay,
+    position: Position,
+    end: LogCursor,
+}
+
+impl Follower {
+    pub(super) fn new(
+        files: StandbyFiles,
+        origin: Origin,
+        settings: Settings,
+        directories: Option<Directories>,
+        progress: watch::Sender<Progress>,
+    ) -> Self {
+        Self {
+            files,
+            origin,
+            settings,
+            progress,
+            storage: None,
+            mirror: directories.map(Mirror::new),
+            replica: None,
+            listed_chains: Instant::now(),
+            refreshed: None,
+            changed: Instant::now(),
+        }
+    }
+
+    /// Returns once the site is promoted.
+    pub(super) async fn run(mut self, mut promotions: mpsc::Receiver<Promotion>) {
+        loop {
+            let lists_chains = self.listed_chains.elapsed() >= CHAINS_INTERVAL;
+            let delay = match self.step(lists_chains).await {
+                Ok(_) => POLL_INTERVAL,
+                Err(Failure::Replay(_)) => COPY_RETRY_INTERVAL,
+                Err(_) => RETRY_INTERVAL,
+            };
+            if self
+                .refreshed
+                .is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL)
+                && let Err(error) = self.refresh().await
+            {
+                warn!(%error, "cannot download the other site's documents");
+            }
+            let Ok(Some(request)) = timeout(delay, promotions.recv()).await else {
+                continue;
+            };
+            // A client that has given up during a long download no longer expects it.
+            if request.outcome.is_closed() {
+                continue;
+            }
+            let outcome = self.promote(request.force).await;
+            let is_promoted = outcome.is_ok();
+            let _ = request.outcome.send(outcome);
+            if is_promoted {
+                drop(self);
+                info!("this standby site is promoted; restarting as the cluster's first node");
+                // A process can always signal itself.
+                let _ = kill_process(getpid(), Signal::TERM);
+                return;
+            }
+        }
+    }
+
+    /// Applies what is new in the storage, and reports the result. Returns whether there was anything.
+    async fn step(&mut self, lists_chains: bool) -> Result<bool, Failure> {
+        let outcome = self.catch_up(lists_chains).await;
+        let error = match &outcome {
+            Ok(_) => self.unwritten_files(),
+            Err(failure) => Some(failure.to_string()),
+        };
+        if outcome.is_err() {
+            self.storage = None;
+        }
+        let has_replica = self.replica.is_some();
+        self.progress.send_modify(|progress| {
+            if error.is_some() && error != progress.error {
+                warn!(error, "this standby site cannot follow the backup");
+            }
+            progress.error = error;
+            progress.is_copying = false;
+            progress.has_all_stored = matches!(outcome, Ok(false));
+            progress.moment = progress.moment.filter(|_| has_replica);
+        });
+        outcome
+    }
+
+    async fn catch_up(&mut self, lists_chains: bool) -> Result<bool, Failure> {
+        let storage = self.storage()?;
+        if lists_chains {
+            self.listed_chains = Instant::now();
+        }
+        let position = self.replica.as_ref().map(|it| &it.position);
+        let Some(run) = storage.run_after(position, lists_chains).await? else {
+            return Ok(false);
+        };
+        // The first look finds pieces of any age.
+        let age = if self.replica.is_none() {
+            run.age()
+        } else {
+            Duration::ZERO
+        };
+        self.changed = Instant::now()
+            .checked_sub(age.min(SILENCE))
+            .unwrap_or_else(Instant::now);
+        self.progress.send_modify(|progress| {
+            progress.has_all_stored = false;
+            progress.is_copying = run.has_base();
+        });
+        let scratch = self.files.path().to_owned();
+        // The old replica stays until a new base copy is replayed, and no failure of the storage harms it.
+        let mut new = None;
+        let mut log = tempfile::tempfile_in(&scratch)?;
+        let sink: &mut dyn io::Write = if run.has_base() {
+            let replay = new.insert(begin_replay(&self.settings, &scratch).await?);
+            replay.require_fit(run.end()).map_err(Failure::Unfit)?;
+            replay
+        } else {
+            &mut log
+        };
+        let Fetched {
+            moment,
+            files,
+            omitted,
+            ..
+        } = match storage.fetch_run(&run, sink, &scratch, |_| {}).await {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                return Err(match &mut new {
+                    Some(replay) => Failure::of_download(error, replay).await,
+                    None => error.into(),
+                });
+            }
+        };
+        let files = match files {
+            Some(raw) => self.download_files(&storage, raw).await?,
+            None => None,
+        };
+        let mut replay = match new.or_else(|| Some(self.replica.take()?.replay)) {
+            Some(replay) => replay,
+            None => return Err(io::Error::other("the log has no base copy").into()),
+        };
+        log.rewind()?;
+        io::copy(&mut log, &mut replay)?;
+        replay.advance(run.end()).await.map_err(Failure::Replay)?;
+        self.replica = None;
+        if let Some(((selection, stream), mirror)) = files.zip(self.mirror.as_mut()) {
+            mirror.apply(selection, BufReader::new(stream))?;
+        }
+        self.finish_run(&run, replay);
+        self.progress.send_modify(|progress| {
+            progress.moment = Some(moment);
+            progress.omitted = omitted;
+        });
+        Ok(true)
+    }
+
+    fn finish_run(&mut self, run: &Run, replay: Replay) {
+        if run.has_base() {
+            info!("this standby site has replayed a base copy");
+        }
+        self.replica = Some(Replica {
+            replay,
+            position: run.position(),
+            end: run.end().clone(),
+        });
+    }
+
+    /// Downloads the contents that the directories lack.
+    async fn download_files(
+        &self,
+        storage: &Storage,
+        raw: File,
+    ) -> Result<Option<(Selection, File)>, Failure> {
+        let Some(mirror) = &self.mirror else {
+            return Ok(None);
+        };
+        let scratch = self.files.path();
+        let mut selected = tempfile::tempfile_in(scratch)?;
+        let selection = mirror.select(BufReader::new(raw), BufWriter::new(&selected))?;
+        require_space(scratch, selection.bytes)?;
+        selected.rewind()?;
+        let stream = storage.expand_files(selected, scratch).await?;
+        Ok(Some((selection, stream)))
+    }
+
+    fn unwritten_files(&self) -> Option<String> {
+        let failures = self.mirror.as_ref()?.failures();
+        let count = failures.len();
+        let named = Vec::from_iter(failures.take(FAILURES_NAMED)).join("; ");
+        (count > 0)
+            .then(|| format!("{count} files cannot be written, until the agent restarts: {named}"))
+    }
+
+    /// Downloads what the continuous backup lacks.
+    async fn refresh(&mut self) -> Result<(), crate::Error> {
+        self.refreshed = Some(Instant::now());
+        let location = self.location().map_err(crate::unusable)?;
+        let recovery = Recovery::newest(location, &self.settings.offsite, &mut Unwatched).await?;
+        self.files.keep(&recovery).map_err(crate::unusable)?;
+        let is_outdated = fingerprint(&recovery.choices) != self.origin.settings;
+        self.progress.send_modify(|it| it.is_outdated = is_outdated);
+        Ok(())
+    }
+
+    async fn promote(&mut self, force: bool) -> Result<(), Refusal> {
+        let unless_forced = |cause: String| {
+            if force {
+                warn!(cause, "promoting this standby site regardless");
+                return Ok(());
+            }
+            let cause = cause.trim_end_matches("; nothing was changed").to_owned();
+            let next = "remove the cause; or promote the state that `basic-agent status` shows, with --force";
+            Err(Refusal { cause, next })
+        };
+        if let Err(failure) = self.step(true).await {
+            unless_forced(failure.to_string())?;
+        }
+        self.unwritten_files().map_or(Ok(()), unless_forced)?;
+        if self.replica.is_none() {
+            return Err(failed("this site has no data yet"));
+        }
+        let began = Instant::now();
+        while !force && self.changed.elapsed() < SILENCE {
+            sleep(POLL_INTERVAL).await;
+            // The last pieces of a lost site may have been on their way.
+            let is_late = began.elapsed() > 2 * POLL_INTERVAL;
+            if self.step(true).await.map_err(failed)? && is_late {
+                return Err(Refusal {
+                    cause: "the other site still stores its log".to_owned(),
+                    next: "stop its agents first, because both sites would accept writes; --force goes on regardless",
+                });
+            }
+        }
+        if let Err(error) = self.refresh().await {
+            unless_forced(error.to_string())?;
+        }
+        let storage = self.storage().map_err(failed)?;
+        if let Err(error) = storage.take_over().await {
+            unless_forced(error.to_string())?;
+        }
+        let replica = self
+            .replica
+            .take()
+            .ok_or_else(|| failed("this site has no data yet"))?;
+        self.install(replica).await.map_err(failed)
+    }
+
+    async fn install(&mut self, mut replica: Replica) -> Result<(), Failure> {
+        let replay = &mut replica.replay;
+        replay
+            .complete(&replica.end)
+            .await
+            .map_err(Failure::Replay)?;
+        let mut databases = replay.sqlite_files();
+        let main = databases.remove("");
+        let mut files = None;
+        if !databases.is_empty() {
+            files = Some(ReplayedFiles::read(
+                io::empty(),
+                databases,
+                self.files.path(),
+            )?);
+        }
+        let remainder = self.files.remainder();
+        remainder.keep_data(main.as_deref(), files.as_ref())?;
+        if replay.has_server() {
+            replay.install().await.map_err(Failure::Replay)?;
+        }
+        Ok(self.files.mark_promoted()?)
+    }
+
+    fn location(&self) -> io::Result<Location> {
+        let place = &self.origin.place;
+        if place.starts_with("s3://") {
+            let url = crate::file::url(place).map_err(io::Error::other)?;
+            Ok(Location::Bucket(url))
+        } else {
+            Ok(Location::Directory(place.into()))
+        }
+    }
+
+    fn storage(&mut self) -> Result<Storage, Failure> {
+        let storage = match self.storage.take() {
+            Some(storage) => storage,
+            None => Storage::open(&self.location()?, &self.settings.offsite)?,
+        };
+        Ok(self.storage.insert(storage).clone())
+    }
+}
+
+fn failed(cause: impl ToString) -> Refusal {
+    Refusal {
+        cause: cause.to_string(),
+        next: "see `basic-agent status`, and repeat the command",
+    }
+}

@@ -1,0 +1,43 @@
+//! Checks a standby site, whose app and database are meant to be stopped.
+
+use basic_agent_api_types::finding::{Code, Finding};
+
+use super::Subject;
+use super::report::Check;
+use super::running::AtApi;
+
+const NAME: &str = "standby site";
+
+pub(super) fn examine(subject: &Subject) -> Vec<Check> {
+    let Some(agent) = subject.own_agent() else {
+        return vec![match subject.at_api {
+            AtApi::Denied => {
+                Check::unknown(NAME, "the agent does not show its state to this account")
+            }
+            _ => Check::failure(
+                NAME,
+                "the agent does not run, so this site does not follow the backup",
+                "start the agent",
+            ),
+        }];
+    };
+    let check = |finding: &Finding| {
+        let check = if finding.is_error() {
+            Check::failure(NAME, &finding.fact, &finding.next)
+        } else {
+            Check::warning(NAME, &finding.fact, &finding.next)
+        };
+        check.seen(&finding.cause)
+    };
+    let findings = agent.status.findings.iter();
+    let mut checks = Vec::from_iter(
+        findings
+            .filter(|it| it.code == Code::BackupFailed)
+            .map(check),
+    );
+    if checks.is_empty() {
+        let fact = "it follows the backup; the app and the database start with `basic-agent backup promote`";
+        checks.push(Check::ok(NAME, fact));
+    }
+    checks
+}

@@ -1,0 +1,136 @@
+//! The temporary agent that receives a backup's data.
+//!
+//! It has no app, jobs, sinks or backups, and its proxy is private, so nothing sees or stores a half-restored state.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use basic_agent_config::{Loaded, REHEARSAL_LABEL};
+use basic_os::program::Program;
+use rustix::process::{Pid, Signal, kill_process};
+use toml_edit::{DocumentMut, InlineTable, table, value};
+
+use crate::error::{Error, Result, about};
+use crate::{block_on, fetch};
+
+const KEPT_TABLES: [&str; 6] = ["node", "peer", "app", "database", "redis", "collections"];
+const KEPT_APP_KEYS: [&str; 3] = ["directories", "ignore", "run_on"];
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Dropping it stops the agent.
+pub(crate) struct Loader {
+    child: Child,
+    pub(crate) api: SocketAddr,
+    log: PathBuf,
+}
+
+impl Loader {
+    /// Returns once it accepts a restore. It ends with this process, and holds `stdin` until then.
+    pub(crate) fn start(node: &Loaded, stdin: Stdio) -> Result<Self> {
+        let log = node.config.node.data_dir.join("recovery.log");
+        let spawn = || {
+            let [api, proxy] = free_addresses()?;
+            let mut file = tempfile::NamedTempFile::new()?;
+            file.write_all(settings(node, api, proxy)?.as_bytes())?;
+            let mut agent = own_program()?.parent_death_signal("TERM").command();
+            agent.args(["run", "--config"]).arg(file.path());
+            let output = fs::File::create(&log)?;
+            agent.env_remove("NOTIFY_SOCKET");
+            agent.stdin(stdin).stdout(output.try_clone()?);
+            io::Result::Ok((agent.stderr(output).spawn()?, api, file))
+        };
+        let (child, api, _settings) = spawn().map_err(about(&log))?;
+        let mut this = Self { child, api, log };
+        let began = Instant::now();
+        loop {
+            let status = block_on(fetch::status_at(api))?;
+            let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
+            if status.as_ref().is_some_and(is_open) {
+                return Ok(this);
+            } else if began.elapsed() > START_TIMEOUT || !matches!(this.child.try_wait(), Ok(None))
+            {
+                return Err(this.failure("the agent has not become ready"));
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    pub(crate) fn stop(mut self) -> Result<()> {
+        if self.terminate().map_err(about(&self.log))?.success() {
+            Ok(())
+        } else {
+            Err(self.failure("the agent has failed to stop"))
+        }
+    }
+
+    fn terminate(&mut self) -> io::Result<std::process::ExitStatus> {
+        if self.child.try_wait()?.is_none() {
+            kill_process(Pid::from_child(&self.child), Signal::TERM)?;
+        }
+        self.child.wait()
+    }
+
+    fn failure(&self, what: &str) -> Error {
+        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let is_error = |line: &&str| line.contains("ERROR") || line.starts_with("error");
+        let last = log.lines().rfind(is_error).map(|line| format!(": {line}"));
+        Error::Failed(format!(
+            "{what}{}\n  next: correct the cause, and repeat the command. The agent's log is recovery.log, in the data directory or the kept one",
+            last.unwrap_or_default()
+        ))
+    }
+}
+
+impl Drop for Loader {
+    fn drop(&mut self) {
+        let _ = self.terminate();
+    }
+}
+
+/// The node's settings with only these tables and these keys of `[app]`, and with one label.
+pub(crate) fn reduced(
+    node: &Loaded,
+    tables: &[&str],
+    app_keys: &[&str],
+    label: &str,
+) -> io::Result<DocumentMut> {
+    let settings = node.to_file().parse::<DocumentMut>();
+    let mut settings = settings.map_err(|_| io::ErrorKind::InvalidData)?;
+    settings.retain(|name, _| tables.contains(&name));
+    if let Some(app) = settings.get_mut("app").and_then(|it| it.as_table_mut()) {
+        app.retain(|key, _| app_keys.contains(&key));
+    }
+    settings.entry("node").or_insert(table())["labels"] =
+        value(InlineTable::from_iter([(label, "true")]));
+    Ok(settings)
+}
+
+fn settings(node: &Loaded, api: SocketAddr, proxy: SocketAddr) -> io::Result<String> {
+    let mut settings = reduced(node, &KEPT_TABLES, &KEPT_APP_KEYS, REHEARSAL_LABEL)?;
+    for (name, address) in [("api", api), ("proxy", proxy)] {
+        settings[name] = table();
+        settings[name]["listen"] = value(address.to_string());
+    }
+    settings["api"]["auth"] = value("accounts");
+    Ok(settings.to_string())
+}
+
+/// This program again. The variables of this shell must not override the configuration file.
+fn own_program() -> io::Result<Program> {
+    let mut program = Program::new(std::env::current_exe()?);
+    program.without_settings();
+    Ok(program)
+}
+
+fn free_addresses() -> io::Result<[SocketAddr; 2]> {
+    let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+    let one = bind()?;
+    let other = bind()?;
+    Ok([one.local_addr()?, other.local_addr()?])
+}

@@ -1,0 +1,71 @@
+//! The settings of a node that has a cluster's data, and must not act in that cluster's name.
+
+use toml_edit::{DocumentMut, Item};
+
+/// Every other table stores, sends or runs something: backups, sinks, alerts, hooks, traces and jobs.
+const KEPT_TABLES: [&str; 17] = [
+    "node",
+    "peer",
+    "gossip",
+    "app",
+    "services",
+    "database",
+    "redis",
+    "api",
+    "proxy",
+    "replication",
+    "sync",
+    "log",
+    "alerts",
+    "alert_rules",
+    "collections",
+    "routes",
+    "files",
+];
+/// The keys of `[proxy]` that order certificates, or need one.
+const ACME_KEYS: [&str; 3] = ["domains", "http_listen", "https_listen"];
+
+/// Removes what would reach the outside from a configuration file. Of the services, it keeps those that serve
+/// requests on every node.
+pub fn restrict(settings: &mut DocumentMut) {
+    settings.retain(|name, _| KEPT_TABLES.contains(&name));
+    if let Some(proxy) = settings.get_mut("proxy").and_then(Item::as_table_like_mut) {
+        for key in ACME_KEYS {
+            proxy.remove(key);
+        }
+    }
+    if let Some(services) = settings.get_mut("services").and_then(Item::as_table_mut) {
+        services.retain(|_, service| {
+            let run_on = service.get("run_on").and_then(Item::as_str);
+            run_on == Some("all") && service.get("health").is_some()
+        });
+    }
+}
+
+/// Like [`restrict`], for the cluster-wide settings. A file that cannot be parsed stays as it is, and is rejected.
+pub(crate) fn restrict_shared(content: Vec<u8>) -> Vec<u8> {
+    let text = std::str::from_utf8(&content).ok();
+    match text.and_then(|text| text.parse::<DocumentMut>().ok()) {
+        Some(mut settings) => {
+            restrict(&mut settings);
+            settings.to_string().into_bytes()
+        }
+        None => content,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_serves_requests_is_kept() {
+        let kept = "[proxy]\nlisten = \":80\"\n[services.search]\nrun_on = \"all\"\nhealth = \"http://x/\"\n";
+        let removed = "[services.mailer]\nunit = \"m\"\n[jobs.bill]\n[sinks.crm]\n[backup]\n[alert_receivers.ops]\n[events]\n";
+        let all = kept.replace("[proxy]\n", "[proxy]\ndomains = [\"example.org\"]\n") + removed;
+        assert_eq!(
+            String::from_utf8(restrict_shared(all.into())).unwrap(),
+            kept
+        );
+    }
+}
