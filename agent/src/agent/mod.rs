@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_autopilot::systemd;
 use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
@@ -136,6 +137,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
 /// Everything that runs.
 struct Agent {
     apps: Arc<Apps>,
+    deployments: Arc<Deployments>,
     /// The settings in force, which change on reload.
     reloaded: watch::Receiver<Arc<Config>>,
     reloader: Arc<Reloader>,
@@ -166,6 +168,7 @@ impl Agent {
         let database = self.database.clone();
         let directories = self.directories.clone();
         let files = self.files.clone();
+        let deployments = self.deployments.clone();
         let supervisor = self.apps.supervisor().clone();
         let (began, roles) = (self.began, self.roles.clone());
         let config = self.reloaded.borrow().clone();
@@ -173,6 +176,7 @@ impl Agent {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
             files.activate().await;
+            deployments.catch_up().await;
             if let Some(directories) = &directories {
                 directories.catch_up().await;
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::deploy::{self, Deployments};
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::Files;
 use basic_agent_wiring::locality::Locality;
@@ -99,7 +100,18 @@ impl Agent {
             traffic.balancer.clone(),
             database.clone(),
         );
+        let deployments = Deployments::new(deploy::Parts {
+            settings: settings.clone(),
+            deploy: reloader.loaded().borrow().application().deploy.clone(),
+            cluster: cluster.clone(),
+            records: core.records.clone(),
+            rpc: core.rpc.clone(),
+            apps: apps.clone(),
+            writer: traffic.roles.writer.clone(),
+            audit: audit.clone(),
+        });
         let context = Context {
+            deployments: &deployments,
             apps: &apps,
             roles: &traffic.roles,
             settings,
@@ -141,6 +153,7 @@ impl Agent {
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
             apps,
+            deployments,
             reloaded,
             reloader,
             cluster: core.cluster,

@@ -139,6 +139,9 @@ impl Traffic {
         let directories = start_directories(settings, &core, pages, tasks)?;
         let supervisor = start_supervisor(settings, reloaded, &core, app.clone(), tasks)?;
         let stores = Stores {
+            is_worse_successor: (opened_primary.as_ref())
+                .map(|it| it.is_worse_successor.clone())
+                .unwrap_or_default(),
             voter: voter.clone(),
             primary,
             database: database.clone(),

@@ -1,6 +1,7 @@
 //! Starts what chooses the writer besides row replication, and what runs only on the writer.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
@@ -25,6 +26,7 @@ use crate::tasks::Tasks;
 
 /// The parts that hold the app's state, or choose its writer.
 pub(super) struct Stores {
+    pub(super) is_worse_successor: Arc<AtomicBool>,
     pub(super) voter: Option<Voter>,
     pub(super) primary: Option<Primary>,
     pub(super) database: Option<Database>,
@@ -38,6 +40,8 @@ pub(crate) struct Roles {
     /// `None` if nothing runs only on the writer.
     pub(super) placement: Option<Arc<Placement>>,
     pub(crate) primary: Option<Primary>,
+    /// While this is set, another standby is preferred as the next writer.
+    pub(crate) is_worse_successor: Arc<AtomicBool>,
     only_on_writer: bool,
     has_server: bool,
 }
@@ -52,6 +56,7 @@ impl Roles {
     ) -> Result<Self, RunError> {
         let Core { cluster, rpc, .. } = core;
         let Stores {
+            is_worse_successor,
             voter,
             primary,
             database,
@@ -109,6 +114,7 @@ impl Roles {
             jobs,
             placement,
             primary,
+            is_worse_successor,
             only_on_writer,
             has_server,
         })

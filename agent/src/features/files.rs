@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use basic_agent_rollout::files::Delivery;
+use basic_agent_config::RunOn;
+use basic_agent_control::operations::Actor;
+use basic_agent_rollout::files::{Delivery, Restart, Turn};
 
 use super::Context;
 use crate::api::{self, Features};
@@ -40,9 +42,41 @@ pub(super) async fn start(
             }),
             drain_delay: config.gossip.interval * DRAIN_ROUNDS,
         };
-        tasks.spawn("file delivery", delivery.start());
+        let restarts = context
+            .reloader
+            .loaded()
+            .borrow()
+            .application()
+            .restarting_files
+            .contains(id);
+        let restart = restarts.then(|| restart(context, id));
+        tasks.spawn("file delivery", delivery.start_with(restart));
     }
     features.routes.push(api::files::routes(files.clone()));
     features.monitored.push(Arc::new(files.clone()));
     Ok(())
+}
+
+fn restart(context: &Context<'_>, file: &str) -> Restart {
+    let writer = context.roles.writer.clone();
+    let run_on = context.settings.run_on;
+    let apps = context.apps.clone();
+    let why = format!("a new version of {file}");
+    Restart {
+        turn: Box::new(move || match run_on {
+            RunOn::Writer if writer.status().is_writer => Turn::First,
+            RunOn::Writer => Turn::AfterAnother,
+            _ => Turn::InOrder,
+        }),
+        run: Box::new(move || {
+            let apps = apps.clone();
+            let actor = Actor::new(Some("agent"), None, Some(&why));
+            Box::pin(async move {
+                let actor = actor.map_err(|error| error.to_string())?;
+                apps.restart_local(&actor)
+                    .await
+                    .map_err(|error| error.to_string())
+            })
+        }),
+    }
 }

@@ -1,6 +1,7 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
 mod autopilot;
+mod deploy;
 mod directories;
 mod files;
 mod inspection;
@@ -15,6 +16,7 @@ mod splits;
 use std::sync::Arc;
 
 use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_links::Links;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
@@ -50,6 +52,7 @@ pub(crate) struct Context<'a> {
     pub(crate) site: &'a Site,
     pub(crate) budget: &'a Arc<ProxyBudget>,
     pub(crate) apps: &'a Arc<Apps>,
+    pub(crate) deployments: &'a Arc<Deployments>,
     pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
@@ -78,6 +81,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
     autopilot::start(context, tasks, &mut features);
+    deploy::start(context, tasks, &mut features);
     directories::start(context, &mut features);
     restores::start(context, tasks, &mut features)?;
     inspection::start(context, tasks, &mut features);

@@ -42,7 +42,8 @@ impl Properties {
         humantime::parse_duration(self.get(name)).ok()
     }
 
-    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+    /// The values of a property that has several lines.
+    pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
         let lines = self.0.lines().filter_map(|line| line.split_once('='));
         lines
             .filter(move |(key, _)| *key == name)

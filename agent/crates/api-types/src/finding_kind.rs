@@ -41,8 +41,8 @@ kinds! {
     MemberFailed;
     AppCrashLoop;
     AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, JobFailed, JobMissed;
-    AppUnhealthy: ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppOnStandby, UnitEnabled;
+    AppUnhealthy: AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
+    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled;
     AppUnreachable;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:

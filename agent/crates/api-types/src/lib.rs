@@ -14,6 +14,8 @@ pub mod audit;
 pub mod autopilot;
 pub mod data;
 pub mod database;
+#[doc(hidden)]
+pub mod deploy;
 pub mod event_kind;
 pub mod events;
 #[doc(hidden)]

@@ -14,6 +14,8 @@ mod conditions;
 mod dashboard;
 mod data;
 mod database;
+#[doc(hidden)]
+pub mod deploy;
 pub mod directories;
 pub mod discovery;
 mod events;

@@ -39,7 +39,7 @@ pub struct Apps {
     rpc: Rpc,
     operations: Operations,
     proxy: LocalProxy,
-    proxies: Proxies,
+    pub(crate) proxies: Proxies,
     restarting: Mutex<()>,
 }
 
@@ -228,6 +228,17 @@ impl Apps {
         Ok(AppProcess { serving, ..app })
     }
 
+    /// Restarts what this node runs, after one of its files has changed.
+    #[doc(hidden)]
+    pub async fn restart_local(&self, actor: &Actor) -> Result<(), RestartError> {
+        let context = &self.supervisor.context;
+        if self.supervisor.is_started() {
+            self.restart(&context.node, actor, context.start_timeout(), true)
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn supervised(&self, node: &str) -> Result<Supervised, RestartError> {
         let members = self.cluster.members();
         let member = members.iter().find(|member| member.id.as_str() == node);
@@ -255,7 +266,7 @@ impl Apps {
         }
     }
 
-    async fn launch(
+    pub(crate) async fn launch(
         &self,
         member: &Member,
         limit: Duration,
@@ -281,7 +292,7 @@ impl Apps {
     }
 
     /// Describes a service or a worker that has not come back from its restart.
-    async fn failed_service(&self, member: &Member) -> Option<String> {
+    pub(crate) async fn failed_service(&self, member: &Member) -> Option<String> {
         let has_failed = |service: &ServiceProcess| {
             service.kind != ServiceKind::App
                 && matches!(service.phase, Phase::Starting | Phase::Failing)
@@ -318,7 +329,7 @@ impl Apps {
         let _ = timeout(2 * CALL_TIMEOUT, unhealthy).await;
     }
 
-    async fn await_idle(&self, node: &str, limit: Duration) {
+    pub(crate) async fn await_idle(&self, node: &str, limit: Duration) {
         // The role of a database server does not depend on the app.
         let report = self.proxy.database.as_ref().map(Database::report);
         let is_idle: fn(&Traffic) -> bool = if report.is_some_and(|it| it.mode == Topology::Primary)

@@ -44,6 +44,10 @@ pub(crate) struct Context {
     pub(crate) is_app_on_writer: AtomicBool,
     /// Set once the proxy exists.
     pub(crate) proxies: OnceLock<Proxies>,
+    /// Why a deployment keeps the app out of rotation, if one does.
+    pub(crate) withdrawal: watch::Sender<Option<String>>,
+    /// While this is set, a new writer starts nothing, because its database is being migrated.
+    pub(crate) is_migrating: watch::Sender<bool>,
     /// Signals a change of any service's state.
     pub(crate) changed: watch::Sender<()>,
 }
@@ -150,8 +154,8 @@ pub(crate) async fn load_variables(path: PathBuf) -> io::Result<Variables> {
     spawn_blocking(move || read_variables(&path)).await?
 }
 
-fn read_variables(path: &Path) -> io::Result<Variables> {
-    let content = basic_os::paths::read(path);
-    let read = content.and_then(|content| parse_env(&content).map_err(io::Error::other));
+pub(crate) fn read_variables(path: &Path) -> io::Result<Variables> {
+    let content = basic_os::paths::open(path).and_then(basic_os::text::read_from);
+    let read = content.and_then(|content| parse_env(content.as_bytes()).map_err(io::Error::other));
     read.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }

@@ -4,11 +4,20 @@
 //! `life_cycle` decides what state that is in. The [`supervisor`] has all of one node, and derives its `health`.
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
 //! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
-//! The re-exports keep the released paths of code that lives in other crates.
+//! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
+//! `command` runs any program as the app. The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
+#[doc(hidden)]
+pub mod command;
 mod context;
 pub mod database_server;
+#[doc(hidden)]
+pub mod deploy;
+#[doc(hidden)]
+pub mod error_rate;
+#[doc(hidden)]
+pub mod fingerprint;
 mod health;
 pub mod jobs;
 mod life_cycle;

@@ -258,12 +258,18 @@ impl Placement {
                 }
                 over.cancel();
             };
-            tokio::join!(
-                watching,
-                self.run_services(&over),
-                self.jobs.run(&over),
-                self.report_start(&over)
-            );
+            let running = async {
+                let mut is_migrating = self.supervisor.context.is_migrating.subscribe();
+                let migrated = async { is_migrating.wait_for(|it| !it).await.is_ok() };
+                if over.run_until_cancelled(migrated).await.is_some() {
+                    tokio::join!(
+                        self.run_services(&over),
+                        self.jobs.run(&over),
+                        self.report_start(&over)
+                    );
+                }
+            };
+            tokio::join!(watching, running);
             if self.renewed.borrow().elapsed() >= Lease::DURATION {
                 warn!("the writer's lease has expired, so what still ran under it was killed");
             }

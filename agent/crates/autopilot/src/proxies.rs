@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::CALL_TIMEOUT;
+use crate::error_rate::Responses;
 
 /// How long an app on the writer may finish its requests before it is stopped. All new ones wait meanwhile, and a
 /// WebSocket never finishes.
@@ -50,6 +51,8 @@ pub(crate) struct Traffic {
     /// Requests that are pinned to it are sent at once.
     #[serde(default)]
     pub(crate) is_open: bool,
+    #[serde(default)]
+    responses: Responses,
 }
 
 /// The signs that an app is working on requests.
@@ -94,6 +97,22 @@ impl Proxies {
         timeout(limit, polling).await.is_ok()
     }
 
+    /// What the apps of these nodes have responded to all reachable proxies.
+    pub(crate) async fn responses(&self, nodes: &[String]) -> Responses {
+        let mut all = Responses::default();
+        for node in nodes {
+            let views = self
+                .0
+                .call_all::<Traffic>(TRAFFIC, node, ACTIVITY_TIMEOUT)
+                .await;
+            all = views
+                .into_iter()
+                .flat_map(|(_, view)| view)
+                .fold(all, |all, view| all.plus(view.responses));
+        }
+        all
+    }
+
     /// The activity on all reachable proxies together.
     pub(crate) async fn activity(&self, node: &str) -> Activity {
         let views = self
@@ -129,6 +148,7 @@ impl LocalProxy {
             unused,
             in_flight: app.map_or(0, |app| app.in_flight),
             is_open,
+            responses: app.map(Responses::of).unwrap_or_default(),
         }
     }
 }

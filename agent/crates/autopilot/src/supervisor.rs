@@ -92,6 +92,8 @@ impl Supervisor {
             lease: OnceLock::new(),
             is_app_on_writer: AtomicBool::new(is_on_writer),
             proxies: OnceLock::new(),
+            withdrawal: watch::Sender::new(None),
+            is_migrating: watch::Sender::new(false),
             changed: watch::Sender::new(()),
         });
         let mut services = vec![Arc::new(Service::app(context.clone()))];
@@ -188,6 +190,16 @@ impl Supervisor {
     #[doc(hidden)]
     pub fn freeze_health(&self) {
         self.frozen.cancel();
+    }
+
+    /// Takes the app out of rotation for a reason, or puts it back. The node then is not preferred as the writer.
+    pub(crate) fn withdraw(&self, reason: Option<String>) {
+        self.context.withdrawal.send_replace(reason);
+        self.context.changed.send_replace(());
+    }
+
+    pub(crate) fn is_started(&self) -> bool {
+        self.started.is_cancelled()
     }
 
     pub(crate) fn app(&self) -> &Service {
@@ -296,7 +308,13 @@ impl Supervisor {
         let is_restarting = self.restarts.load(SeqCst) > 0;
         let checked = self.services.iter().filter(|service| service.is_checked());
         let parts = Vec::from_iter(checked.map(|service| service.part()));
-        let Verdict { state, reason } = if self.context.is_app_on_writer() {
+        let withdrawal = self.context.withdrawal.borrow().clone();
+        let Verdict { state, reason } = if let Some(reason) = withdrawal {
+            Verdict {
+                state: AppState::Unknown,
+                reason: Some(format!("{NOT_SERVING}{reason}")),
+            }
+        } else if self.context.is_app_on_writer() {
             health::of_writer(&parts, is_restarting, now)
         } else {
             health::of_any_node(&parts)

@@ -7,12 +7,20 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Everyday",
         &[
-            "init", "join", "run", "status", "doctor", "logs", "backup", "restore",
+            "init", "join", "run", "status", "doctor", "logs", "deploy", "backup", "restore",
         ],
     ),
     (
         "The app and its data",
-        &["apps", "restart", "jobs", "database", "directories", "dev"],
+        &[
+            "apps",
+            "restart",
+            "exec",
+            "jobs",
+            "database",
+            "directories",
+            "dev",
+        ],
     ),
     (
         "Nodes",

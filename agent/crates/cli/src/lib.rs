@@ -15,6 +15,7 @@ mod config;
 mod credentials;
 mod data;
 mod database;
+mod deploy;
 mod dev;
 mod diagnose;
 mod directories;
@@ -22,6 +23,7 @@ pub mod doctor;
 mod document;
 mod error;
 mod events;
+mod exec;
 mod exported;
 mod files;
 mod flags;
@@ -103,6 +105,9 @@ enum Command {
     /// Become a command of the app, with its user and variables.
     #[command(hide = true)]
     RunAs(launch::RunAs),
+    /// Become a script of a deployment.
+    #[command(hide = true)]
+    RunScript(exec::RunScript),
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
@@ -165,6 +170,12 @@ enum Command {
     Jobs(jobs::Jobs),
     /// Drain and restart supervised apps one node at a time, halting at the first failure.
     Restart(restart::Restart),
+    /// Release a version of the app on all nodes, and roll back if it fails.
+    ///
+    /// The deployment goes on if this command is interrupted. Exit code 1 if it failed.
+    Deploy(deploy::Deploy),
+    /// Run a command on this host with the app's user, directory and variables.
+    Exec(exec::Exec),
     /// Show the recommended node count and its reasons.
     Scaling(autopilot::Show),
     /// Stop sending new requests to a node; requests in flight finish.
@@ -252,6 +263,9 @@ impl Cli {
             Command::Dev(dev) => block_on(dev.execute(output)),
             Command::Reap(reap) => reap.execute(),
             Command::RunAs(run_as) => run_as.execute(),
+            Command::RunScript(script) => script.execute(),
+            Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
+            Command::Exec(exec) => exec.execute(&environment, output),
             Command::Manpages(manpages) => manpages.execute(),
             Command::Jobs(jobs) => jobs.execute(&environment, output),
             Command::Apps(show) => show.execute("/v1/apps", autopilot::apps, &environment, output),

@@ -37,7 +37,7 @@ pub(super) struct Logs {
     /// Only lines of this level or above.
     #[arg(long, value_parser = ["debug", "info", "warn", "error"])]
     level: Option<String>,
-    /// Only lines of this source: agent, app, stdout, stderr, database, service:NAME, job:NAME or a file name.
+    /// Only lines of this source: agent, app, stdout, stderr, database, deploy, service:NAME, job:NAME or a file name.
     #[arg(long)]
     source: Option<String>,
     /// How many of the newest lines to show.

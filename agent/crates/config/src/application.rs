@@ -49,6 +49,12 @@ pub struct ApplicationConfig {
     /// The keys of `[proxy]` for its buffers.
     #[doc(hidden)]
     pub buffers: crate::BufferConfig,
+    /// `[deploy]`.
+    #[doc(hidden)]
+    pub deploy: Option<crate::DeployConfig>,
+    /// The shared files whose delivery restarts the app.
+    #[doc(hidden)]
+    pub restarting_files: Vec<String>,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.

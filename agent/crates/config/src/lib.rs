@@ -20,6 +20,7 @@ mod collection;
 mod config;
 mod conflict;
 mod database;
+mod deploy;
 pub mod durations;
 mod environment;
 mod exposure;
@@ -79,6 +80,8 @@ pub use config::{
 pub use config::{REHEARSAL_LABEL, STANDBY_SITE_LABEL};
 pub use conflict::Conflict;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
+#[doc(hidden)]
+pub use deploy::{DeployConfig, SHARED_ENVIRONMENT};
 pub use environment::Environment;
 #[doc(hidden)]
 pub use exposure::{CLOSED_FILE_NAME, STATUS_TOKEN_FILE_NAME};

@@ -4,6 +4,7 @@ mod application;
 mod backup;
 mod backup_setup;
 mod database;
+mod deploy;
 mod https;
 mod observe;
 mod reader;
@@ -64,6 +65,7 @@ impl Config {
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
+        reader.application.deploy = reader.deploy();
         if reader.is_witness {
             config
                 .node
@@ -274,7 +276,7 @@ impl Reader {
             },
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
             routes: self.routes(),
-            files: self.tables(&schema::files::FILES, Self::file_settings),
+            files: self.files(),
             sinks: self.sinks(self.has_pages),
         }
     }
@@ -306,6 +308,24 @@ impl Reader {
             access: self.optional(&schema::ROUTE_ACCESS),
             retry_stalled: self.required(&schema::ROUTE_RETRY_STALLED),
         }
+    }
+
+    /// Also fills in `application.restarting_files`.
+    fn files(&mut self) -> BTreeMap<String, crate::FileSettings> {
+        let read = |reader: &mut Self| {
+            (
+                reader.file_settings(),
+                reader.required(&schema::files::RESTART),
+            )
+        };
+        let mut files = BTreeMap::new();
+        for (name, (settings, restarts)) in self.tables(&schema::files::FILES, read) {
+            self.application
+                .restarting_files
+                .extend(restarts.then(|| name.clone()));
+            files.insert(name, settings);
+        }
+        files
     }
 
     fn file_settings(&mut self) -> crate::FileSettings {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
 use basic_agent_control::records::Records;
@@ -87,6 +88,8 @@ pub fn open(
 #[doc(hidden)]
 pub struct OpenedPrimary {
     pub primary: Primary,
+    /// While this is set, another standby is preferred as the next writer.
+    pub is_worse_successor: Arc<AtomicBool>,
     cluster: Cluster,
     incoming: mpsc::Receiver<Incoming>,
     /// A seed that must respond before this node may found a cluster.
@@ -110,6 +113,7 @@ impl OpenedPrimary {
         Some(Self {
             primary,
             cluster: cluster.clone(),
+            is_worse_successor: Arc::default(),
             incoming: rpc.accept(METHOD),
             seed,
             needs_app: settings.run_on == RunOn::Writer,
@@ -120,12 +124,21 @@ impl OpenedPrimary {
     pub async fn run(self, own: SocketAddr, records: Records, directories: Option<Directories>) {
         let Self {
             primary,
+            is_worse_successor,
             cluster,
             incoming,
             seed,
             needs_app,
         } = self;
-        let current = || membership(&cluster, &records, needs_app, directories.as_ref());
+        let current = || {
+            let mut membership = membership(&cluster, &records, needs_app, directories.as_ref());
+            if needs_app && is_worse_successor.load(Relaxed) {
+                // A node that has become the writer all the same now has the code that counts.
+                let writer = basic_sql::Primary::report(&primary).writer;
+                membership.accepting &= writer.as_deref() == Some(cluster.identity().id.as_str());
+            }
+            membership
+        };
         let next_runtime = || primary.next_runtime();
         let serving = stores::serve_on(next_runtime, incoming, |peer, stream| {
             stream.allow_unread_data().ok()?;

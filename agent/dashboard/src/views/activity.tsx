@@ -10,6 +10,7 @@ import { Action } from "../ui/dialog";
 import { Filter, matches, Search } from "../ui/inputs";
 import { Loaded } from "../ui/states";
 import { Table } from "../ui/table";
+import { Deployments } from "./deployments";
 
 interface ClusterEvent {
   at: string;
@@ -34,11 +35,13 @@ export function Activity({ cluster }: ClusterProps) {
   return (
     <>
       <div class="row">
-        <Tabs param="tab" current={tab} tabs={{ events: "Events", audit: "Audit log" }} />
+        <Tabs param="tab" current={tab} tabs={{ events: "Events", audit: "Audit log", deployments: "Deployments" }} />
         <Search param="q" label="Filter the latest 500" />
         <Filter param="node" label="Node" all="All nodes" options={cluster.nodes.map(({ id }) => id)} />
       </div>
-      <Card>{tab === "audit" ? <Audit filter={filter} /> : <Events filter={filter} />}</Card>
+      <Card>
+        {tab === "deployments" ? <Deployments /> : tab === "audit" ? <Audit filter={filter} /> : <Events filter={filter} />}
+      </Card>
     </>
   );
 }

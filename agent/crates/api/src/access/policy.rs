@@ -54,6 +54,7 @@ const CLUSTER_READS: &[&str] = &[
     "certificates",
     "database",
     "database/writer",
+    "deployments",
     "directories",
     "discovery/prometheus",
     "events",

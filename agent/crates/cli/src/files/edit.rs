@@ -132,13 +132,12 @@ impl Set {
             )),
             other => other.map(|_| None)?,
         };
+        let is_environment = file.id.to_string() == basic_agent_config::SHARED_ENVIRONMENT;
+        let secret = self.secret.or(is_environment.then_some(true));
         let options = |target: Target| {
             target
                 .optional("format", self.format.as_deref().or(guessed.as_deref()))
-                .optional(
-                    "secret",
-                    self.secret.map(|secret| secret.to_string()).as_deref(),
-                )
+                .optional("secret", secret.map(|secret| secret.to_string()).as_deref())
                 .optional("schema", self.schema.as_deref())
         };
         let preview = client

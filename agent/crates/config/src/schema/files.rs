@@ -83,6 +83,7 @@ pub(crate) static FILES: Family = Family {
         &TIMEOUT,
         &OBSERVE,
         &DRAIN,
+        &RESTART,
     ],
     tables_max: 100,
     check_name: |name| Ok(FileId::from_text(name).map(drop)?),
@@ -150,4 +151,9 @@ pub(crate) static DRAIN: Key<bool> = Key::new(
     id("drain"),
     Initial::Default("true"),
     "Take this node out of rotation while it is the first to try a new version.",
+);
+pub(crate) static RESTART: Key<bool> = Key::new(
+    id("restart"),
+    Initial::Default("false"),
+    "Restart the app and its services, one node at a time, as `basic-agent restart` does.",
 );

@@ -10,6 +10,7 @@ pub(super) mod app;
 pub(super) mod backup;
 mod collection;
 pub(super) mod database;
+pub(super) mod deploy;
 pub(super) mod events;
 pub(crate) mod files;
 pub(super) mod gossip;
@@ -58,6 +59,7 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     log::KEYS,
     alerts::KEYS,
     traces::KEYS,
+    deploy::KEYS,
 ];
 
 /// Every key outside the families.

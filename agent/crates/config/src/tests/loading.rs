@@ -77,6 +77,7 @@ log_max = "2GiB"
 listen = "127.0.0.1:6"
 watches_max = 5
 auth = "always"
+admin_group = "wheel"
 tls_cert = "api.pem"
 tls_key = "api.key"
 hosts = ["agent.test"]
@@ -289,6 +290,7 @@ fn keys_variables_and_flags_are_each_unique() {
 fn every_key_of_the_schema_takes_effect_when_set() {
     // A unit excludes a command, and an environment file hides its arguments from `show`.
     let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]\n\
+        [deploy]\nupdate = ['u']\nmigrate = ['m']\nuser = 'deploy'\ntimeout = '1m'\nobserve = '1s'\n\
         [redis]\nurl = 'redis://localhost'\npassword_file = 'p'\ndata_dir = 'r'\ncommand = ['valkey-server']\nlisten = ['10.0.0.1:6379']\nsocket = 's'";
     let offsite = "[backup]\nurl = 's3://b/p'\nendpoint = 'http://127.0.0.1:1'\nregion = 'r'\n\
         credentials_file = 'c'\nkey_file = 'k'\nretention = '1h'\ncontinuous = false\ndrill_interval = '1day'";

@@ -7,11 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::files::ListenerKind;
+use basic_agent_api_types::files::{FileListener, ListenerKind};
 use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
 use basic_membership::{AnnouncedState, MemberState};
+use futures_util::future::BoxFuture;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -24,6 +25,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const TURN_POLL: Duration = Duration::from_millis(250);
 /// Time until a failure is retried, if that cannot affect requests.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a node waits for the restarts of the others.
+const RESTARTS_MAX: Duration = Duration::from_secs(600);
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -41,6 +45,41 @@ pub struct Delivery {
     pub drain_delay: Duration,
 }
 
+/// Restarts the app and its services, for a file with `restart = true`.
+#[doc(hidden)]
+pub struct Restart {
+    /// This node's place in the order of the restarts.
+    pub turn: Box<dyn Fn() -> Turn + Send + Sync>,
+    /// Returns once the app serves again, or has failed.
+    pub run: Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
+}
+
+/// When a node restarts with a new version of a file.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[doc(hidden)]
+pub enum Turn {
+    /// The app runs only here, so only this node can try the version.
+    First,
+    /// The app runs on all nodes, which follow one another.
+    InOrder,
+    /// The app runs on another node.
+    AfterAnother,
+}
+
+/// A delivery with what its released type cannot hold.
+struct Courier {
+    delivery: Delivery,
+    restart: Option<Restart>,
+}
+
+impl std::ops::Deref for Courier {
+    type Target = Delivery;
+
+    fn deref(&self) -> &Delivery {
+        &self.delivery
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error("cannot write {0}: {1}")]
@@ -56,6 +95,22 @@ enum Failure {
 impl Delivery {
     /// Registers the listener at once, so that activation waits for it, and returns the task.
     pub fn start(self) -> impl Future<Output = ()> {
+        self.start_with(None)
+    }
+
+    /// Like [`Delivery::start`], with a restart as part of the reload.
+    #[doc(hidden)]
+    pub fn start_with(self, restart: Option<Restart>) -> impl Future<Output = ()> {
+        Courier {
+            delivery: self,
+            restart,
+        }
+        .start()
+    }
+}
+
+impl Courier {
+    fn start(self) -> impl Future<Output = ()> {
         let name = self.settings.path.to_string_lossy();
         let mut follower = self
             .files
@@ -151,12 +206,13 @@ impl Delivery {
 
     /// Waits while a node with a smaller id tries the version. Returns whether this node has to try it.
     async fn wait_for_turn(&self, version: &str) -> bool {
-        let Self {
+        let Delivery {
             files,
             id,
             settings,
             ..
-        } = self;
+        } = &self.delivery;
+        let turn = self.restart.as_ref().map(|restart| (restart.turn)());
         let waiting = async {
             loop {
                 let mut others = files.witnesses(id, ListenerKind::File).await;
@@ -166,24 +222,29 @@ impl Delivery {
                 others.retain(|other| {
                     history.released_to(&other.node) == history.released_to(files.node())
                 });
-                if others
-                    .iter()
-                    .any(|other| other.version.as_deref() == Some(version))
-                {
-                    return false;
-                }
-                if others
-                    .iter()
-                    .all(|other| other.node.as_str() > files.node())
-                {
-                    return true;
+                let has_applied = |other: &FileListener| other.version.as_deref() == Some(version);
+                let is_later = |other: &FileListener| other.node.as_str() > files.node();
+                // A restart takes its node out of rotation by itself.
+                match turn {
+                    None | Some(Turn::AfterAnother) if others.iter().any(has_applied) => {
+                        return false;
+                    }
+                    None if others.iter().all(is_later) => return true,
+                    Some(Turn::InOrder)
+                        if others.iter().all(|it| has_applied(it) || is_later(it)) =>
+                    {
+                        return false;
+                    }
+                    Some(Turn::First) => return false,
+                    _ => {}
                 }
                 sleep(TURN_POLL).await;
             }
         };
         // Long enough for every step of a trial and of its reversal.
         let limit = settings.timeout * 5 + (settings.observe + self.drain_delay) * 3;
-        timeout(limit, waiting).await.unwrap_or(true)
+        let limit = limit + turn.map_or(Duration::ZERO, |_| RESTARTS_MAX);
+        timeout(limit, waiting).await.unwrap_or(turn.is_none())
     }
 
     /// Takes this node out of rotation, if another can serve. Returns whether it did.
@@ -287,6 +348,9 @@ impl Delivery {
             ..
         } = &self.settings;
         self.run(command, secret).await?;
+        if let Some(restart) = &self.restart {
+            (restart.run)().await?;
+        }
         let number = match signal {
             Some(ReloadSignal::Hup) | None => Signal::HUP,
             Some(ReloadSignal::Usr1) => Signal::USR1,

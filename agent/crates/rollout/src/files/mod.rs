@@ -33,6 +33,8 @@ use tokio::sync::{Mutex, watch};
 
 pub use basic_agent_api_types::files::FileId;
 pub use delivery::Delivery;
+#[doc(hidden)]
+pub use delivery::{Restart, Turn};
 pub use error::FileError;
 pub use follow::Follower;
 pub use publish::{Draft, Precondition};

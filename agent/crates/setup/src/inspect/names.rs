@@ -216,7 +216,8 @@ pub fn is_code(path: &Path) -> bool {
 }
 
 /// Whether it is named like a file that an operator edits.
-pub(crate) fn is_edited(path: &Path) -> bool {
+#[doc(hidden)]
+pub fn is_edited(path: &Path) -> bool {
     has_extension(path, EDITED_EXTENSIONS) || file_name(path).starts_with(".env")
 }
 

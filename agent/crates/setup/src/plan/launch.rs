@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use crate::inspect::names;
 use crate::inspect::process::Process;
 use crate::inspect::roots::Account;
+use basic_agent_config::SHARED_ENVIRONMENT;
 use toml_edit::Array;
 
 use super::decisions::Plan;
@@ -49,6 +50,27 @@ const SESSION_VARIABLES: [&str; 16] = [
     "XDG_SESSION",
 ];
 
+/// Lets one command change the unit's environment file on all nodes. Nothing happens to the file until then.
+fn share_environment(plan: &mut Plan, unit: &str) -> Result<()> {
+    let files = crate::systemd::units::environment_files(unit);
+    let [file] = files.as_slice() else {
+        return Ok(());
+    };
+    if !file.is_file() || file.starts_with("/etc/default") {
+        return Ok(());
+    }
+    let mut delivery = toml_edit::Table::new();
+    delivery["path"] = toml_edit::value(super::decisions::as_text(file)?);
+    delivery["restart"] = toml_edit::value(true);
+    plan.table("files")
+        .insert(SHARED_ENVIRONMENT, delivery.into());
+    let how = format!(
+        "`basic-agent config set {SHARED_ENVIRONMENT} FILE` changes it on all nodes, and restarts the app"
+    );
+    plan.found("secrets", file.display(), how);
+    Ok(())
+}
+
 pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
     let main = &observed.app.main;
     let above = |names: &[&str]| {
@@ -68,6 +90,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         plan.set("app", "unit", &unit);
         plan.found("unit", &unit, "the app runs in it");
         plan.in_unit = Some(main.clone());
+        share_environment(plan, &unit)?;
         // The user is set for the jobs, which would otherwise run as root.
         if let Some(account) = &observed.account {
             plan.set("app", "user", &account.name);

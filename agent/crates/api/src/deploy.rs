@@ -1,0 +1,57 @@
+//! Deployments of the app.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use basic_agent_api_types::deploy::{Deployment, DeploymentList, NewDeployment};
+use basic_agent_autopilot::deploy::{DeployError, Deployments};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::caller::Caller;
+use crate::extract::JsonBody;
+use crate::problem::{Problem, Reply};
+
+/// The routes.
+pub fn routes(deployments: Arc<Deployments>) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(list_deployments, start_deployment))
+        .with_state(deployments)
+}
+
+/// Lists the deployments, with their progress.
+#[utoipa::path(get, path = "/v1/deployments", responses((status = 200, body = DeploymentList)))]
+async fn list_deployments(State(deployments): State<Arc<Deployments>>) -> Reply<DeploymentList> {
+    Ok(Json(deployments.list()?))
+}
+
+/// Starts a deployment, which this agent coordinates in the background.
+#[utoipa::path(post, path = "/v1/deployments", request_body = NewDeployment, responses((status = 202, body = Deployment)))]
+async fn start_deployment(
+    State(deployments): State<Arc<Deployments>>,
+    caller: Caller,
+    JsonBody(new): JsonBody<NewDeployment>,
+) -> Result<(StatusCode, Json<Deployment>), Problem> {
+    caller.require_verified_admin("a deployment")?;
+    if new.version.is_some() == new.rollback {
+        return Err(Problem::bad_request("give either version or rollback"));
+    }
+    let actor = caller.actor(new.by, new.why)?;
+    let started = deployments.start(new.version, actor).await?;
+    Ok((StatusCode::ACCEPTED, Json(started)))
+}
+
+impl From<DeployError> for Problem {
+    fn from(error: DeployError) -> Self {
+        let detail = format!("nothing was deployed: {error}");
+        match error {
+            DeployError::Invalid(_) => Self::bad_request(detail),
+            DeployError::Busy(_) => Self::conflict("deployment-running", detail)
+                .with_next("`basic-agent deploy --list` shows it"),
+            DeployError::Unfit(_) => Self::conflict("deployment-refused", detail),
+            DeployError::Record(error) => error.into(),
+        }
+    }
+}

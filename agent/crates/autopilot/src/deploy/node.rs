@@ -1,0 +1,467 @@
+//! One node's part: the steps that a coordinator asks for, and the return to the current deployment.
+
+use std::future::pending;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use basic_agent_api_types::autopilot::{NOT_SERVING, ProcessState};
+use basic_agent_api_types::deploy::{Deployment, DeploymentState};
+use basic_agent_config::{DatabaseSettings, DeployConfig};
+use basic_membership::{Member, MemberState};
+use basic_os::atomic;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::{Deployments, POLL_INTERVAL, TABLE, current, script};
+use crate::CALL_TIMEOUT;
+use crate::command::AppCommand;
+
+pub(super) const CHECK: &str = "deploy.check.1";
+pub(super) const PROGRESS: &str = "deploy.progress.1";
+pub(super) const STEP: &str = "deploy.step.1";
+/// How long requests may take to leave a node.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How soon a node notices that a coordinator is gone.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// Nodes that return to a version at the same time begin this far apart, so that each sees whether it is the last one serving.
+const STAGGER: Duration = Duration::from_secs(1);
+
+/// Whether a node can take part.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Fitness {
+    /// It is a witness, or it is starting and will follow by itself.
+    pub(super) is_passive: bool,
+    pub(super) is_busy: bool,
+    pub(super) is_writer: bool,
+    pub(super) is_withdrawn: bool,
+    /// It is in rotation, and runs no script or restart.
+    pub(super) is_settled: bool,
+    /// Its last attempt to install the current version has failed.
+    pub(super) is_outdated: bool,
+    /// Why its scripts cannot run. Only `CHECK` looks for that.
+    pub(super) problem: Option<String>,
+    /// The id of the deployment that it has installed completely.
+    pub(super) installed: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) deployment: String,
+    pub(super) step: Step,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Leaves the rotation.
+    Withdraw,
+    Install,
+    /// Starts nothing as the writer until `Activate`.
+    AwaitMigration,
+    Migrate,
+    /// Restarts what runs here, and returns to the rotation.
+    Activate,
+}
+
+/// `DATA_DIR/deployed.json`.
+#[derive(Debug, Serialize, Deserialize)]
+struct Installed {
+    deployment: String,
+    is_complete: bool,
+}
+
+impl Deployments {
+    /// Waits until this node has the current version. Call it after catching up, before the app starts.
+    pub async fn catch_up(&self) {
+        if self.parts.settings.node.is_witness() {
+            return;
+        }
+        let mut delay = RETRY_DELAY_MIN;
+        // A coordinator that was restarted cannot continue.
+        self.abandon_own().await;
+        loop {
+            // The node must not become the writer while it waits here.
+            if self.is_in_progress() && self.installed_id().await != self.current_id() {
+                self.withdraw(Some("waiting for a deployment to end".to_owned()));
+                sleep(WATCH_INTERVAL).await;
+                continue;
+            }
+            if self.converge().await {
+                return;
+            }
+            self.back_off(&mut delay).await;
+        }
+    }
+
+    /// Keeps this node on the current version once its app has started. Never returns.
+    pub async fn follow(self: Arc<Self>) {
+        let mut delay = RETRY_DELAY_MIN;
+        let mut changes = self.parts.records.changes(TABLE);
+        while !self.parts.apps.supervisor().is_started() {
+            sleep(WATCH_INTERVAL).await;
+        }
+        loop {
+            if self.is_in_progress() && !self.is_rolling_back() {
+                let _ = timeout(WATCH_INTERVAL, changes.changed()).await;
+            } else if !self.converge().await {
+                self.back_off(&mut delay).await;
+            } else {
+                delay = RETRY_DELAY_MIN;
+                // A coordinator that seemed dead may be back, without a change of its record.
+                let _ = timeout(RETRY_DELAY_MAX, changes.changed()).await;
+            }
+        }
+    }
+
+    pub(super) async fn check(&self) -> Fitness {
+        let mut fitness = self.progress().await;
+        if !self.parts.settings.node.is_witness() {
+            fitness.problem = self.check_scripts().await.err();
+        }
+        fitness
+    }
+
+    pub(super) async fn progress(&self) -> Fitness {
+        let installed = self.installed_id().await;
+        let settings = &self.parts.settings;
+        let supervisor = self.parts.apps.supervisor();
+        let is_withdrawn = supervisor.context.withdrawal.borrow().is_some();
+        Fitness {
+            is_passive: settings.node.is_witness() || !supervisor.is_started(),
+            is_busy: self.is_coordinating.load(SeqCst) || self.is_migrating.load(SeqCst),
+            is_writer: self.parts.writer.status().is_writer,
+            is_withdrawn,
+            is_settled: !is_withdrawn && self.working.try_lock().is_ok(),
+            is_outdated: self.problem.lock().is_some(),
+            problem: None,
+            installed,
+        }
+    }
+
+    pub(super) async fn step(&self, request: Request) -> Result<(), String> {
+        let deployment = self.await_record(&request.deployment).await?;
+        let _working = self.working.lock().await;
+        let context = &self.parts.apps.supervisor().context;
+        match request.step {
+            Step::Withdraw => self.leave_rotation(&deployment).await,
+            Step::Install => self.install(&deployment).await?,
+            Step::AwaitMigration => {
+                context.is_migrating.send_replace(true);
+                self.withdraw(None);
+            }
+            Step::Migrate => {
+                self.is_migrating.store(true, SeqCst);
+                let outcome = self.migrate().await;
+                self.is_migrating.store(false, SeqCst);
+                outcome?;
+            }
+            Step::Activate if *context.is_migrating.borrow() => {
+                context.is_migrating.send_replace(false);
+            }
+            Step::Activate => self.activate().await?,
+        }
+        Ok(())
+    }
+
+    /// Returns whether this node now has the current version, or has nothing to return to and may serve.
+    async fn converge(&self) -> bool {
+        let working = self.working.lock().await;
+        let outcome = self.return_to_current().await;
+        if !self.is_in_progress() || self.is_rolling_back() {
+            self.parts
+                .apps
+                .supervisor()
+                .context
+                .is_migrating
+                .send_replace(false);
+        }
+        drop(working);
+        if let Err(cause) = &outcome {
+            warn!(cause, "this node lacks the deployed version of the app");
+        }
+        *self.problem.lock() = outcome.clone().err();
+        outcome.is_ok()
+    }
+
+    async fn return_to_current(&self) -> Result<(), String> {
+        let history = self.list().map_err(|error| error.to_string())?.items;
+        let is_running = history
+            .first()
+            .is_some_and(|it| it.state == DeploymentState::Running);
+        let supervisor = self.parts.apps.supervisor();
+        // A deployment has begun while this waited for its turn.
+        if is_running && supervisor.is_started() {
+            return Ok(());
+        }
+        let Some(current) = current(&history) else {
+            if let Some(failed) = history
+                .iter()
+                .find(|it| it.held.iter().any(|node| node == self.node()))
+            {
+                self.withdraw(Some(format!(
+                    "it has the failed version {}",
+                    failed.version
+                )));
+                return Err(format!(
+                    "the first deployment, of {}, has failed, and there is no earlier one to return to",
+                    failed.version
+                ));
+            }
+            self.withdraw(None);
+            return Ok(());
+        };
+        if self.installed_id().await.as_ref() == Some(&current.id) {
+            self.withdraw(None);
+            return Ok(());
+        }
+        if self.is_spare().await {
+            self.leave_rotation(current).await;
+        }
+        self.install(current).await?;
+        if !supervisor.is_started() {
+            self.withdraw(None);
+        } else if let Err(cause) = self.activate().await {
+            // The supervisor reports and restarts an app that fails.
+            warn!(
+                cause,
+                version = current.version,
+                "the app has not come back"
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster can serve without this node. Otherwise it is updated in place, as a single server would be.
+    async fn is_spare(&self) -> bool {
+        let supervisor = self.parts.apps.supervisor();
+        if !supervisor.is_started() || supervisor.context.withdrawal.borrow().is_some() {
+            return true;
+        }
+        let members = self.parts.cluster.members();
+        let before = members
+            .iter()
+            .filter(|it| it.id.as_str() < self.node())
+            .take(10);
+        sleep(before.map(|_| STAGGER).sum()).await;
+        let serves = |it: &Member| {
+            !it.is_self
+                && it.state == MemberState::Active
+                && it.metadata.app.healthy
+                && it.weight() > 0
+        };
+        self.parts.cluster.members().iter().any(serves)
+    }
+
+    async fn leave_rotation(&self, deployment: &Deployment) {
+        self.withdraw(Some(format!("being updated to {}", deployment.version)));
+        let apps = &self.parts.apps;
+        if self.is_app_on_writer() {
+            // The writer hands over by itself now. A standby must not be chosen before the others know.
+            let is_relieved = async {
+                while self.parts.writer.status().is_writer || !self.is_announced_as_withdrawn() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            let _ = timeout(DRAIN_TIMEOUT, is_relieved).await;
+        } else if apps.supervisor().is_started() {
+            apps.await_idle(self.node(), DRAIN_TIMEOUT).await;
+        }
+    }
+
+    fn is_announced_as_withdrawn(&self) -> bool {
+        let app = self.parts.cluster.metadata().app;
+        !app.healthy && app.reason.is_some_and(|it| it.starts_with(NOT_SERVING))
+    }
+
+    async fn install(&self, deployment: &Deployment) -> Result<(), String> {
+        let mut command = self.update_command().await?;
+        command.words.push(deployment.version.clone());
+        info!(
+            version = deployment.version,
+            "installing a version of the app"
+        );
+        self.note_installed(deployment, false).await?;
+        script::run(
+            command,
+            &self.parts.settings.node.data_dir,
+            self.config()?.timeout,
+            pending(),
+        )
+        .await?;
+        self.note_installed(deployment, true).await?;
+        *self.problem.lock() = None;
+        Ok(())
+    }
+
+    async fn migrate(&self) -> Result<(), String> {
+        let config = self.config()?;
+        let command = self.app_command(config.migrate.words()).await?;
+        // A standby's SQLite files are overwritten by the writer's.
+        let deposed = async {
+            while !self.migrates_on_writer() || self.is_named_writer() {
+                sleep(POLL_INTERVAL).await;
+            }
+            "this node is no longer the writer".to_owned()
+        };
+        script::run(
+            command,
+            &self.parts.settings.node.data_dir,
+            config.timeout,
+            deposed,
+        )
+        .await
+    }
+
+    async fn activate(&self) -> Result<(), String> {
+        let apps = &self.parts.apps;
+        let supervisor = apps.supervisor();
+        let own = self
+            .member(self.node())
+            .ok_or("this node is not a member")?;
+        let is_standby =
+            self.is_app_on_writer() && supervisor.status().state == ProcessState::Stopped;
+        let launched = apps
+            .launch(&own, supervisor.context.start_timeout(), is_standby)
+            .await;
+        let failure = apps.failed_service(&own).await;
+        self.withdraw(None);
+        launched?;
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn check_scripts(&self) -> Result<(), String> {
+        let config = self.config()?;
+        if !self.parts.apps.supervisor().app().is_supervised() {
+            return Err("its agent cannot restart the app; set [app] unit or command".to_owned());
+        }
+        if self.parts.settings.database.is_per_node() && !config.migrate.words().is_empty() {
+            return Err("with topology per-node, each database needs the migration; run it in [deploy] update instead of migrate".to_owned());
+        }
+        let mut commands = vec![self.update_command().await?];
+        if !config.migrate.words().is_empty() {
+            commands.push(self.app_command(config.migrate.words()).await?);
+        }
+        let checking = spawn_blocking(move || {
+            script::check(&commands[0])?;
+            // The update may bring the migration's program, so only a danger counts here.
+            let migration = commands.get(1).and_then(|it| script::check(it).err());
+            migration
+                .filter(|cause| cause.contains("as root"))
+                .map_or(Ok(()), Err)
+        });
+        checking.await.map_err(|error| error.to_string())?
+    }
+
+    /// Another account does not get the app's variables, which the app may be able to change.
+    async fn update_command(&self) -> Result<AppCommand, String> {
+        let config = self.config()?;
+        let mut command = self.app_command(config.update.words()).await?;
+        if config.user.is_some() && config.user != command.user {
+            command.user.clone_from(&config.user);
+            command.variables.clear();
+        }
+        Ok(command)
+    }
+
+    async fn app_command(&self, words: &[String]) -> Result<AppCommand, String> {
+        let shared = self
+            .parts
+            .apps
+            .supervisor()
+            .context
+            .shared_variables
+            .borrow()
+            .clone();
+        let command = AppCommand::new(
+            &self.parts.settings,
+            words.to_vec(),
+            shared.unwrap_or_default(),
+        );
+        command.await.map_err(|error| error.to_string())
+    }
+
+    pub(super) fn config(&self) -> Result<&DeployConfig, String> {
+        let missing =
+            || "it has no [deploy] update; add that to its file, and restart its agent".to_owned();
+        self.parts.deploy.as_ref().ok_or_else(missing)
+    }
+
+    /// Whether the app's database is in files that only the writer may change.
+    pub(super) fn migrates_on_writer(&self) -> bool {
+        let settings = &self.parts.settings;
+        settings.replicates_sqlite_files()
+            && !matches!(settings.database, DatabaseSettings::Shared { .. })
+    }
+
+    fn is_named_writer(&self) -> bool {
+        self.parts.writer.status().status.report.writer.as_deref() == Some(self.node())
+    }
+
+    fn withdraw(&self, reason: Option<String>) {
+        self.parts.apps.supervisor().withdraw(reason);
+    }
+
+    fn is_rolling_back(&self) -> bool {
+        let list = self.list().unwrap_or_default();
+        list.items
+            .first()
+            .is_some_and(|it| it.state == DeploymentState::RollingBack)
+    }
+
+    fn current_id(&self) -> Option<String> {
+        current(&self.list().ok()?.items).map(|it| it.id.clone())
+    }
+
+    /// Without the record, this node would take the step for a deviation and undo it.
+    async fn await_record(&self, id: &str) -> Result<Deployment, String> {
+        let arrival = async {
+            loop {
+                if let Ok(Some(deployment)) = self.parts.records.get(TABLE, id) {
+                    return deployment;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(2 * CALL_TIMEOUT, arrival)
+            .await
+            .map_err(|_| "the deployment's record has not reached it".to_owned())
+    }
+
+    /// A change of the history ends the wait early.
+    async fn back_off(&self, delay: &mut Duration) {
+        let _ = timeout(*delay, self.parts.records.changes(TABLE).changed()).await;
+        *delay = RETRY_DELAY_MAX.min(*delay * 2);
+    }
+
+    fn file(&self) -> PathBuf {
+        self.parts.settings.node.data_dir.join("deployed.json")
+    }
+
+    async fn installed_id(&self) -> Option<String> {
+        let installed: Installed =
+            serde_json::from_slice(&tokio::fs::read(self.file()).await.ok()?).ok()?;
+        installed.is_complete.then_some(installed.deployment)
+    }
+
+    async fn note_installed(
+        &self,
+        deployment: &Deployment,
+        is_complete: bool,
+    ) -> Result<(), String> {
+        let installed = Installed {
+            deployment: deployment.id.clone(),
+            is_complete,
+        };
+        let path = self.file();
+        let written =
+            spawn_blocking(move || atomic::replace(&path, &serde_json::to_vec(&installed)?)).await;
+        let written = written.unwrap_or_else(|error| Err(error.into()));
+        written.map_err(|error| format!("cannot write {}: {error}", self.file().display()))
+    }
+}

@@ -1,0 +1,244 @@
+//! Runs `[deploy] update` or `migrate`, with a time limit, and stores its output.
+//!
+//! The packaged unit's sandbox would keep a script from changing the app's files. So under systemd a script runs in a
+//! unit of its own. Either way it gets its command from a private file, through `basic-agent run-script`, which keeps
+//! the version away from systemd's substitutions and the app's secrets out of `systemctl show`.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf, absolute};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, process};
+
+use basic_agent_observe::logs;
+use basic_os::account::Account;
+use basic_os::atomic;
+use basic_os::process::{Process, own_binary};
+use basic_os::unit::Unit;
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+
+use crate::command::AppCommand;
+
+const UNIT: &str = "basic-agent-deploy.service";
+const LOG_SOURCE: &str = "deploy";
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Of a unit's output, only this many last bytes are stored.
+const OUTPUT_MAX: u64 = 1 << 20;
+/// The characters of the last line that an error quotes.
+const QUOTED_MAX: usize = 300;
+
+/// Refuses a command that cannot run, or that would run as root although another account can change it. It blocks.
+pub(super) fn check(command: &AppCommand) -> Result<(), String> {
+    let name = &command.words[0];
+    let directory = command.directory.as_deref().unwrap_or(".".as_ref());
+    let program = find_program(command, directory)
+        .ok_or_else(|| format!("{name} is missing, or is not executable"))?;
+    let user = match &command.user {
+        Some(name) => {
+            Account::find(name)
+                .ok()
+                .flatten()
+                .ok_or_else(|| format!("the user {name} does not exist"))?
+                .user
+        }
+        None => rustix::process::geteuid().as_raw(),
+    };
+    // An argument may be the script of an interpreter.
+    let arguments = command.words[1..].iter().map(|word| directory.join(word));
+    let mut files = [program]
+        .into_iter()
+        .chain(arguments.filter(|path| path.is_file()));
+    match files
+        .find_map(|file| changeable_part(&file))
+        .filter(|_| user == 0)
+    {
+        Some(path) => Err(format!(
+            "{name} would run as root, but another account can change {}; give that to root alone, or set [deploy] user",
+            path.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Runs a command until it ends, `limit` has passed or `cancelled` gives a reason. Returns once its processes are gone.
+pub(super) async fn run(
+    command: AppCommand,
+    data_dir: &Path,
+    limit: Duration,
+    cancelled: impl Future<Output = String>,
+) -> Result<(), String> {
+    let name = command.words[0].clone();
+    let failed = |error: io::Error| format!("cannot run {name}: {error}");
+    let file = absolute(data_dir.join("deploy-script.json")).map_err(failed)?;
+    let output = file.with_extension("log");
+    let path = file.clone();
+    let preparing = spawn_blocking(move || {
+        check(&command).map_err(io::Error::other)?;
+        atomic::replace(&path, &serde_json::to_vec(&command)?)
+    });
+    preparing
+        .await
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(failed)?;
+
+    let last_line = Arc::new(Mutex::new(String::new()));
+    let last = last_line.clone();
+    let record = move |line: &[u8]| {
+        logs::append(LOG_SOURCE, line);
+        if !line.trim_ascii().is_empty() {
+            *last.lock() = String::from_utf8_lossy(line)
+                .chars()
+                .take(QUOTED_MAX)
+                .collect();
+        }
+    };
+    let has_unit = env::var_os("STATE_DIRECTORY").is_some() && rustix::process::geteuid().is_root();
+    let words = words(&file, has_unit.then_some(&output)).map_err(failed)?;
+    let mut process =
+        Process::spawn(&words, Vec::new(), STOP_TIMEOUT, record.clone()).map_err(failed)?;
+    let ending = tokio::select! {
+        code = process.wait() => Ok(code),
+        () = tokio::time::sleep(limit) => Err(format!("did not end within {limit:?} ([deploy] timeout)")),
+        reason = cancelled => Err(format!("was stopped, because {reason}")),
+    };
+    if ending.is_err() {
+        process.stop().await;
+        if has_unit {
+            Unit::find(UNIT).await.stop(STOP_TIMEOUT).await;
+        }
+    }
+    let _ = spawn_blocking(move || {
+        let _ = fs::remove_file(file);
+        let text = tail(&output).unwrap_or_default();
+        text.split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+            .for_each(record);
+        fs::remove_file(output)
+    })
+    .await;
+    let cause = match ending {
+        Ok(0) => return Ok(()),
+        // `systemd-run` has an exit code of its own.
+        Ok(_) if has_unit => "failed".to_owned(),
+        Ok(code) => format!("exited with code {code}"),
+        Err(cause) => cause,
+    };
+    match last_line.lock().as_str() {
+        "" => Err(format!("{name} {cause}")),
+        line => Err(format!("{name} {cause}: {line}")),
+    }
+}
+
+/// With a file for the `output`, the script runs in a unit. `--wait` and `--pipe` would need a D-Bus daemon.
+fn words(file: &Path, output: Option<&PathBuf>) -> io::Result<Vec<String>> {
+    let mut words = Vec::new();
+    let mut binary = own_binary()?.display().to_string();
+    if let Some(output) = output {
+        words.extend(
+            [
+                "systemd-run",
+                "--quiet",
+                "--collect",
+                "--service-type=oneshot",
+                "--unit",
+                UNIT,
+            ]
+            .map(str::to_owned),
+        );
+        words.push(format!(
+            "--property=StandardOutput=truncate:{}",
+            output.display()
+        ));
+        words.push("--property=StandardError=inherit".to_owned());
+        // The script must not outlive the agent, whose next start would run another beside it.
+        let groups = fs::read_to_string("/proc/self/cgroup")?;
+        let own = groups
+            .lines()
+            .filter_map(|line| line.rsplit('/').next())
+            .find(|name| name.ends_with(".service"));
+        words.extend(own.map(|own| format!("--property=BindsTo={own}")));
+        binary = format!("/proc/{}/exe", process::id());
+    }
+    words.extend([binary, "run-script".to_owned(), file.display().to_string()]);
+    Ok(words)
+}
+
+fn tail(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let skipped = file.metadata()?.len().saturating_sub(OUTPUT_MAX);
+    file.seek(SeekFrom::Start(skipped))?;
+    let mut bytes = Vec::new();
+    file.take(OUTPUT_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn find_program(command: &AppCommand, directory: &Path) -> Option<PathBuf> {
+    let name = &command.words[0];
+    let runs = |path: &PathBuf| {
+        path.metadata()
+            .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+    };
+    if name.contains('/') {
+        return Some(directory.join(name)).filter(runs);
+    }
+    let own = command
+        .variables
+        .iter()
+        .rev()
+        .find(|(name, _)| name == "PATH");
+    let search = own
+        .map(|(_, value)| value.into())
+        .or_else(|| env::var_os("PATH"))?;
+    env::split_paths(&search)
+        .map(|it| directory.join(it).join(name))
+        .find(runs)
+}
+
+/// The file, or a directory or link on the way to it, if an account other than root can change that.
+fn changeable_part(file: &Path) -> Option<PathBuf> {
+    let is_changeable = |path: &&Path| {
+        path.symlink_metadata().is_ok_and(|it| {
+            // In a sticky directory, others cannot replace root's entries.
+            let is_open = it.mode() & 0o022 != 0
+                && !it.is_symlink()
+                && !(it.is_dir() && it.mode() & 0o1000 != 0);
+            it.uid() != 0 || is_open
+        })
+    };
+    let spellings = [absolute(file).ok(), file.canonicalize().ok()];
+    let mut parts = spellings.iter().flatten().flat_map(|path| path.ancestors());
+    parts.find(is_changeable).map(Path::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_script_that_others_can_change_does_not_run_as_root() {
+        let directory = tempfile::tempdir().unwrap();
+        let script = directory.path().join("update.sh");
+        fs::write(&script, "").unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o666)).unwrap();
+        let mut command = AppCommand {
+            words: vec!["sh".to_owned(), "update.sh".to_owned()],
+            user: Some("root".to_owned()),
+            directory: Some(directory.path().to_owned()),
+            variables: Vec::new(),
+        };
+        assert!(
+            check(&command)
+                .unwrap_err()
+                .contains(script.to_str().unwrap())
+        );
+        command.user = Some("nobody".to_owned());
+        assert_eq!(check(&command), Ok(()));
+        command.words.remove(0);
+        assert!(check(&command).unwrap_err().contains("not executable"));
+    }
+}

@@ -1,0 +1,340 @@
+//! Compares the app's code and settings files between the nodes, and reports a difference that lasts.
+//!
+//! Hashes travel only between agents, under a key that is new for each comparison, and are never stored or shown.
+
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_config::Loaded;
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::rpc::Rpc;
+use basic_agent_wiring::writer::Writer;
+use basic_membership::Cluster;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use self::files::{Hashes, Places, Scanner};
+use crate::CALL_TIMEOUT;
+use crate::command::UnitFacts;
+use crate::deploy::Deployments;
+
+const METHOD: &str = "app.fingerprint.1";
+/// The time between comparisons, for every three nodes.
+const INTERVAL: Duration = Duration::from_secs(8);
+/// A scan is reused for this long at least, and for `IDLE_RATIO` times as long as it took.
+const REUSE_MIN: Duration = Duration::from_secs(5);
+const REUSE_MAX: Duration = Duration::from_secs(600);
+const IDLE_RATIO: u32 = 100;
+/// How long a unit's settings are reused.
+const PLACES_REUSE: Duration = Duration::from_secs(300);
+/// The files that a finding names.
+const NAMED_MAX: usize = 3;
+
+/// What the comparison works with.
+pub struct Parts {
+    /// `[app] dismiss` can be reloaded.
+    pub settings: watch::Receiver<Loaded>,
+    /// The membership.
+    pub cluster: Cluster,
+    /// Reaches the other nodes.
+    pub rpc: Rpc,
+    /// Its node has the code that counts.
+    pub writer: Writer,
+    /// During one, a difference is no fault.
+    pub deployments: Arc<Deployments>,
+    /// Set while this node differs from the writer and another standby does not.
+    pub is_worse_successor: Arc<AtomicBool>,
+}
+
+/// This node's fingerprint, and the differences that it has found.
+pub struct Fingerprints {
+    parts: Parts,
+    scan: Arc<tokio::sync::Mutex<Scan>>,
+    differences: Mutex<Vec<Difference>>,
+}
+
+#[derive(Default)]
+struct Scan {
+    scanner: Scanner,
+    places: Places,
+    placed_at: Option<Instant>,
+    scanned_at: Option<Instant>,
+    hashes: Arc<Hashes>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    key: [u8; 32],
+    /// Without this, the response has only the summary.
+    lists_files: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Fingerprint {
+    /// `None` if no file is known.
+    summary: Option<String>,
+    files: BTreeMap<String, String>,
+}
+
+#[derive(Clone)]
+struct Difference {
+    node: String,
+    reference: String,
+    files: Vec<PathBuf>,
+}
+
+impl Fingerprints {
+    /// Also begins to serve other agents' calls.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        let this = Arc::new(Self {
+            parts,
+            scan: Arc::default(),
+            differences: Mutex::default(),
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(METHOD, move |request| {
+            let this = asked.upgrade();
+            async move {
+                Ok(this
+                    .ok_or("the agent is stopping")?
+                    .fingerprint(request)
+                    .await)
+            }
+        });
+        this
+    }
+
+    /// Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let mut before = Vec::new();
+        loop {
+            let thirds = self.parts.cluster.members().iter().count().div_ceil(3);
+            sleep(INTERVAL * u32::try_from(thirds).unwrap_or(u32::MAX).max(1)).await;
+            let is_due =
+                !self.parts.deployments.is_in_progress() && !self.hashes().await.is_empty();
+            let (found, has_match) = if is_due {
+                self.compare().await
+            } else {
+                (Vec::new(), false)
+            };
+            let has_lasted =
+                |now: &&Difference| before.iter().any(|it: &Difference| it.node == now.node);
+            let lasting = Vec::from_iter(found.iter().filter(has_lasted).cloned());
+            let own = self.parts.cluster.identity().id.as_str();
+            let differs = lasting.iter().any(|it| it.node == own);
+            self.parts
+                .is_worse_successor
+                .store(differs && has_match, Relaxed);
+            *self.differences.lock() = lasting;
+            before = found;
+        }
+    }
+
+    /// Also returns whether any node has the reference's files.
+    async fn compare(&self) -> (Vec<Difference>, bool) {
+        let mut request = Request {
+            key: rand::random(),
+            lists_files: false,
+        };
+        let responses = self
+            .parts
+            .rpc
+            .call_all::<Fingerprint>(METHOD, &request, CALL_TIMEOUT)
+            .await;
+        let summaries = responses
+            .into_iter()
+            .filter_map(|(node, it)| Some((node.to_string(), it.ok()?.summary?)));
+        let summaries = BTreeMap::from_iter(summaries);
+        let writer = self.parts.writer.status().status.report.writer;
+        let Some(reference) = reference(&summaries, writer.as_deref()) else {
+            return (Vec::new(), false);
+        };
+        request.lists_files = true;
+        let mut theirs = None;
+        let mut differences = Vec::new();
+        for node in summaries
+            .keys()
+            .filter(|it| summaries[*it] != summaries[reference])
+        {
+            if theirs.is_none() {
+                theirs = self.files_of(reference, &request).await;
+            }
+            let Some((theirs, own)) = theirs.as_ref().zip(self.files_of(node, &request).await)
+            else {
+                continue;
+            };
+            let files = self.differing(theirs, &own).await;
+            if !files.is_empty() {
+                differences.push(Difference {
+                    node: node.clone(),
+                    reference: reference.to_owned(),
+                    files,
+                });
+            }
+        }
+        let has_match = differences.len() + 1 < summaries.len();
+        (differences, has_match)
+    }
+
+    async fn files_of(&self, node: &str, request: &Request) -> Option<BTreeMap<String, String>> {
+        let members = self.parts.cluster.members();
+        let member = members.iter().find(|it| it.id.as_str() == node)?;
+        let response = self
+            .parts
+            .rpc
+            .call::<Fingerprint>(member, METHOD, request, CALL_TIMEOUT)
+            .await;
+        Some(response.ok()?.files)
+    }
+
+    /// The paths on this host of the files that differ and are not dismissed.
+    async fn differing(
+        &self,
+        one: &BTreeMap<String, String>,
+        other: &BTreeMap<String, String>,
+    ) -> Vec<PathBuf> {
+        let directory = self
+            .scan
+            .lock()
+            .await
+            .places
+            .directory
+            .clone()
+            .unwrap_or_default();
+        let dismissed = self.parts.settings.borrow().application().dismiss.clone();
+        let names = BTreeSet::from_iter(one.keys().chain(other.keys()));
+        // A file outside the app's directory that only one node knows may just have another path there.
+        let is_comparable = |name: &String| {
+            Path::new(name).is_relative() || one.contains_key(name) && other.contains_key(name)
+        };
+        let differing = names
+            .into_iter()
+            .filter(|name| one.get(*name) != other.get(*name) && is_comparable(name));
+        let paths = differing.map(|name| directory.join(name));
+        paths
+            .filter(|path| !dismissed.iter().any(|entry| path.starts_with(entry)))
+            .collect()
+    }
+
+    async fn fingerprint(&self, request: Request) -> Fingerprint {
+        let hashes = self.hashes().await;
+        let mut fingerprint = Fingerprint::default();
+        let mut summary = blake3::Hasher::new_keyed(&request.key);
+        for (name, hash) in hashes.iter() {
+            summary.update(name.as_bytes()).update(hash.as_bytes());
+            if request.lists_files {
+                let keyed = blake3::keyed_hash(&request.key, hash.as_bytes()).to_hex();
+                fingerprint
+                    .files
+                    .insert(name.clone(), keyed[..16].to_owned());
+            }
+        }
+        fingerprint.summary = (!hashes.is_empty()).then(|| summary.finalize().to_string());
+        fingerprint
+    }
+
+    /// Scans again, unless the last scan is recent.
+    async fn hashes(&self) -> Arc<Hashes> {
+        let mut scan = self.scan.clone().lock_owned().await;
+        let reuse = (scan.scanner.cost * IDLE_RATIO).clamp(REUSE_MIN, REUSE_MAX);
+        if scan.scanned_at.is_some_and(|at| at.elapsed() < reuse) {
+            return scan.hashes.clone();
+        }
+        let loaded = self.parts.settings.borrow().clone();
+        let mut unit = None;
+        if scan.placed_at.is_none_or(|at| at.elapsed() > PLACES_REUSE) {
+            unit = match &loaded.application().unit {
+                Some(name) => UnitFacts::of(name).await.ok(),
+                None => Some(UnitFacts::default()),
+            };
+        }
+        // The scan keeps the lock, so that a caller's timeout does not start a second one.
+        let scanning = spawn_blocking(move || {
+            let scan = &mut *scan;
+            if let Some(unit) = unit {
+                scan.places = Places::new(&loaded.settings(), loaded.file.as_deref(), unit);
+                scan.placed_at = Some(Instant::now());
+            }
+            scan.hashes = Arc::new(scan.scanner.scan(&scan.places));
+            scan.scanned_at = Some(Instant::now());
+            scan.hashes.clone()
+        });
+        scanning.await.unwrap_or_default()
+    }
+}
+
+/// The writer, or else the first node of the most common fingerprint.
+fn reference<'a>(summaries: &'a BTreeMap<String, String>, writer: Option<&str>) -> Option<&'a str> {
+    let rank = |node: &&String| {
+        let alike = summaries.values().filter(|it| **it == summaries[*node]);
+        (Some(node.as_str()) == writer, alike.count())
+    };
+    summaries.keys().rev().max_by_key(rank).map(String::as_str)
+}
+
+impl Monitored for Fingerprints {
+    fn exact_findings(&self) -> Vec<Finding> {
+        let finding = |difference: &Difference| {
+            let Difference {
+                node,
+                reference,
+                files,
+            } = difference;
+            let mut named = Vec::from_iter(
+                files
+                    .iter()
+                    .take(NAMED_MAX)
+                    .map(|it| it.display().to_string()),
+            );
+            if files.len() > NAMED_MAX {
+                named.push(format!("and {} more", files.len() - NAMED_MAX));
+            }
+            Finding::warning(Kind::AppCodeDiffers, format!("the app's code or settings on {node} differ from those on {reference}"))
+                .about(node)
+                .subject(files[0].display())
+                .cause("a release or a change of a file has not reached every host")
+                .evidence(format!("changed, added or missing: {}", named.join(", ")))
+                .next("bring all hosts to one version, as `basic-agent deploy VERSION` does. If a file is meant to differ, add its path to [app] dismiss")
+        };
+        self.differences.lock().iter().map(finding).collect()
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let count = self.differences.lock().len();
+        encoder.gauge(
+            "app_code_differs",
+            "Nodes whose code or settings files differ from the writer's.",
+            count,
+        )
+    }
+}
+
+impl fmt::Debug for Fingerprints {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Fingerprints").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_writer_or_else_the_majority_is_the_reference() {
+        let pairs = [("n1", "old"), ("n2", "new"), ("n3", "new")];
+        let summaries = BTreeMap::from(pairs.map(|(node, it)| (node.to_owned(), it.to_owned())));
+        assert_eq!(reference(&summaries, Some("n1")), Some("n1"));
+        assert_eq!(reference(&summaries, Some("n4")), Some("n2"));
+        assert_eq!(reference(&summaries, None), Some("n2"));
+    }
+}

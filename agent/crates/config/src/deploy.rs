@@ -1,0 +1,23 @@
+//! `[deploy]`: how a version of the app is installed.
+
+use std::time::Duration;
+
+use crate::hook::CommandLine;
+
+/// The shared file that `--detect` delivers in place of the app's environment file.
+pub const SHARED_ENVIRONMENT: &str = "agent/app.env";
+
+/// The settings of a node that has `[deploy] update`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DeployConfig {
+    /// Not empty.
+    pub update: CommandLine,
+    /// Empty if there is no migration.
+    pub migrate: CommandLine,
+    /// The account of `update`, unless it is the app's.
+    pub user: Option<String>,
+    /// The limit of each script.
+    pub timeout: Duration,
+    /// How long a new version is watched.
+    pub observe: Duration,
+}

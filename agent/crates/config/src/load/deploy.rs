@@ -1,0 +1,28 @@
+//! Reads `[deploy]`.
+
+use super::reader::Reader;
+use crate::deploy::DeployConfig;
+use crate::schema::deploy as keys;
+
+impl Reader {
+    pub(super) fn deploy(&mut self) -> Option<DeployConfig> {
+        let deploy = DeployConfig {
+            update: self.required(&keys::UPDATE),
+            migrate: self.required(&keys::MIGRATE),
+            user: self.optional(&keys::USER).map(|user| user.0),
+            timeout: self.required(&keys::TIMEOUT),
+            observe: self.required(&keys::OBSERVE),
+        };
+        if !deploy.update.words().is_empty() {
+            return Some(deploy);
+        }
+        if let Some(program) = deploy.migrate.words().first() {
+            self.refuse(
+                keys::MIGRATE.id(),
+                program.clone(),
+                "used without [deploy] update",
+            );
+        }
+        None
+    }
+}

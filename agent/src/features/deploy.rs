@@ -1,0 +1,41 @@
+//! Deployments, and the reports on a release that went wrong.
+
+use basic_agent_autopilot::error_rate::ErrorRate;
+use basic_agent_autopilot::fingerprint::{self, Fingerprints};
+
+use super::Context;
+use crate::api::Features;
+use crate::tasks::Tasks;
+
+pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+    let Context {
+        core,
+        deployments,
+        roles,
+        ..
+    } = *context;
+    features
+        .routes
+        .push(basic_agent_api::deploy::routes(deployments.clone()));
+    if context.settings.node.is_witness() {
+        return;
+    }
+    tasks.spawn("deployments", deployments.clone().follow());
+    features.monitored.push(deployments.clone());
+    let fingerprints = Fingerprints::new(fingerprint::Parts {
+        settings: context.reloader.loaded(),
+        cluster: core.cluster.clone(),
+        rpc: core.rpc.clone(),
+        writer: roles.writer.clone(),
+        deployments: deployments.clone(),
+        is_worse_successor: roles.is_worse_successor.clone(),
+    });
+    tasks.spawn("fingerprints", fingerprints.clone().run());
+    features.monitored.push(fingerprints);
+    let (rate, counting) = ErrorRate::new(
+        core.cluster.identity().id.as_str(),
+        context.balancer.clone(),
+    );
+    tasks.spawn("error rate", counting);
+    features.monitored.push(rate);
+}
