@@ -446,6 +446,47 @@ def test_a_standby_with_a_backlog_is_reported_and_skipped(managed):
 
 
 @mysql_family
+def test_a_writer_that_dies_within_a_large_transaction_is_replaced(managed):
+    rows = ", ".join(f"({number})" for number in range(1500))
+    tables = ["CREATE TABLE s (id INT PRIMARY KEY)", "CREATE TABLE t (id INT PRIMARY KEY, b BLOB)"]
+    managed.start(*ITEMS, *tables, f"INSERT INTO s VALUES {rows}")
+    writer, standby, _ = managed.roles()
+
+    def received():
+        files = standby.store.data_dir.glob("basic-agent-relay.0*")
+        return sum(file.stat().st_size for file in files)
+
+    with ThreadPoolExecutor(1) as pool:
+        insert = pool.submit(writer.db.sql, "INSERT INTO t SELECT id, REPEAT('x', 40000) FROM s")
+        while received() < 2_000_000:
+            assert not insert.done()
+            time.sleep(0.002)
+        writer.kill()
+    began = time.monotonic()
+    wait(standby.db.sql, "UPDATE items SET amount = 5")
+    # MySQL's own wait for the rest of the transaction lasts a minute.
+    assert time.monotonic() - began < 20
+    assert standby.db.column("SELECT COUNT(*) FROM t") in ([0], [1500])
+
+
+@pytest.mark.engines("mariadb")
+def test_a_server_that_hangs_during_its_start_is_ended(managed):
+    host = managed[0]
+    host.store.create(*ITEMS)
+    # The server waits for a writer of this pipe.
+    pipe = host.db.directory / "init.sql"
+    run("mkfifo", "--mode=644", pipe)
+    host.settings["database"]["command"].append(f"--init-file={pipe}")
+    host.start()
+    server = wait(host.store.server)
+    faults.send([server.pid], signal.SIGSTOP)
+    began = time.monotonic()
+    host.stop()
+    assert time.monotonic() - began < 20
+    assert server.pid not in host.network.pids()
+
+
+@mysql_family
 def test_commits_survive_a_reset_of_the_log(managed, engine):
     managed.start(*ITEMS)
     writer, successor, _ = managed.roles()

@@ -188,9 +188,29 @@ def test_an_overwritten_database_is_copied_back_from_a_standby(hosts):
     writer.each("UPDATE items SET amount = 9", "PRAGMA wal_checkpoint(TRUNCATE)")
     shutil.copyfile(old, writer.db.path)
     wait(lambda: len(writer.store.saved()) == 1)
+    advice = writer.wait_problem("was undone", ".restore")
     hosts.wait_redundant()
     hosts.wait_items(hosts, apple=9, pear=9)
     writer.cli("database verify")
+
+    # The advice makes the restore stick.
+    [saved] = writer.store.saved()
+    assert f'sqlite3 {writer.db.path} ".restore {saved}"' in advice
+    hosts.hand_over(writer)
+    with closing(sqlite3.connect(saved)) as source, closing(writer.db.connect()) as target:
+        source.backup(target)
+    hosts.wait_items(hosts, apple=1, pear=2)
+    saved.unlink()
+    wait(lambda: writer.replica()["problems"] == [])
+
+
+def test_a_database_that_the_app_never_creates_is_reported(hosts):
+    host = hosts[0]
+    host.start(url=f"sqlite:{hosts.directory}/unused.db")
+    wait(lambda: host.post(*ITEMS).expect(200))
+    for amount in range(3):
+        host.post(f"UPDATE items SET amount = {amount}").expect(200)
+    host.wait_problem("unused.db has no tables")
 
 
 def test_a_due_time_without_a_writer_is_made_up_or_recorded_as_skipped(agents):

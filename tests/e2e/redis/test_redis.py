@@ -169,3 +169,20 @@ def test_bad_input_is_reported_with_its_cause(agents):
                 client("SET", number, "x" * 10_000)
         first.redis.wait_finding("maxmemory")
         assert len(client("GET", 0)) == 10_000
+
+
+def test_other_hosts_connect_unless_the_server_is_protected(bare):
+    host, other, _ = bare
+    add_redis([host])
+    host.settings["redis"]["listen"] = [f"0.0.0.0:{host.redis.port}"]
+    host.start()
+    wait(host.redis, "SET", "key", "value")
+
+    def read():
+        with other.network, closing(Client((host.address, host.redis.port))) as client:
+            return client("GET", "key")
+
+    with pytest.raises(Refused, match="protected-mode"):
+        read()
+    host.redis("CONFIG", "SET", "protected-mode", "no")
+    assert wait(read) == "value"

@@ -1,6 +1,7 @@
 """Schema changes, and tables that need attention."""
 
 import secrets
+from contextlib import ExitStack
 
 import pytest
 
@@ -97,6 +98,27 @@ def test_the_writer_serves_alone_while_an_unreplicated_table_has_rows(cluster, e
         node.start(require_majority=True, exclude=["log_*"])
     cluster.wait_ready()
     wait(lambda: writer.replica()["problems"] == [])
+
+
+@pytest.mark.engines("postgres")
+def test_no_commit_is_called_safe_while_the_standbys_cannot_apply_it(hosts):
+    hosts.start(*ITEMS)
+    hosts.wait_redundant()
+    writer, *standbys = hosts.roles()
+
+    def is_safe(host):
+        return "may fail without losing a commit" in host.cli("status", code=None)
+
+    wait(is_safe, writer)
+    with ExitStack() as stack:
+        for standby in standbys:
+            execute = stack.enter_context(standby.db.session())
+            execute("BEGIN")
+            execute("LOCK TABLE items IN EXCLUSIVE MODE")
+        writer.add_item("plum")
+        for host in hosts:
+            wait(lambda host=host: not is_safe(host))
+    wait(is_safe, writer)
 
 
 def test_a_held_response_covers_a_new_table(cluster):

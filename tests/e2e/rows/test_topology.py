@@ -42,6 +42,25 @@ def test_shared_database(cluster):
     assert first.db.column("SELECT username FROM users ORDER BY id") == ["ann", "bob"]
 
 
+@pytest.mark.engines(*SERVERS)
+@pytest.mark.one_engine
+def test_separate_servers_are_not_called_shared(cluster):
+    first, second, _ = cluster
+    first.db.sql(*ITEMS)
+    for node in (first, second):
+        node.start(topology="shared")
+    second.wait_problem("is not the one that n1 uses")
+
+
+@pytest.mark.engines("sqlite")
+def test_a_database_that_the_app_does_not_use_is_reported(cluster, directory):
+    node = cluster[0]
+    node.start(url=f"sqlite:{directory}/unused.db")
+    for name in ("ann", "bob", "eve"):
+        wait(lambda name=name: node.register(name).expect(200))
+    node.wait_problem("unused.db has no tables")
+
+
 def test_two_urls_of_one_database_are_detected(cluster):
     first, second, _ = cluster
     cluster.start(*ITEMS, nodes=1)

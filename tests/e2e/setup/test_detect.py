@@ -16,7 +16,7 @@ from harness import engines
 from harness.cluster import Cluster
 from harness.nodes import account
 from harness.shops import SECRET, SERVER, Shop
-from harness.support import BINARIES, Process, free_ports, request, run, wait
+from harness.support import BINARIES, SCRIPTS, Process, free_ports, request, run, wait
 
 NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
@@ -137,6 +137,34 @@ def test_a_database_server_started_by_hand_is_taken_over(new_host, engine):
         first.agent.kill(signal.SIGTERM)
         assert "still has requests" not in first.agent.log.read_text()
         wait(lambda: account(second.proxy, "register", "eve").expect(200))
+
+
+@pytest.mark.engines("postgres")
+def test_a_takeover_keeps_the_servers_addresses_and_opens_no_login(host, engine, root):
+    db = engines.create(engine, host.shop.home.with_name("db"))
+    host.cleanup.callback(db.kill)
+    db.wipe()
+    host.shop.start()
+    given = f"--database={db.url.replace('postgres@', '')}"
+    rules = db.directory.with_suffix(".socket.hba")
+    rules.write_text("local all all peer\nhost all all 127.0.0.0/8 trust\n")
+    rules.chmod(0o644)
+    # The path of a socket must be short.
+    sockets = root / "sockets"
+    sockets.mkdir()
+    sockets.chmod(0o777)
+    options = [f"--hba-file={rules}", f"-k{sockets}"]
+
+    db.process.kill(db.shutdown_signal)
+    db.process.start(SCRIPTS / "database-server", engine, db.directory, db.port, *options, "-h", "")
+    wait(run, "pg_isready", "-h", sockets, "-p", db.port)
+    socket_url = f"--database=postgres://postgres@/app?host={sockets}&port={db.port}"
+    refusal = host.shop.detect("init", socket_url, "--directory=", code=1)
+    assert "without a password as postgres" in " ".join(refusal.split())
+
+    db.start(*options, "-h127.0.0.1,127.0.0.5")
+    host.shop.detect("init", given, "--directory=")
+    assert host.shop.settings()["database"]["listen"] == [f"127.0.0.5:{db.port}"]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,89 @@
+"""The server's clients other than one local app: other hosts, the socket, and every node's pool."""
+
+from contextlib import ExitStack, closing
+
+import psycopg
+import pymysql
+import pytest
+
+from harness.engines import ERRORS, SERVERS
+from harness.nodes import ITEMS
+from harness.support import wait
+
+pytestmark = pytest.mark.engines(*SERVERS)
+
+RULES = """local all bound peer
+host all postgres 127.0.0.1/32 trust
+host all shop 10.0.0.3/32 scram-sha-256
+host all bound 10.0.0.0/24 trust
+"""
+POSTGRES_ACCOUNTS = ["CREATE USER shop PASSWORD 'secret' CONNECTION LIMIT 9", "CREATE USER bound"]
+MYSQL_ACCOUNTS = [
+    "CREATE USER shop IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 9",
+    "CREATE USER bound@localhost IDENTIFIED BY 'secret', bound@'10.0.0.%'",
+]
+
+
+def log_in(client, host, user, password=""):
+    """Connects from the network of `client` to the outer address of `host`."""
+    login = {"host": host.address, "port": host.db.port, "user": user, "password": password}
+    with client.network:
+        if host.db.engine == "postgres":
+            connection = psycopg.connect(**login, dbname="app")
+        else:
+            connection = pymysql.connect(**login)
+    with closing(connection):
+        connection.cursor().execute("SELECT 1")
+
+
+def test_other_hosts_keep_their_logins_and_gain_none(managed, engine, directory):
+    writer, standby, client = managed
+    is_postgres = engine == "postgres"
+    rules = directory / "rules.hba"
+    rules.write_text(RULES)
+    rules.chmod(0o644)
+    writer.store.create(*ITEMS, *(POSTGRES_ACCOUNTS if is_postgres else MYSQL_ACCOUNTS))
+    if not is_postgres:
+        with writer.store.by_hand() as db:
+            db.sql("CREATE USER IF NOT EXISTS root@'127.0.0.1'")
+            db.sql("GRANT ALL ON *.* TO root@'127.0.0.1' WITH GRANT OPTION")
+    for host, address in ((writer, "0.0.0.0"), (standby, standby.address)):
+        settings = host.settings["database"]
+        settings["command"] += [f"--hba-file={rules}" if is_postgres else "--skip-name-resolve"]
+        settings["command"] += ["--max-connections=20"]
+        settings["listen"] = [f"{address}:{host.db.port}"]
+        settings["socket"] = str(host.db.directory / "relay.sock")
+    managed.start(nodes=2)
+
+    for host in (writer, standby):
+        log_in(client, host, "shop", "secret")
+        for user in (host.db.admin, "bound", "shop"):
+            with pytest.raises(ERRORS, match="(?i)denied|pg_hba|password"):
+                log_in(client, host, user)
+    writer.wait_problem("[database] socket", "bound")
+    writer.wait_problem("other host", ": 4" if is_postgres else "bound@10.0.0.%")
+    writer.wait_problem("limits of connections", "shop")
+
+    # Each node's app has as many connections as its own server allowed.
+    with ExitStack() as stack:
+        for host in (writer, standby) * 20:
+            assert stack.enter_context(host.db.session())("SELECT 1") == [(1,)]
+
+    if is_postgres:
+        with pytest.raises(ERRORS, match="pg_hba"):
+            log_in(writer, standby, "shop", "secret")
+        rules.write_text(RULES + "host all shop 10.0.0.1/32 scram-sha-256\n")
+        writer.db.sql("SELECT pg_reload_conf()")
+        wait(log_in, writer, standby, "shop", "secret")
+    else:
+        writer.db.sql("CREATE USER local@'127.%'")
+        with pytest.raises(ERRORS, match="other hosts are refused"):
+            log_in(client, standby, "local")
+
+
+@pytest.mark.engines("postgres")
+def test_a_login_that_only_the_agents_port_opens_is_reported(managed):
+    host = managed[0]
+    host.settings["database"]["command"].append("--listen-addresses=")
+    managed.start(*ITEMS, nodes=1)
+    host.wait_problem("without a password as: postgres", "trust")
