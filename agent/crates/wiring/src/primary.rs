@@ -54,7 +54,8 @@ fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config
         }
         _ => return None,
     };
-    own.has_app_on_all_nodes = settings.run_on != RunOn::Writer;
+    own.has_app_on_all_nodes = settings.run_on != RunOn::Writer
+        || (settings.services.values()).any(|it| it.run_on != RunOn::Writer);
     if settings.replicates_sqlite_files() {
         own.directories.clone_from(&settings.directories.paths);
     }

@@ -91,7 +91,7 @@ impl LocalServer {
     fn port(&self) -> Option<u16> {
         let port = |address: &Address| match address {
             Address::Ip(address) => Some(address.port()),
-            _ => None,
+            Address::Unix(path) => file_name(path).strip_prefix(".s.PGSQL.")?.parse().ok(),
         };
         port(&self.used).or_else(|| self.server.addresses.iter().filter_map(port).min())
     }
