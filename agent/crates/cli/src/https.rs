@@ -112,7 +112,7 @@ impl Certificates {
         }
         let changed = response.json::<DomainChanged>()?;
         for warning in &changed.warnings {
-            output.remark(Printable::plain(warning));
+            output.line(&Printable::plain(warning).to_string())?;
         }
         let domain = Printable::plain(&changed.domain);
         if matches!(action, Action::Remove { .. }) {

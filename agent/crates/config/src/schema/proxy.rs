@@ -230,7 +230,7 @@ pub(crate) static ACCESS_LOG_SAMPLE: Key<f64> = Key::new(
 
 pub(crate) static MEMORY_MAX: Key<ByteSize> = Key::new(
     id("memory_max"),
-    Initial::Default("160MiB"),
+    Initial::Default("144MiB"),
     "Memory for clients' connections and buffers. From three quarters on, new connections wait and stalled ones are closed.",
 )
 .within(ByteSize::mib(8), ByteSize::gib(1024));
