@@ -8,6 +8,8 @@
 mod access_log;
 mod balancing;
 mod bodies;
+mod budgets;
+mod buffering;
 mod forwarding;
 mod harness;
 mod holds;
@@ -19,6 +21,7 @@ mod retries;
 mod routes;
 mod secure;
 mod shutdown;
+mod site;
 mod strictness;
 mod targets;
 mod upgrades;

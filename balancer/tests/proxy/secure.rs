@@ -14,7 +14,7 @@ use tokio_rustls::{TlsConnector, rustls};
 use crate::harness::{Backend, Response, TestProxy, eventually, get, soon, with_body};
 
 /// A certificate for localhost with its rules, and clients that trust no other.
-fn certificate() -> (ServerConfig, ClientConfig) {
+pub(crate) fn certificate() -> (ServerConfig, ClientConfig) {
     let key = KeyPair::generate().unwrap();
     let parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
     let certificate = parameters.self_signed(&key).unwrap().der().clone();

@@ -84,8 +84,10 @@ def test_one_order_serves_all_nodes_and_a_stray_domain_holds_up_no_other(agents,
         moved = request(late.http, path, headers={"Host": WWW})
         assert moved.headers["Location"] == f"https://{WWW}{path}"
     request(late.http, "/", headers={"Host": "a b"}).expect(400)
-    for token in ("unknown", "", "../account", "x" * 2000):
-        request(late.http, f"/.well-known/acme-challenge/{token}").expect(404)
+    for token in ("unknown", "", "x" * 2000):
+        foreign = request(late.http, f"/.well-known/acme-challenge/{token}", headers={"Host": WWW})
+        assert "Basic-Node" in foreign.headers
+    request(late.http, "/.well-known/acme-challenge/../account", headers={"Host": WWW}).expect(301)
     request(late.api, "/v1/data/agent.state.acme").expect(403)
     late.agent.kill(signal.SIGTERM)
     stored = b"".join(file.read_bytes() for file in late.data.iterdir() if file.is_file())

@@ -54,6 +54,16 @@ impl TestProxy {
         config: Config,
         change: impl FnOnce(&mut ProxyConfig),
     ) -> Self {
+        Self::built(targets, config, change, |proxy| proxy)
+    }
+
+    /// A proxy to which `build` adds parts before it runs.
+    pub(crate) fn built<T: Clone + Into<Target>>(
+        targets: &[T],
+        config: Config,
+        change: impl FnOnce(&mut ProxyConfig),
+        build: impl FnOnce(Proxy) -> Proxy,
+    ) -> Self {
         let balancer = Balancer::new(config);
         balancer.set_endpoints(endpoints(targets));
         let mut config = ProxyConfig::new("test");
@@ -61,7 +71,7 @@ impl TestProxy {
         change(&mut config);
         let proxy = Proxy::bind(loopback(), balancer.clone(), config).unwrap();
         Self {
-            running: proxy.run().unwrap(),
+            running: build(proxy).run().unwrap(),
             balancer,
         }
     }

@@ -1,0 +1,41 @@
+"""The agent gives its proxy the budgets and the buffering that the settings ask for."""
+
+import re
+import resource
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+
+from harness.support import holds, request, wait
+
+
+def metric(node, name):
+    return float(re.search(rf"^basic_agent_{name} (\S+)", node.get("/metrics").text, re.M)[1])
+
+
+def test_idle_clients_leave_a_reserve_and_a_slow_upload_leaves_the_app_alone(agents):
+    node = agents[0]
+    node.settings["proxy"].update(memory_max="32MiB", buffer_request_bodies=True)
+    node.start()
+    wait(lambda: request(node.proxy, "/health").expect(200))
+    assert metric(node, "proxy_budget_memory_bytes") == 32 << 20
+
+    def files():
+        return [it.readlink().parent for it in descriptors.iterdir()].count(node.data)
+
+    descriptors = Path(f"/proc/{node.agent.child.pid}/fd")
+    before = wait(files)
+    with socket.create_connection(("127.0.0.1", node.proxy)) as slow:
+        slow.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 900000\r\n\r\n")
+        slow.sendall(bytes(500_000))
+        wait(lambda: files() == before + 1)
+    wait(lambda: files() == before)
+
+    resource.prlimit(node.agent.child.pid, resource.RLIMIT_NOFILE, (400, 400))
+    with ExitStack() as clients:
+        for _ in range(450):
+            clients.enter_context(socket.create_connection(("127.0.0.1", node.proxy)))
+        holds(lambda: len(list(descriptors.iterdir())) < 320, 1)
+        assert metric(node, "proxy_budget_descriptors") == 200
+        assert "proxy-budget-full" in [it["kind"] for it in node.findings()]
+        request(node.proxy, "/health").expect(200)
