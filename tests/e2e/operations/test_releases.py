@@ -1,0 +1,106 @@
+"""`deploy`, `exec`, a change of a secret and fingerprints. See also soak_releases.py."""
+
+import os
+import re
+import shutil
+import tarfile
+import venv
+
+import pytest
+
+from harness.cluster import hosts_of
+from harness.steps.releases import Shop
+from harness.stores import primary_store
+from harness.support import REPOSITORY, run, wait
+
+
+@pytest.fixture
+def shop(engine, directory):
+    with hosts_of(directory, engine, primary_store(engine)) as hosts:
+        yield Shop(hosts)
+
+
+@pytest.mark.engines("postgres", "sqlite")
+def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
+    first, second, _ = shop.hosts
+    with shop.visitors(first, second):
+        first.cli("deploy v1")
+        assert second.cli("deploy v2") == "v2 is deployed\n"
+        shop.wait_version("v2")
+        assert "no such tag" in first.cli("deploy bad-update", code=1)
+        assert shop.failures == []
+        for version, cause in ("exits", "exited with code 1"), ("errors", "were 5xx"):
+            said = first.cli("deploy", version, code=1)
+            assert cause in said and "v2 is back" in said and "restore --at" in said, said
+            shop.wait_version("v2")
+    assert sorted(shop.rows("migrations")) == ["errors", "exits", "v1", "v2"]
+    assert set(shop.orders) <= set(shop.rows("orders"))
+    states = [each["state"] for each in shop.history(second)]
+    assert states == ["rolled-back"] * 3 + ["succeeded"] * 2
+    assert "no such tag" in wait(first.cli, "logs --source deploy")
+
+
+@pytest.mark.engines("sqlite")
+def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
+    writer, stale, current = shop.hosts.roles()
+    command = ["exec", "--config", writer.config, "--", "sh", "-c", "echo $KEY $PWD; exit 5"]
+    assert writer.run(writer.binary, *command, code=5) == f"first {writer.directory}/shop\n"
+    command[2] = stale.config
+    assert f"on the writer, {writer.name}" in stale.run(stale.binary, *command, code=1)
+    assert "does not begin with -" in writer.run(
+        writer.binary, "deploy", "--config", writer.config, "--", "-rf", code=1
+    )
+
+    file = directory / "new.env"
+    file.write_text("KEY=second\n")
+    with shop.visitors(stale):
+        stale.cli("config set agent/app.env", file)
+        shop.wait_version("v1", "second")
+    assert shop.failures == []
+    assert "second" not in stale.cli("config get agent/app.env")
+    file.write_text("KEY=wrong\n")
+    assert "aborted" in stale.cli("config set agent/app.env", file, code=1)
+    shop.wait_version("v1", "second")
+    for host in shop.hosts:
+        assert (host.directory / "shop.env").read_text() == "KEY=second\n"
+
+    writer, stale, current = shop.hosts.roles()
+    for host in writer, current:
+        (host.directory / "shop/release.py").write_text("VERSION = 'v2'\n")
+    for host in writer, stale:
+        wait(lambda host=host: f"on {stale.name} differ" in host.cli("status"))
+    assert "shop/release.py" in writer.cli("status")
+    writer.cli("drain", writer.name)
+    wait(lambda: shop.hosts.roles()[0] is current)
+
+
+def test_the_manuals_update_scripts_install_any_version(directory):
+    page = (REPOSITORY / "agent/docs/deploy.md").read_text()
+    origin, home = directory / "origin", directory / "shop"
+    git = ["git", "-C", origin, "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    run("git", "init", origin)
+    (origin / "requirements.txt").touch()
+    for version in "v1", "v2":
+        for name in "shop", version:
+            (origin / name).write_text(version)
+        run(*git, "add", "shop", "requirements.txt")
+        run(*git, "commit", "-m", version)
+        run(*git, "tag", version)
+        with tarfile.open(origin / f"{version}.tar.gz", "w:gz") as archive:
+            archive.add(origin / "shop", "shop")
+    scripts = re.findall(r"```sh\n(#!.*?)```", page, re.DOTALL)
+    for text, result in zip(scripts, ["shop", "current/shop", "shop"], strict=True):
+        shutil.rmtree(home, ignore_errors=True)
+        if "git" in text:
+            run("git", "clone", origin, home)
+            venv.create(home / ".venv", with_pip=True)
+        os.makedirs(home / "releases")
+        script = directory / "update"
+        text = text.replace("https://example.org/shop", f"file://{origin}")
+        script.write_text(text.replace("/srv/shop", str(home)))
+        script.chmod(0o755)
+        for version in "v2", "v1":
+            run(script, version, env={"PIP_NO_INDEX": "1"})
+            assert (home / result).read_text() == version
+        run(script, "v3", code=None)
+        assert (home / result).read_text() == "v1"
