@@ -296,7 +296,9 @@ impl Tree {
         let parent = &place.parent;
         // The name is fixed, so that the next attempt removes what a crash has left. The index's lock excludes others.
         let name = format!("{STAGING_PREFIX}directory");
-        let remove = || drop(fs::unlinkat(parent, &name, AtFlags::REMOVEDIR));
+        let remove = || {
+            let _ = fs::unlinkat(parent, &name, AtFlags::REMOVEDIR);
+        };
         remove();
         let directory = make_private(parent, &name)?;
         let finish = || {

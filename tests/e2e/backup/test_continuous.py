@@ -14,6 +14,8 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
     for host, path in uploads.items():
         path.mkdir()
         host.settings["app"]["directories"] = {"uploads": str(path)}
+        (path / "private").mkdir()
+        (path / "private").chmod(0o2710)
     primary.start(*ITEMS)
 
     def change(host, statement, text):
@@ -37,6 +39,7 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
     dump = next(target.glob("database.*")).read_bytes()
     assert b"plum" in dump and b"quince" not in dump
     assert (target / "directories/uploads/note").read_text() == "first"
+    assert (target / "directories/uploads/private").stat().st_mode & 0o7777 == 0o2710
 
     assert "--yes" in new.cli("restore --at", second, code=1)
     assert "zone" in new.cli("restore --yes --at", second[:-1], code=2)

@@ -16,6 +16,7 @@ use basic_agent_config::{
 };
 use basic_agent_control::keys::KeyFile;
 use basic_membership::replace::replace;
+use basic_os::paths;
 
 use crate::error::{Error, Result, SetupError, about};
 
@@ -123,7 +124,7 @@ impl NewNode {
         if self.file.exists() {
             let mut before = self.file.clone().into_os_string();
             before.push(".old");
-            fs::copy(&self.file, before)?;
+            replace(before.as_ref(), &paths::read(&self.file)?)?;
         }
         replace(&self.file, self.loaded.to_file().as_bytes())
     }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Config, Settings};
+use basic_os::paths::{self, Intent};
 
 use crate::{Error, Operator};
 
@@ -67,6 +68,11 @@ pub(crate) fn check_paths(settings: &Settings, output: &mut dyn Operator) -> Res
     for path in file.iter().chain(directories.values()) {
         if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
             return Err(PreflightError::Missing(path.clone()).into());
+        }
+        if let Err(error) = paths::resolve(path, Intent::Write)
+            && paths::is_refusal(&error)
+        {
+            return Err(Error::Other(Box::new(error)));
         }
     }
     for path in directories.values() {

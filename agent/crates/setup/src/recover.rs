@@ -1,13 +1,13 @@
 //! `init --recover`: fills the new node before its first start, or makes it a standby site.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use basic_agent_backup::restore::{Purpose, Recovery, Remainder};
 use basic_agent_backup::standby::StandbyFiles;
 use basic_agent_config::DatabaseSettings;
+use basic_os::paths::{self, Intent, Owner};
 use jiff::Timestamp;
+use rustix::fs::OFlags;
 
 use crate::error::{Error, Result, about, refuse};
 use crate::inspect::roots::Account;
@@ -112,7 +112,7 @@ pub(crate) fn run(
         && !previous.join(POSTGRES_SETTINGS[0]).exists()
     {
         for path in POSTGRES_SETTINGS.map(|name| server.join(name)) {
-            fs::remove_file(&path).map_err(about(&path))?;
+            paths::remove_file(&path).map_err(about(&path))?;
         }
     }
     Ok(())
@@ -125,9 +125,13 @@ fn set_aside(
     undo: &mut Undo,
     output: &mut dyn Operator,
 ) -> Result<Option<PathBuf>> {
-    let Ok(directory) = directory.canonicalize() else {
-        undo.push(keep_failed(directory, time))?;
-        return Ok(None);
+    let directory = match paths::canonicalize(directory, Intent::Write) {
+        Ok(directory) => directory,
+        Err(error) if paths::is_refusal(&error) => return Err(about(directory)(error)),
+        Err(_) => {
+            undo.push(keep_failed(directory, time))?;
+            return Ok(None);
+        }
     };
     let saved = directory.with_added_extension(format!("before-recovery-{time}"));
     let from = quoted(&saved);
@@ -137,11 +141,11 @@ fn set_aside(
         "if [ -e {from} ]; then {failed}; mv -T {from} {to}; fi"
     ))?;
     let moving = || {
-        let old = directory.metadata()?;
-        fs::rename(&directory, &saved)?;
-        fs::create_dir(&directory)?;
-        fs::set_permissions(&directory, old.permissions())?;
-        chown(&directory, Some(old.uid()), Some(old.gid()))
+        let old = paths::metadata(&directory)?;
+        paths::rename(&directory, &saved)?;
+        paths::create_dir_all_for(&directory, Some(Owner::of(&old)))?;
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
+        paths::open_with(&directory, flags, 0)?.set_permissions(old.permissions())
     };
     moving().map_err(about(&directory))?;
     output.remark(&format!(

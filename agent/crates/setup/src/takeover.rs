@@ -1,6 +1,7 @@
 //! What `--detect` leaves for the agent's first start: to stop the app that was started by hand, and on a joining node
 //! to set that app's own files aside. Replication would otherwise merge them with the cluster's, and newer ones would win.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -11,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use crate::inspect::process::Process;
 use basic_agent_config::Settings;
-use basic_os::atomic::{replace, sync_parent};
+use basic_os::atomic::{directory_of, replace, sync_parent};
+use basic_os::paths::{self, Directory, Intent};
 use basic_os::process::User;
 use basic_os::program::Program;
 use rustix::process::{Pid, Signal, kill_process};
@@ -166,14 +168,16 @@ fn set_aside(settings: &Settings) -> io::Result<()> {
         .iter()
         .filter(|(_, path)| path.exists())
     {
-        for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
-            if !is_ignored(settings, &entry.path()) {
-                move_into(&entry.path(), &saved.join("directories").join(name))?;
+        let directory = paths::directory(directory, Intent::Write)?;
+        for entry in paths::names(directory.pinned())? {
+            if !is_ignored(settings, entry.as_ref()) {
+                move_into(&directory, &entry, &saved.join("directories").join(name))?;
             }
         }
     }
     for file in sqlite_files(settings).filter(|file| file.exists()) {
-        move_into(&file, &saved)?;
+        let directory = paths::directory(directory_of(&file), Intent::Write)?;
+        move_into(&directory, file.file_name().unwrap_or_default(), &saved)?;
     }
     if saved.exists() {
         info!(saved = %saved.display(), "set this host's own files aside, to copy the cluster's");
@@ -211,14 +215,16 @@ fn sqlite_files(settings: &Settings) -> impl Iterator<Item = PathBuf> {
 }
 
 /// `mv` copies between file systems, and overwrites nothing that an earlier attempt has saved.
-fn move_into(path: &Path, directory: &Path) -> io::Result<()> {
+fn move_into(from: &Directory, name: &OsStr, directory: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
     let mut mv = Program::new("mv");
     mv.args(["--force", "--backup=numbered", "--"])
-        .args([path, directory]);
+        .arg(name)
+        .arg(std::path::absolute(directory)?)
+        .directory(from.pinned());
     // In a recovery, nothing is undone while a process has this input open.
     mv.run_with(Stdio::inherit(), Stdio::null())?;
     Ok(())

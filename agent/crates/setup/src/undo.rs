@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use basic_os::atomic::{replace, sync_parent};
+use basic_os::paths;
 use basic_os::program::Program;
 
 use crate::error::{Result, about, refuse};
@@ -85,7 +86,8 @@ impl Undo {
             return self.push(format!("rm -f {}", quoted(file)));
         }
         let old = file.with_added_extension("old");
-        fs::copy(file, &old).map_err(about(&old))?;
+        let copied = paths::read(file).and_then(|content| replace(&old, &content));
+        copied.map_err(about(&old))?;
         self.push(format!("cp {} {}", quoted(&old), quoted(file)))
     }
 

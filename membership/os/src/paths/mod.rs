@@ -166,6 +166,11 @@ pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
     entries.map(|entry| Ok(entry?.file_name())).collect()
 }
 
+/// Whether the error is that of a link which must not be followed.
+pub fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none()
+}
+
 /// The users other than root that own `path` or a directory above it, and so decide what is there.
 pub fn other_owners(path: impl AsRef<Path>) -> BTreeSet<u32> {
     let spellings = [std::path::absolute(&path), fs::canonicalize(&path)];

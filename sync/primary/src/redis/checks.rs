@@ -1,9 +1,9 @@
 //! What `doctor`, `--detect` and drills do without a running agent.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use basic_os::paths;
 use basic_sql::{Code, Error};
 use rustix::fs::{Access, access};
 
@@ -56,7 +56,7 @@ impl Config {
 /// If the snapshot is corrupt.
 pub async fn check_snapshot(path: &Path) -> Result<String> {
     let mut head = Vec::new();
-    File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    paths::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
     let name = if String::from_utf8_lossy(&head).contains("valkey-ver") {
         "valkey-check-rdb"
     } else {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use basic_os::paths;
 use basic_os::{atomic, saved};
 use basic_sql::{Code, Error};
 use tokio::net::UnixStream;
@@ -268,7 +269,7 @@ pub(super) async fn save(session: &mut Session, directory: &Directory) -> Result
         ?saved,
         "replacing this node's Redis data with the cluster's"
     );
-    tokio::fs::rename(snapshot, saved).await?;
+    paths::rename(snapshot, saved)?;
     let path = directory.path.clone();
     Ok(blocking(move || atomic::sync_directory(&path)).await??)
 }

@@ -10,10 +10,10 @@ use std::os::unix::fs::fchown;
 use std::path::PathBuf;
 use std::pin::pin;
 
-use basic_os::{atomic, saved};
+use basic_os::paths::{self, Draft};
+use basic_os::saved;
 use basic_sql::{Code, Error, Restore};
 use futures_util::{Stream, StreamExt as _};
-use tempfile::NamedTempFile;
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
@@ -136,16 +136,12 @@ impl Redis {
         };
         let mut saved = None;
         if has_data {
-            let file = owned(NamedTempFile::new_in(&directory.path)?, directory)?;
+            let file = Draft::new_in(&directory.path, ".tmp")?;
+            give(file.as_file(), directory)?;
             download(self.writer().await?, file.as_file().try_clone()?).await?;
-            let path = directory.join(&format!(
-                "{}{}.rdb",
-                server::SAVED_PREFIX,
-                saved::timestamp()
-            ));
-            let target = path.clone();
-            blocking(move || atomic::persist(file, &target)).await??;
-            saved = Some(path);
+            let name = format!("{}{}.rdb", server::SAVED_PREFIX, saved::timestamp());
+            saved = Some(directory.join(&name));
+            blocking(move || file.persist(name)).await??;
         }
         let copying = async { copy(&mut source, &mut self.writer().await?, deletes).await };
         match copying.await {
@@ -197,25 +193,34 @@ async fn download(mut writer: Client, file: File) -> Result<File> {
     Ok(file.into_std().await)
 }
 
+/// Removes the scratch server's file from this directory when it is dropped.
+struct Received<'a>(&'a Directory);
+
+impl Drop for Received<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.remove(SCRATCH_FILE);
+    }
+}
+
 async fn receive(
     snapshot: impl Stream<Item = io::Result<impl AsRef<[u8]>>>,
     directory: &Directory,
-) -> Result<NamedTempFile> {
+) -> Result<Received<'_>> {
     directory.remove(SCRATCH_FILE)?;
-    let named = (tempfile::Builder::new().prefix(SCRATCH_FILE).rand_bytes(0))
-        .tempfile_in(&directory.path)?;
-    let mut file = tokio::fs::File::from_std(named.as_file().try_clone()?);
+    let file = paths::create_new(directory.join(SCRATCH_FILE), 0o600)?;
+    let received = Received(directory);
+    give(&file, directory)?;
+    let mut file = tokio::fs::File::from_std(file);
     let mut snapshot = pin!(snapshot);
     while let Some(chunk) = snapshot.next().await {
         file.write_all(chunk?.as_ref()).await?;
     }
     file.flush().await?;
-    owned(named, directory)
+    Ok(received)
 }
 
-fn owned(file: NamedTempFile, Directory { owner, .. }: &Directory) -> Result<NamedTempFile> {
-    fchown(file.as_file(), Some(owner.user), Some(owner.group))?;
-    Ok(file)
+fn give(file: &File, Directory { owner, .. }: &Directory) -> io::Result<()> {
+    fchown(file, Some(owner.user), Some(owner.group))
 }
 
 /// The numbers of the databases that have keys.

@@ -114,7 +114,7 @@ impl Scanner {
             .chain(&places.others)
             .chain(&places.code)
         {
-            let Ok(real) = root.canonicalize() else {
+            let Ok(real) = paths::canonicalize(root, paths::Intent::Read) else {
                 continue;
             };
             // A link such as `current` leads to another directory on each host, so the name is that of the link.

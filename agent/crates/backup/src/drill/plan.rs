@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 
 use basic_agent_config::{Config, DatabaseSettings, OffsiteConfig, StorageUrl};
+use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,7 @@ impl Plan {
         // A server's user cannot enter the agent's data directory.
         let scratch = match server {
             Some(server) => {
-                let data = server.data_dir.canonicalize();
+                let data = paths::canonicalize(&server.data_dir, Intent::Write);
                 let data = data.unwrap_or_else(|_| server.data_dir.components().collect());
                 data.with_added_extension("drill")
             }

@@ -9,7 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use basic_agent_control::os::resources::bytes;
+use basic_os::paths;
 use basic_os::process::{Process, own_binary};
+use rustix::fs::OFlags;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -37,7 +39,8 @@ pub(super) async fn run(plan: &Plan, stored: u64) -> Outcome {
 
 /// The caller tries again after a failure.
 pub(super) async fn remove(scratch: &Path) {
-    if let Err(error) = tokio::fs::remove_dir_all(scratch).await
+    let scratch = scratch.to_owned();
+    if let Ok(Err(error)) = spawn_blocking(move || paths::remove_dir_all(scratch)).await
         && error.kind() != io::ErrorKind::NotFound
     {
         debug!(%error, "the scratch directory of the backup drill cannot be removed");
@@ -48,8 +51,9 @@ async fn prepare(plan: &Plan, stored: u64) -> io::Result<()> {
     let path = &plan.scratch;
     remove(path).await;
     // The database's user must reach its own directory in there. The others are private.
-    let created = fs::create_dir(path);
-    let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o711)));
+    let created = fs::create_dir(path)
+        .and_then(|()| paths::open_with(path, OFlags::DIRECTORY | OFlags::NOFOLLOW, 0))
+        .and_then(|directory| directory.set_permissions(Permissions::from_mode(0o711)));
     created.map_err(|it| io::Error::other(format!("cannot create {}: {it}", path.display())))?;
     let live = plan.database.as_ref().map(|it| it.settings().data_dir);
     let live = spawn_blocking(move || live.as_deref().map_or(0, size_of)).await?;

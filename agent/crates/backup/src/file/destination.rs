@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use basic_os::atomic::{directory_of, sync_parent};
+use basic_os::paths::{self, Directory, Intent};
 use tempfile::TempPath;
 
 use super::ArchiveError;
@@ -15,6 +16,8 @@ pub struct Destination {
     temporary: TempPath,
     replace: bool,
     file: BufWriter<File>,
+    /// The path of `temporary` leads through it, so it is dropped last.
+    directory: Directory,
 }
 
 impl Destination {
@@ -26,19 +29,20 @@ impl Destination {
         }
         let mut prefix = path.file_name().unwrap_or_default().to_owned();
         prefix.push(".");
-        let created = tempfile::Builder::new()
-            .prefix(&prefix)
-            .suffix(".partial")
-            .tempfile_in(directory_of(&path));
-        match created.map(|created| created.into_parts()) {
-            Ok((file, temporary)) => Ok(Self {
-                path,
+        let create = || {
+            let directory = paths::directory(directory_of(&path), Intent::Write)?;
+            let mut builder = tempfile::Builder::new();
+            let created = builder.prefix(&prefix).suffix(".partial");
+            let (file, temporary) = created.tempfile_in(directory.pinned())?.into_parts();
+            io::Result::Ok(Self {
+                path: path.clone(),
                 temporary,
                 replace,
                 file: BufWriter::with_capacity(1 << 20, file),
-            }),
-            Err(source) => Err(ArchiveError::Unwritable { path, source }),
-        }
+                directory,
+            })
+        };
+        create().map_err(|source| ArchiveError::Unwritable { path, source })
     }
 
     /// The name that it will have.
@@ -66,16 +70,19 @@ impl Destination {
 
     fn persist(self) -> io::Result<()> {
         self.file.into_inner()?.sync_all()?;
+        let path = self
+            .directory
+            .join(self.path.file_name().unwrap_or_default());
         if self.replace {
-            self.temporary.persist(&self.path)?;
-        } else if let Err(refused) = self.temporary.persist_noclobber(&self.path) {
-            if self.path.symlink_metadata().is_ok() {
+            self.temporary.persist(&path)?;
+        } else if let Err(refused) = self.temporary.persist_noclobber(&path) {
+            if path.symlink_metadata().is_ok() {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
             // Some file systems have neither a rename without replacement nor hard links.
-            refused.path.persist(&self.path)?;
+            refused.path.persist(&path)?;
         }
-        sync_parent(&self.path)
+        sync_parent(&path)
     }
 }
 

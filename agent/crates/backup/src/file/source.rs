@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use basic_os::paths;
 use basic_sync::backup::{BackupKey, Piece, Reader};
 
 use super::ArchiveError;
@@ -27,7 +28,7 @@ impl Source {
             path: path.to_owned(),
             source,
         };
-        let file = File::open(path).map_err(|source| match source.kind() {
+        let file = paths::open(path).map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => ArchiveError::Missing {
                 path: path.to_owned(),
             },

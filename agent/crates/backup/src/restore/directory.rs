@@ -1,12 +1,12 @@
 //! `restore --at --to`: writes a replayed state to a directory, as a dump and files.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use basic_agent_config::Printable;
 use basic_agent_control::os::resources::bytes;
+use basic_os::paths;
 
 use super::source::State;
 use crate::{Console, Error, unusable};
@@ -33,9 +33,9 @@ pub(super) async fn write(
     let written = write_parts(state, target, output).await;
     if written.is_err() {
         // What cannot be removed makes the next attempt refuse the directory.
-        let _ = fs::remove_file(target.join(SCRIPT));
-        let _ = fs::remove_file(target.join(SQLITE));
-        let _ = fs::remove_dir_all(target.join(DIRECTORIES));
+        let _ = paths::remove_file(target.join(SCRIPT));
+        let _ = paths::remove_file(target.join(SQLITE));
+        let _ = paths::remove_dir_all(target.join(DIRECTORIES));
         if !existed {
             let _ = fs::remove_dir(target);
         }
@@ -60,15 +60,13 @@ pub(crate) fn require_space(directory: &Path, needed: u64) -> io::Result<()> {
 }
 
 async fn write_parts(state: &mut State, target: &Path, output: &mut dyn Console) -> io::Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(target)?;
+    paths::create_dir_all(target, 0o700)?;
     let sqlite = state.sqlite.as_deref().map(fs::metadata).transpose()?;
     let files = state.files.as_ref().map_or(0, |files| files.bytes());
     require_space(target, files + sqlite.map_or(0, |it| it.len()))?;
     if let Some(path) = &state.sqlite {
-        fs::copy(path, target.join(SQLITE))?;
+        let mut copy = paths::create_new(target.join(SQLITE), 0o600)?;
+        io::copy(&mut fs::File::open(path)?, &mut copy)?;
     } else if state.replay.has_server() {
         let dumped = state.replay.dump(&target.join(SCRIPT)).await;
         for what in dumped.map_err(io::Error::other)? {

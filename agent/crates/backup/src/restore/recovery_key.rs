@@ -2,7 +2,6 @@
 //!
 //! The line is `br1.` and a [`RecoveryKey`] as JSON, in base64 for URLs.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use basic_agent_config::{OffsiteConfig, read_backup_secret};
+use basic_os::paths;
 use basic_os::text;
 use basic_sync::backup::{BackupError, BackupKey};
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,7 @@ impl RecoveryKey {
 
     /// Reads a recovery key, or the backup key alone.
     pub(super) fn read(path: &Path) -> Result<Self, Error> {
-        let text = (File::open(path).and_then(|file| text::read_from(file.take(FILE_BYTES_MAX))))
+        let text = (paths::open(path).and_then(|file| text::read_from(file.take(FILE_BYTES_MAX))))
             .map_err(|error| unreadable(path, error))?;
         if text.trim().is_empty() {
             return Err(unusable(format!("{} is empty", path.display())));

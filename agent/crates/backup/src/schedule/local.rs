@@ -6,15 +6,15 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
 use basic_os::atomic::{draft, persist, replace};
+use basic_os::paths::{self, Intent};
 use basic_sql::Position;
 use basic_sync::backup::{Reader, Sealer};
 use jiff::Timestamp;
@@ -99,6 +99,12 @@ impl Local {
     pub(super) fn prepare_directory(&self) -> io::Result<()> {
         let series = self.stored_series();
         let marker = self.directory.join(MARKER_FILE);
+        // A link that is refused must not look like a missing mount.
+        if let Err(error) = paths::directory(&self.directory, Intent::Write)
+            && paths::is_refusal(&error)
+        {
+            return Err(error);
+        }
         if fs::exists(&marker)? {
             return Ok(());
         } else if series.marked.as_ref() == Some(&self.directory) {
@@ -107,11 +113,8 @@ impl Local {
                 marker.display()
             )));
         }
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.directory)?;
-        File::create(marker).map(drop)
+        paths::create_dir_all(&self.directory, 0o700)?;
+        paths::create(marker, 0o666).map(drop)
     }
 
     fn stored_series(&self) -> Series {
@@ -137,7 +140,7 @@ impl Local {
         series.omitted.retain(|name, _| files.contains(name));
         series.omitted.insert(newest, omitted);
         for expired in expire(&mut names, self.config.keep.into(), &series.omitted) {
-            fs::remove_file(self.directory.join(expired))?;
+            paths::remove_file(self.directory.join(expired))?;
         }
         series.position = position;
         series.names = names;
@@ -178,14 +181,11 @@ impl Local {
 
     /// The files that this node's schedule named, newest first.
     fn files(&self) -> Vec<BackupFile> {
-        let entries = fs::read_dir(&self.directory)
-            .into_iter()
-            .flatten()
-            .flatten();
-        let own = entries.filter_map(|entry| {
-            let name = entry.file_name().into_string().ok()?;
+        let names = paths::names(&self.directory).unwrap_or_default();
+        let own = names.into_iter().filter_map(|name| {
+            let name = name.into_string().ok()?;
             let taken = time_of(&name)?;
-            let bytes = entry.metadata().ok()?.len();
+            let bytes = self.directory.join(&name).symlink_metadata().ok()?.len();
             (name == self.name(taken)).then(|| BackupFile {
                 name,
                 bytes,

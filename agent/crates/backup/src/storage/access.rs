@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, fs, io};
 
 use basic_agent_config::OffsiteConfig;
+use basic_os::paths;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -58,7 +59,7 @@ impl Access {
 
     pub(crate) async fn secrets(&self) -> Secrets {
         let config = self.config.clone();
-        let hash = |path: Option<PathBuf>| Some(blake3::hash(&fs::read(path?).ok()?));
+        let hash = |path: Option<PathBuf>| Some(blake3::hash(&paths::read(path?).ok()?));
         let reading = spawn_blocking(move || Secrets {
             key: hash(config.key_file),
             credentials: hash(config.credentials_file),

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use basic_os::atomic;
+use basic_os::paths::{self, Draft, Intent};
 
 use super::{Cipher, Error, Keys, Object, Result};
 
@@ -36,15 +37,37 @@ impl Directory {
         Ok(this)
     }
 
-    pub(super) fn place(&self, name: &str) -> PathBuf {
+    fn place(&self, name: &str) -> PathBuf {
         self.path.join(FOLDER).join(name)
     }
 
+    /// Gives `work` the path of an object or a folder. The folders are the agent's own, so the owner of a link to the
+    /// directory need not be able to enter them.
+    fn at<T>(
+        &self,
+        name: &str,
+        intent: Intent,
+        work: impl FnOnce(PathBuf) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let top = paths::directory(&self.path, intent)?;
+        work(top.join(FOLDER).join(name))
+    }
+
+    pub(super) fn delete(&self, name: &str) -> io::Result<()> {
+        match self.at(name, Intent::Write, paths::remove_file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    pub(super) fn delete_folder(&self, folder: &str) -> io::Result<()> {
+        self.at(folder, Intent::Write, paths::remove_dir_all)
+    }
+
     pub(super) fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().display().to_string());
-        let mut names = match fs::read_dir(self.place(folder)) {
+        let mut names = match self.at(folder, Intent::Read, paths::names) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            entries => entries?.map(name).collect::<io::Result<_>>()?,
+            names => Vec::from_iter(names?.iter().map(|name| name.display().to_string())),
         };
         names.retain(|name| !name.starts_with('.'));
         names.sort();
@@ -69,7 +92,7 @@ impl Directory {
 
     /// The object as it is stored.
     pub(super) fn read(&self, name: &str) -> Result<Vec<u8>> {
-        match fs::read(self.place(name)) {
+        match self.at(name, Intent::Read, paths::read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(Error::Missing(name.to_owned()))
             }
@@ -103,16 +126,18 @@ impl Directory {
             let message = format!("the directory is unmounted, or lacks its file {MARKER_FILE}");
             return Err(io::Error::other(message));
         }
-        let path = self.place(name);
-        let folder = path.parent().unwrap_or(&self.path);
-        let depth = if folder.exists() { 1 } else { 4 };
-        (DirBuilder::new().recursive(true).mode(0o700)).create(folder)?;
-        let mut file = tempfile::NamedTempFile::new_in(folder)?;
-        file.write_all(object)?;
-        atomic::persist(file, &path)?;
-        let above = folder.ancestors().take(depth).skip(1);
-        let mut changed = above.filter(|folder| folder.starts_with(&self.path));
-        changed.try_for_each(atomic::sync_directory)
+        self.at(name, Intent::Write, |path| {
+            let folder = atomic::directory_of(&path);
+            let is_new = !folder.exists();
+            paths::create_dir_all(folder, 0o700)?;
+            let draft = Draft::new_in(folder, ".tmp")?;
+            draft.as_file().write_all(object)?;
+            draft.persist(path.file_name().unwrap_or_default())?;
+            // These are the folders above it, up to the backup directory.
+            let depth = Path::new(name).components().count();
+            let mut changed = folder.ancestors().skip(1).take(depth).filter(|_| is_new);
+            changed.try_for_each(atomic::sync_directory)
+        })
     }
 }
 

@@ -1,11 +1,12 @@
 //! The place of the backups, and the scheduled backups there. Each is named `NODE-TIME`, in a directory with `.backup`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use basic_agent_config::{Config, OffsiteConfig, StorageUrl};
+use basic_os::paths;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -128,7 +129,7 @@ pub(crate) fn time_of(name: &str) -> Option<Timestamp> {
 
 /// The backups in a directory that are dated after one that was taken later. They count as the oldest.
 pub(crate) fn misdated(directory: &Path) -> Vec<String> {
-    let text = fs::read_to_string(directory.join(MARKER_FILE)).unwrap_or_default();
+    let text = paths::read_to_string(directory.join(MARKER_FILE)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
@@ -142,7 +143,7 @@ pub(crate) fn note_misdated(directory: &Path, newest: Timestamp) -> io::Result<(
     if names.iter().all(|name| known.contains(name)) {
         return Ok(());
     }
-    fs::write(directory.join(MARKER_FILE), names.join("\n"))
+    paths::write(directory.join(MARKER_FILE), names.join("\n"), 0o666)
 }
 
 fn newest_file(directory: &Path) -> io::Result<Option<String>> {
@@ -153,12 +154,17 @@ fn newest_file(directory: &Path) -> io::Result<Option<String>> {
 }
 
 fn file_names(directory: &Path) -> io::Result<Vec<String>> {
-    let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().display().to_string());
-    fs::read_dir(directory)?.map(name).collect()
+    let names = paths::names(directory)?;
+    Ok(names
+        .iter()
+        .map(|name| name.display().to_string())
+        .collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[tokio::test]

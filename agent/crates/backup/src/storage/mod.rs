@@ -189,10 +189,7 @@ impl Storage {
     pub(crate) async fn delete(&self, name: String) -> Result<()> {
         match &self.0 {
             Store::Bucket(repository) => repository.delete(&name).await,
-            Store::Directory(it) => match tokio::fs::remove_file(it.place(&name)).await {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-                _ => Ok(()),
-            },
+            Store::Directory(it) => blocking(it, move |it| Ok(it.delete(&name)?)).await,
         }
     }
 
@@ -205,7 +202,8 @@ impl Storage {
     /// Removes a folder whose objects are deleted. In a directory, a crash may have left a temporary file there.
     pub(crate) async fn delete_folder(&self, folder: &str) {
         if let Store::Directory(directory) = &self.0 {
-            let _ = tokio::fs::remove_dir_all(directory.place(folder)).await;
+            let folder = folder.to_owned();
+            let _ = blocking(directory, move |it| Ok(it.delete_folder(&folder)?)).await;
         }
     }
 }

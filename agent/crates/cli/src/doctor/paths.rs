@@ -1,7 +1,7 @@
 //! Checks the configured paths: for links that a root agent refuses, for other accounts that could make root run their
 //! code, and for access from inside the service's sandbox.
 
-use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Loaded;
@@ -54,7 +54,7 @@ pub(super) fn examine(loaded: &Loaded) -> Vec<Check> {
     }
     // An agent that is not root owns its data directory.
     let data_dir = &loaded.config.node.data_dir;
-    let is_roots = |it: std::fs::Metadata| std::os::unix::fs::MetadataExt::uid(&it) == 0;
+    let is_roots = |it: std::fs::Metadata| it.uid() == 0;
     if data_dir.metadata().is_ok_and(is_roots) {
         let own = file.into_iter().chain([data_dir.as_path()]);
         checks.extend(own.filter_map(replaceable));
@@ -119,8 +119,7 @@ fn configured(loaded: &Loaded) -> Vec<Configured> {
 fn refused_link(configured: &Configured) -> Option<Check> {
     let error = paths::resolve(&configured.path, configured.intent).err()?;
     // The other checks report the system's own errors.
-    let is_refusal =
-        error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none();
+    let is_refusal = paths::is_refusal(&error);
     let fact = format!("a root agent refuses {}", configured.path.display());
     let next = "find out who made the link; if it is intended, give its owner access to the target";
     is_refusal.then(|| Check::failure(NAME, fact, next).seen(error.to_string()))

@@ -6,7 +6,7 @@ mod verify;
 
 use std::fs::{self, DirBuilder};
 use std::io::{IsTerminal as _, stdin};
-use std::os::unix::fs::{DirBuilderExt as _, chown};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use crate::inspect::coverage::Inspector;
@@ -17,6 +17,7 @@ use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::Installation;
 use basic_agent_config::{DatabaseSettings, Settings};
 use basic_membership::replace::replace;
+use basic_os::paths::{self, Owner};
 
 use crate::error::{Error, Result, about, refuse};
 use crate::node::{NewNode, quoted, uninstall_database};
@@ -261,16 +262,11 @@ impl Chores {
         let wanted = settings.directories.paths.values().chain(&beside_database);
         for directory in wanted.filter(|_| !self.is_first) {
             let owner = self.plan.owner_of(directory).and_then(Account::find);
+            let owner = owner.map(|Account { user, group, .. }| Owner { user, group });
             let missing = Vec::from_iter(directory.ancestors().take_while(|path| !path.exists()));
             for path in missing.into_iter().rev() {
                 self.undo.push(format!("rmdir {}", quoted(path)))?;
-                fs::create_dir(path).map_err(about(path))?;
-                if let Some(owner) = owner
-                    .as_ref()
-                    .filter(|_| rustix::process::geteuid().is_root())
-                {
-                    chown(path, Some(owner.user), Some(owner.group)).map_err(about(path))?;
-                }
+                paths::create_dir_all_for(path, owner).map_err(about(path))?;
             }
         }
         Ok(())
@@ -485,10 +481,24 @@ fn uninstall(node: &NewNode) -> Result<String> {
 
 /// The command that starts a process again as it was, without the guardian's lock and ignored signals.
 fn relaunch(process: &Process) -> String {
-    let user = Account::find(&process.user().unwrap_or(0).to_string());
-    let (user, group) = user.map_or((0, 0), |account| (account.user, account.group));
-    let mut words = Vec::from(["setsid", "--fork", "setpriv", "--init-groups"].map(str::to_owned));
-    words.extend([format!("--reuid={user}"), format!("--regid={group}")]);
+    let user = process.user().unwrap_or(0);
+    let mut words = Vec::from(["setsid", "--fork", "setpriv"].map(str::to_owned));
+    words.push(format!("--reuid={user}"));
+    words.extend(match Account::find(&user.to_string()) {
+        Some(account) => [
+            format!("--regid={}", account.group),
+            "--init-groups".to_owned(),
+        ],
+        None => [format!("--regid={user}"), "--clear-groups".to_owned()],
+    });
+    let mut output = fs::read_link(format!("/proc/{}/fd/1", process.pid))
+        .ok()
+        .filter(|path| path.is_file());
+    // Another account could put a link in the file's place, so it is opened only after the change of user.
+    if let Some(file) = output.take_if(|file| !paths::other_owners(&*file).is_empty()) {
+        let script = r#"[ ! -w "$0" ] || exec >>"$0" 2>&1; exec "$@""#;
+        words.extend(["sh", "-c", script, &file.to_string_lossy()].map(str::to_owned));
+    }
     words.extend(["env", "--default-signal", "--ignore-environment"].map(str::to_owned));
     words.extend(
         launch::variables(process)
@@ -496,9 +506,6 @@ fn relaunch(process: &Process) -> String {
             .map(|(name, value)| format!("{name}={value}")),
     );
     words.extend(launch::command_of(process).unwrap_or_else(|| process.arguments()));
-    let output = fs::read_link(format!("/proc/{}/fd/1", process.pid))
-        .ok()
-        .filter(|path| path.is_file());
     format!(
         "[ \"$(cat /proc/{}/comm 2>/dev/null)\" = {} ] || (cd {} && {} </dev/null >>{} 2>&1 3>&-)",
         process.pid,

@@ -10,6 +10,7 @@ use wildmatch::WildMatch;
 use super::app::{App, Usage};
 use super::names::{self, file_name};
 use super::process::Process;
+use basic_os::paths::{self, Intent};
 
 /// Where packages and administrators put the directories of a service's account.
 const SERVICE_TREES: [&str; 7] = [
@@ -175,7 +176,8 @@ impl Roots {
 
     /// Adds a directory if it exists. Of one that others use too, only subdirectories that are named for data count.
     pub fn add(&mut self, path: &Path, reason: &str, is_for_data: bool) {
-        let Some(path) = path.canonicalize().ok().filter(|path| path.is_dir()) else {
+        let path = paths::canonicalize(path, Intent::Look);
+        let Some(path) = path.ok().filter(|path| path.is_dir()) else {
             return;
         };
         if names::is_disposable_directory(&path) {
@@ -193,8 +195,7 @@ impl Roots {
 
     /// Adds a file if it exists and is named like a database.
     pub fn add_database(&mut self, path: &Path) {
-        let path = path
-            .canonicalize()
+        let path = paths::canonicalize(path, Intent::Write)
             .ok()
             .filter(|it| names::is_database(it) && it.is_file());
         self.databases
@@ -202,7 +203,14 @@ impl Roots {
     }
 
     fn insert(&mut self, path: &Path, reason: &str, is_for_data: bool) {
-        let path = path.canonicalize().ok().filter(|it| !names::is_system(it));
+        // The settings get the real path, so this is the only check of the app's links.
+        let intent = if is_for_data {
+            Intent::Write
+        } else {
+            Intent::Read
+        };
+        let path = paths::canonicalize(path, intent).ok();
+        let path = path.filter(|it| !names::is_system(it));
         let Some(path) =
             path.filter(|it| !names::is_shared(it) || Some(it) == self.shared.as_ref())
         else {

@@ -3,7 +3,6 @@
 //! The values may be secrets. Only paths that exist and the addresses of databases leave this module.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::app::{App, Usage};
@@ -11,6 +10,7 @@ use crate::inspect::front::local_address;
 use crate::inspect::names::{self, file_name};
 use crate::inspect::roots::{Roots, children, entries as entries_of, matching, program_names};
 use crate::inspect::sockets::Address;
+use basic_os::paths::{self, Intent};
 use basic_sql::DatabaseUrl;
 
 use super::{launch, units};
@@ -104,7 +104,7 @@ impl Configuration {
             .filter(|path| is_small(path) && !is_sample(path));
         let files: Vec<_> = files.take(FILES_MAX).collect();
         for file in &files {
-            let text = fs::read(file).unwrap_or_default();
+            let text = paths::read(file).unwrap_or_default();
             entries.extend(
                 String::from_utf8_lossy(&text)
                     .split(['\r', '\n'])
@@ -139,7 +139,10 @@ impl Configuration {
                 .as_ref()
                 .and_then(DatabaseUrl::sqlite_path)
                 .unwrap_or(value);
-            let path = self.directory.join(value).canonicalize().ok();
+            let path = self.directory.join(value);
+            let is_data = names::is_database(&path) || names::means_state(name);
+            let intent = if is_data { Intent::Write } else { Intent::Look };
+            let path = paths::canonicalize(path, intent).ok();
             Some((name.clone(), path.filter(|_| !value.is_empty())?))
         };
         let own = (String::new(), self.directory.clone());

@@ -13,6 +13,7 @@ use basic_agent_backup::restore::Purpose;
 use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL};
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::rehearsal;
+use basic_os::paths;
 use basic_os::process::is_executable;
 use basic_sql::DatabaseUrl;
 use toml_edit::{DocumentMut, InlineTable, Item};
@@ -199,7 +200,7 @@ fn copy_files(plan: &mut Plan, choices: &Choices) -> Result<()> {
         for item in (item.as_table_mut().into_iter()).flat_map(choices::named_files) {
             let named = item.as_str().unwrap_or_default();
             let path = Path::new(named);
-            let own = std::fs::read_to_string(named).ok();
+            let own = paths::read_to_string(named).ok();
             let is_planned = plan.secrets.iter().any(|(planned, _)| planned == path);
             // This host's own certificate may be newer, but the backups need their one key.
             let is_here =

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::inspect::roots::program_names;
+use basic_os::paths::{self, Intent};
 use toml_edit::{DocumentMut, Item, Table, value};
 
 use super::Request;
@@ -61,7 +62,9 @@ impl Recipe {
         let paths = self
             .list("directories")
             .flat_map(|path| bases().map(move |base| base.join(path)));
-        paths.filter_map(|path| path.canonicalize().ok()).collect()
+        paths
+            .filter_map(|path| paths::canonicalize(path, Intent::Write).ok())
+            .collect()
     }
 
     /// The items of a key in all recipes.

@@ -2,7 +2,6 @@
 //!
 //! The server overwrites its command line, so only one that a systemd unit starts can be taken over.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -10,6 +9,7 @@ use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
 use basic_agent_config::{Config, RedisConfig, SET, Sources};
 use basic_agent_wiring::redis::settings;
+use basic_os::paths;
 use basic_primary::redis;
 use toml_edit::Array;
 
@@ -243,7 +243,7 @@ impl LocalRedis {
         // With this record, a later attempt would load the agent's outdated append-only file.
         let record = self.data_dir.join("basic-agent.json");
         undo.push(format!("rm -f {}", quoted(&record)))?;
-        let _ = fs::remove_file(record);
+        let _ = paths::remove_file(record);
         let failed = |cause| Error::Failed(format!("cannot save the data in Redis: {cause}"));
         call(&self.access, &["SAVE"]).map(drop).map_err(failed)
     }
@@ -315,7 +315,7 @@ fn own_password(command: &[String]) -> Option<String> {
     if let Some(pair) = command.windows(2).rfind(|pair| pair[0] == "--requirepass") {
         return Some(pair[1].clone());
     }
-    let text = fs::read_to_string(command.get(1)?).ok()?;
+    let text = paths::read_to_string(command.get(1)?).ok()?;
     let value = text
         .lines()
         .rev()

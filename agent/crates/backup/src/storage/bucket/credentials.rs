@@ -1,10 +1,11 @@
 //! Reads the storage's access key, from AWS's credentials file or from a file of its environment variables.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+
+use basic_os::paths;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -18,7 +19,7 @@ pub(super) struct Credentials {
 impl Credentials {
     /// The error completes the sentence "the file ...".
     pub(super) fn read(path: &Path) -> Result<Self, &'static str> {
-        let file = File::open(path).map_err(|_| "cannot be read")?;
+        let file = paths::open(path).map_err(|_| "cannot be read")?;
         if file.metadata().map_err(|_| "cannot be read")?.mode() & 0o007 != 0 {
             return Err("is world-readable; run `chmod 600` on it");
         }
