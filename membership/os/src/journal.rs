@@ -26,6 +26,8 @@ pub async fn follow(
             since.subsec_micros()
         ))
         .arg(format!("--unit={unit}"))
+        // Otherwise it shows only this boot, whose id in a container's sandbox is that of the host.
+        .arg("--merge")
         .without_settings();
     let mut running = journalctl.spawn(Stdio::null(), Stdio::piped())?;
     if let Some(mut output) = running.child.stdout.take() {

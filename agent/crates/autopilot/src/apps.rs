@@ -294,8 +294,9 @@ impl Apps {
     /// Describes a service or a worker that has not come back from its restart.
     pub(crate) async fn failed_service(&self, member: &Member) -> Option<String> {
         let has_failed = |service: &ServiceProcess| {
-            service.kind != ServiceKind::App
-                && matches!(service.phase, Phase::Starting | Phase::Failing)
+            let is_down = matches!(service.phase, Phase::Starting | Phase::Failing);
+            let has_evidence = service.is_checked || service.error.is_some();
+            service.kind != ServiceKind::App && is_down && has_evidence
         };
         let service = self.services(member).await.into_iter().find(has_failed)?;
         let cause = service.failure();

@@ -28,7 +28,7 @@ use tracing::{error, info, warn};
 
 use self::units::{Problem, UnitRun};
 use crate::context::{Context, Variables, load_variables};
-use crate::life_cycle::LifeCycle;
+use crate::life_cycle::{LifeCycle, STABLE_AFTER};
 use crate::process::{Options, Process, User};
 
 const APP_BACKOFF: RetryPolicy =
@@ -245,10 +245,20 @@ impl Service {
                     state.round = Some(round.clone());
                     state.rounds += 1;
                 });
+                let mut short_runs: u32 = 0;
                 while !round.is_cancelled() {
+                    let began = Instant::now();
                     let ending = run(round.clone()).await;
+                    let is_short = began.elapsed() < STABLE_AFTER;
+                    short_runs = if is_short {
+                        short_runs.saturating_add(1)
+                    } else {
+                        1
+                    };
                     if !round.is_cancelled() {
-                        round.run_until_cancelled(self.back_off(ending)).await;
+                        round
+                            .run_until_cancelled(self.back_off(ending, short_runs))
+                            .await;
                     }
                 }
             }
@@ -403,8 +413,16 @@ impl Service {
     }
 
     /// Never returns if the app is in a crash loop. The others are always tried again, because no other node is.
-    async fn back_off(&self, ending: Ending) {
+    async fn back_off(&self, ending: Ending, short_runs: u32) {
         let reason = match ending {
+            // A job may process what is pending and exit, which is no failure.
+            Ending::Exited(0) if self.kind == ServiceKind::Job => {
+                self.update(|state| {
+                    state.life.begin(Instant::now());
+                    state.enter(ProcessState::Backoff);
+                });
+                return sleep(BACKOFF.backoff(short_runs)).await;
+            }
             Ending::NotStarted(error) => error.to_string(),
             Ending::Exited(code) => format!("{} exited with code {code}", self.program()),
             Ending::Stopped(_) => return,

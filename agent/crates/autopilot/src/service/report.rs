@@ -85,6 +85,7 @@ impl Service {
     pub(crate) fn phase(&self) -> Phase {
         let state = self.state.borrow();
         match state.process {
+            ProcessState::Backoff if state.life.exits() == 0 => Phase::Scheduled,
             _ if !state.is_due_here => state.life.phase(),
             ProcessState::Stopped => Phase::Scheduled,
             _ => Phase::Ready,
