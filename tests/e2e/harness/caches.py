@@ -130,3 +130,9 @@ def roles(nodes):
         return sorted(nodes, key=lambda node: node.name not in writers)
 
     return wait(settled)
+
+
+def hand_over(nodes, successor):
+    roles(nodes)
+    successor.cli("database writer", successor.name)
+    assert roles(nodes)[0] is successor

@@ -1,7 +1,7 @@
 """Measures Redis. Not collected by default: run `scripts/bench redis`.
 
-Select parts with `-k`: throughput, failover. All hosts are network namespaces, so servers, agents
-and clients share this machine's cores and disk.
+Select parts with `-k`: throughput, reads, failover. All hosts are network namespaces, so servers,
+agents and clients share this machine's cores and disk.
 
 BENCH_SECONDS   length of each throughput run (2)
 BENCH_CLIENTS   connections of each throughput run (50)
@@ -20,15 +20,18 @@ from functools import partial
 import pytest
 
 from harness.caches import SERVER, Client, Refused, add_redis, roles
+from harness.faults.delay import apart
 from harness.faults.primary import kill_host
 from harness.steps.measuring import summary
-from harness.support import TIMEOUT, Process, run, wait
+from harness.support import TIMEOUT, Process, repeating, run, wait
 
 SECONDS = int(os.environ.get("BENCH_SECONDS", 2))
 CLIENTS = int(os.environ.get("BENCH_CLIENTS", 50))
 ROUNDS = int(os.environ.get("BENCH_ROUNDS", 3))
 PLAIN, BALANCED, SENTINEL = 6379, 6380, 26379
 SET, GET = ("SET", "key:__rand_int__", "value"), ("GET", "key:__rand_int__")
+CONFIRMED = "SET that a standby has (there with WAIT 1)"
+TARGETS = {"GET": "0.85x", CONFIRMED: "0.9x"}
 HAPROXY = f"""
 listen redis
     mode tcp
@@ -100,9 +103,7 @@ def rates(host, port, *confirmation):
     return {
         "SET": rate(partial(benchmark, host, port, SET)),
         "GET": rate(partial(benchmark, host, port, GET)),
-        "SET that a standby has (there with WAIT 1)": rate(
-            partial(exchange, host, port, ["SET key value", *confirmation])
-        ),
+        CONFIRMED: rate(partial(exchange, host, port, ["SET key value", *confirmation])),
     }
 
 
@@ -124,7 +125,33 @@ def test_throughput(bare, directory):
     print()
     for name, base in balanced.items():
         figures = f"{relayed[name]:.0f}/s with agents, {base:.0f}/s behind HAProxy"
-        print(f"{name}: {figures}: {relayed[name] / base:.2f}x; target: 0.9x")
+        print(
+            f"{name}: {figures}: {relayed[name] / base:.2f}x; target: {TARGETS.get(name, 'none')}"
+        )
+
+
+def test_reads_while_others_write(bare):
+    add_redis(bare)
+    with apart(bare, 15), ExitStack() as stack:
+        bare.start()
+        writer = roles(bare)[0]
+        reader, *others = [stack.enter_context(closing(writer.redis.connect())) for _ in range(5)]
+
+        def milliseconds():
+            def once():
+                began = time.monotonic()
+                for _ in range(50):
+                    reader("GET", "page")
+                    time.sleep(0.001)
+                return (time.monotonic() - began) * 1000
+
+            return statistics.median(once() for _ in range(7 * ROUNDS))
+
+        quiet = milliseconds()
+        with repeating(*(partial(client, "INCR", f"count-{id(client)}") for client in others)):
+            busy = milliseconds()
+    figures = f"{busy:.0f} ms while others write, {quiet:.0f} ms otherwise: {busy / quiet:.2f}x"
+    print(f"\n50 GETs, 1 ms apart, at a round trip of 15 ms: {figures}; target: 1.5x")
 
 
 def seconds_until(write):

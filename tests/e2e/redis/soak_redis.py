@@ -280,13 +280,13 @@ def test_redis_is_added_node_by_node_and_restored_from_a_snapshot(bare, director
     assert bare[0].redis("LRANGE", "list", 0, -1) == ["n1", "n2", "n3"]
 
 
-def test_what_redis_does_not_replicate_or_a_client_changes_is_reported(bare):
+def test_what_a_client_changes_is_reported_or_undone(bare):
     bare.start()
     ledger, (writer, standby, _) = Ledger(), roles(bare)
     assert ledger.write(writer) is None
-    standby.redis("ACL", "SETUSER", "late", "on", ">word")
+    standby.redis("ACL", "SETUSER", "default", ">word")
     standby.redis.wait_finding("ACL users")
-    standby.redis("ACL", "DELUSER", "late")
+    standby.redis("ACL", "SETUSER", "default", "<word")
     standby.redis("CONFIG", "SET", "appendonly", "no")
     wait(lambda: writer.redis.direct("CONFIG", "GET", "appendonly")[1] == "yes")
     # Nothing listens on that port of the host's own namespace.
@@ -312,8 +312,6 @@ def test_a_writer_that_restarts_empty_waits_while_failover_is_paused(bare):
 
 
 def test_a_stale_server_does_not_replace_the_last_writer(bare):
-    # By default Redis postpones writing its log during a sync, so a killed server can lose writes.
-    add_redis(bare, "--appendfsync", "always", password="secret")
     bare.start()
     ledger, (first, *others) = Ledger(), roles(bare)
     first.kill()
@@ -352,7 +350,7 @@ def test_a_standby_that_failed_to_load_a_copy_does_not_become_the_source(bare):
     assert wait(older[0].redis, "GET", "kept") == "1"
 
 
-def test_a_corrupt_log_and_a_renamed_command_are_reported(bare):
+def test_a_corrupt_log_is_replaced_and_a_renamed_command_is_reported(bare):
     bare.start()
     ledger, (writer, second, third) = Ledger(), roles(bare)
     assert ledger.write(writer) is None
@@ -360,9 +358,8 @@ def test_a_corrupt_log_and_a_renamed_command_are_reported(bare):
     for log in second.redis.directory.glob("appendonlydir/*.incr.aof"):
         log.write_text("corrupt\n")
     second.start()
-    writer.redis.wait_finding("append only file", "data_dir")
-    shutil.rmtree(second.redis.directory / "appendonlydir")
     roles(bare)
+    assert (second.redis.directory / "basic-agent-set-aside/appendonlydir").exists()
     third.stop()
     third.settings["redis"]["command"] += ["--rename-command", "CONFIG", "HIDDEN"]
     third.start()
@@ -388,11 +385,12 @@ def test_a_disruptive_command_loses_nothing(bare, command):
     pid = writer.redis.pid()
     with ledger.clients(bare):
         ledger.wait_acknowledged(bare)
+        # The client waits for the endless script about as long as a writer may be busy.
         with suppress(OSError):
             writer.redis(*command)
         ledger.wait_acknowledged(bare)
     if command[0] == "EVAL":
-        # The agent would restart it after a minute.
+        # The agent would give it another minute to stop.
         faults.send([pid], signal.SIGKILL)
     roles(bare)
     ledger.check(bare)
@@ -436,7 +434,9 @@ application = get_wsgi_application()
 def test_django_sessions_and_rq_jobs_survive_the_writers_host(bare, directory):
     (directory / "website.py").write_text(SITE)
     done, gate = directory / "done", directory / "gate"
-    paths = os.pathsep.join([os.environ["PYTHONPATH"], os.environ["RQ_PACKAGES"], str(directory)])
+    paths = os.pathsep.join(
+        [os.environ["PYTHONPATH"], os.environ["QUEUE_PACKAGES"], str(directory)]
+    )
     for host in bare:
         url = host.settings["redis"]["url"]
         python = ["env", f"PYTHONPATH={paths}", f"REDIS_URL={url}", f"DONE={done}", sys.executable]

@@ -143,6 +143,11 @@ impl Memory {
         self.configured = configured;
     }
 
+    /// Treats the whole configuration as edited.
+    pub(super) fn keep_all(&mut self) {
+        self.edited.extend(self.configured.0.keys().cloned());
+    }
+
     /// The values that a standby of that writer should have.
     pub(super) fn follow(&mut self, writer: &Settings) -> Settings {
         (self.edited).retain(|name| self.effective.0.get(name) != writer.0.get(name));

@@ -263,6 +263,8 @@ impl<'a> Reconciler<'a> {
         };
         if let Some(databases) = missing {
             self.keeper.raise_databases(databases).await?;
+            // Without a record, the next start could not choose between the log and the snapshot.
+            self.store(self.stored.clone()).await?;
             let message = format!(
                 "the Redis server restarts, to have {databases} databases like the writer's"
             );

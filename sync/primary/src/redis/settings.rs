@@ -6,7 +6,7 @@ use basic_sql::{Code, Error};
 
 use super::profile::{Memory, PATTERNS, Profile, Settings};
 use super::session::Session;
-use super::{blocking, files};
+use super::{blocking, files, server};
 use crate::Result;
 use crate::data::directory::Directory;
 
@@ -23,6 +23,8 @@ pub(super) struct Keeper {
     /// The names whose wanted value the server has refused.
     refused: Vec<String>,
     is_cache: bool,
+    /// The edits have been compared with a writer's values.
+    has_followed: bool,
 }
 
 impl Keeper {
@@ -37,6 +39,10 @@ impl Keeper {
         let stored: Memory = serde_json::from_slice(&json).unwrap_or_default();
         let mut memory = stored.clone();
         memory.restart(configured.with_log());
+        // An earlier release let the nodes differ, and which one is right is not known.
+        if json.is_empty() && server::read_stored(&directory)?.is_some_and(|it| it.term.is_some()) {
+            memory.keep_all();
+        }
         Ok(Self {
             directory,
             own_user: user.unwrap_or("default").to_owned(),
@@ -45,6 +51,7 @@ impl Keeper {
             scripts: BTreeSet::new(),
             refused: Vec::new(),
             is_cache: false,
+            has_followed: false,
         })
     }
 
@@ -77,6 +84,7 @@ impl Keeper {
 
     pub(super) async fn follow(&mut self, session: &mut Session, writer: &Profile) -> Result<()> {
         let wanted = self.memory.follow(&writer.settings);
+        self.has_followed = true;
         self.apply(session, Some(&wanted)).await?;
         self.scripts
             .retain(|script| writer.scripts.contains(script));
@@ -92,11 +100,12 @@ impl Keeper {
 
     pub(super) fn warnings(&self) -> Vec<Error> {
         let mut warnings = Vec::new();
-        if !self.memory.edited.is_empty() {
+        if self.has_followed && !self.memory.edited.is_empty() {
             let names = Vec::from_iter(self.memory.edited.iter().map(String::as_str)).join(", ");
-            let message =
-                format!("its configuration was edited, and differs from the writer's in {names}");
-            let next = "make the same edit on the writer's host and restart its agent, or undo it; the values apply to all nodes once this one is the writer";
+            let message = format!(
+                "its configuration was edited or predates the upgrade, and differs from the writer's in {names}"
+            );
+            let next = "make the hosts' configurations agree and restart their agents; the values apply to all nodes once this one is the writer";
             warnings.push(Error::new(Code::Advice, message).next(next));
         }
         if !self.refused.is_empty() {

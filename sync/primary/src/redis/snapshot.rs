@@ -88,8 +88,15 @@ impl Redis {
 
     fn scratch_server(&self, directory: &Directory) -> Result<Launch> {
         let (program, arguments) = server::command(&self.0.config)?;
+        // The cluster may have more databases than this host's configuration.
+        let databases = Some(self.view().local.databases).filter(|it| *it > 0);
         let tool = Tool::new(&program, directory.owner)
             .args(arguments)
+            .args(
+                databases
+                    .into_iter()
+                    .flat_map(|it| ["--databases".to_owned(), it.to_string()]),
+            )
             .args(SCRATCH_OPTIONS.split_whitespace())
             .args(["--save", "", "--pidfile", "", "--logfile", "", "--dir"])
             .args([directory.path.display().to_string()])

@@ -240,10 +240,12 @@ impl LocalRedis {
 
     /// Writes its data to disk, which a server without persistence does not do when it stops.
     pub(crate) fn save(&self, undo: &mut Undo) -> Result<()> {
-        // With this record, a later attempt would load the agent's outdated append-only file.
-        let record = self.data_dir.join("basic-agent.json");
-        undo.push(format!("rm -f {}", quoted(&record)))?;
-        let _ = paths::remove_file(record);
+        // With these records, a later attempt would load the agent's outdated append-only file and settings.
+        for name in ["basic-agent.json", "basic-agent-settings.json"] {
+            let record = self.data_dir.join(name);
+            undo.push(format!("rm -f {}", quoted(&record)))?;
+            let _ = paths::remove_file(record);
+        }
         let failed = |cause| Error::Failed(format!("cannot save the data in Redis: {cause}"));
         call(&self.access, &["SAVE"]).map(drop).map_err(failed)
     }
