@@ -55,9 +55,8 @@ def test_a_new_cluster_recovers_from_the_storage_and_takes_it_over(cluster, site
     for lost in (node.data, uploads):
         shutil.rmtree(lost)
     uploads.mkdir()
-    # The lock of a node that was stopped during a backup would only delay the test.
-    for lock in site.objects("locks"):
-        site.storage.send("DELETE", lock)
+    # The host may have been lost during a backup.
+    site.storage.send("PUT", f"{site.prefix}/locks/lost", "--data-binary", "x")
 
     cluster.start(nodes=1)
     wait_status(node, "belongs to another cluster")
@@ -169,7 +168,7 @@ def test_faults_of_the_storage_are_reported_and_stop_no_write(agents, site):
     site.credentials.write_text("")
     check("needs the lines aws_access_key_id")
     site.key.write_text("x" * 32)
-    check("encrypted with another key")
+    check("still encrypted with an earlier key")
     proxy.fault = lambda *_: (503, "SlowDown")
     check("backups are failing")
     proxy.fault = lambda _, path: "list-type" in path and (200, "ListsNothing")

@@ -106,16 +106,6 @@ def recover(machine, key, flags=""):
     return token, datetime.fromisoformat(moment).timestamp()
 
 
-def wait_between_backups(machines):
-    """A host that is lost during a backup leaves its lock, which delays the next by minutes."""
-
-    def is_idle(machine):
-        due = datetime.fromisoformat(report(machine, "backup list")["next"])
-        return due.timestamp() > time.time() + 10
-
-    wait(lambda: all(map(is_idle, machines)))
-
-
 def restorable_until(machine):
     until = report(machine, "backup list")["restorable"][-1]["until"]
     return datetime.fromisoformat(until).timestamp()
@@ -196,7 +186,6 @@ def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpo
     first_new.write("/root.key", key)
     alive = f"basic-agent init --recover {PLACE} --key-file /root.key --service --yes"
     assert "a cluster still stores its backups" in first_new.sh(alive, code=1)
-    wait_between_backups(old)
     for machine in old:
         machine.destroy()
     at = datetime.fromtimestamp(before, UTC).isoformat()
@@ -219,8 +208,6 @@ def test_a_cluster_returns_to_the_second_before_a_wrong_drop(boot, engine, endpo
         progress()
         loaded = time.time()
         wait(lambda: restorable_until(first_new) > loaded + 5)
-        wait_between_backups(new)
-        progress()
         lost = time.time()
         for machine in new:
             machine.destroy()

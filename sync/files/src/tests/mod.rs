@@ -1,5 +1,6 @@
 //! Whole nodes on real directories, connected in memory.
 
+mod chunks;
 mod losses;
 mod random;
 mod scenarios;

@@ -72,3 +72,24 @@ fn unusable_storage_settings_are_refused_without_showing_secrets() {
         );
     }
 }
+
+#[test]
+fn the_settings_of_backup_setup_apply_until_the_files_own_place_changes() {
+    let data = tempfile::tempdir().unwrap();
+    let given = |place: &str| {
+        let own = format!("[node]\ndata_dir = {:?}\n[backup]\nkeep = 3\n", data.path());
+        Given::nothing().file(own + place)
+    };
+    let before = given("dir = 'd'");
+    let loaded = before.load().unwrap();
+    let settings = format!("[backup]\nurl = 's3://b/p'\n{FILES}\n[events]\ncommand = ['x']");
+    let text = loaded.backup_setup_header() + &settings;
+    std::fs::write(loaded.backup_setup_file(), text).unwrap();
+
+    let settings = before.load().unwrap().settings();
+    assert!(settings.offsite.url.is_some() && settings.backup.dir.is_none());
+    assert_eq!(settings.backup.keep, 3);
+    assert!(settings.events.command.words().is_empty());
+    let changed = given("dir = 'other'").load().unwrap().settings();
+    assert!(changed.offsite.url.is_none() && changed.backup.dir.is_some());
+}
