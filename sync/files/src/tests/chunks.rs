@@ -70,7 +70,10 @@ async fn each_version_replays_and_appended_bytes_need_no_chunk() {
         ([b"x", &large[..], b"abc"].concat(), 3),
     ];
     for (content, chunks) in versions {
-        assert_eq!(cluster.upload(0, "log", &content).await, Outcome::Replicated);
+        assert_eq!(
+            cluster.upload(0, "log", &content).await,
+            Outcome::Replicated
+        );
         let node = cluster.node(0);
         (node.write_references(&mut cursor, &mut growth, &mut store, &mut stream)).unwrap();
         assert!(store.replay(&stream) == [content]);

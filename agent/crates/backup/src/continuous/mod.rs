@@ -65,6 +65,8 @@ const SPANS: &str = "spans";
 const PLACE: &str = "place";
 /// The moment that a drill has failed to restore, until the writer has withdrawn its chain.
 const FAILED: &str = "failed";
+/// The first scheduled backup waits at most this long for the files, because a standby cannot see the writer fail.
+const FIRST_FILES_MAX: Duration = Duration::from_secs(600);
 /// A part beside the log is reported once it has been behind for this long.
 const LAG_MAX: Duration = Duration::from_secs(30);
 /// A failure is reported once it has lasted this long. Shorter ones are part of every start and change of writer.
@@ -193,6 +195,15 @@ impl Continuous {
             spans.clear();
         }
         pieces::describe(&spans)
+    }
+
+    /// Whether the first base copy may be uploading all files. A scheduled backup that waits for it uploads none again.
+    pub(crate) fn is_storing_files(&self) -> bool {
+        let failure = self.failure.borrow().clone();
+        self.directories.is_some()
+            && self.started.elapsed() < FIRST_FILES_MAX
+            && failure.is_none_or(|(_, since)| since.elapsed() < FAILURE_DELAY)
+            && self.restorable().is_empty()
     }
 
     /// Whether the published spans are those of another bucket or prefix. A directory's path may differ between nodes.

@@ -20,6 +20,7 @@ use crate::storage::{Catalog, Error, Repository, Summary, Title, backup_name};
 const LOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// The storage is checked at least this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const FILES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the owner of a prefix has to object to a request for it.
 const OBJECTION_TIMEOUT: Duration = OWNER_INTERVAL.saturating_mul(3);
 
@@ -76,13 +77,28 @@ impl Backups {
         } else {
             interval + interval / 2
         };
-        let Look { entry, delay, .. } = self.look(remote, period).await?;
+        let Look {
+            entry,
+            catalog,
+            delay,
+        } = self.look(remote, period).await?;
         if let Some(remaining) = remote.await_objection(&entry).await? {
             return Ok(remaining);
         } else if !delay.is_zero() {
             // The prefix may have been released, and the continuous backup waits for the claim.
             self.claim(&entry).await?;
             return Ok(delay.min(CHECK_INTERVAL));
+        }
+        let is_storing_files = || {
+            self.continuous
+                .get()
+                .is_some_and(|it| it.is_storing_files())
+        };
+        if catalog.backups.is_empty() && is_storing_files() {
+            self.claim(&entry).await?;
+            while is_storing_files() {
+                sleep(FILES_POLL_INTERVAL).await;
+            }
         }
         let work = || async {
             let look = self.look(remote, period).await?;
