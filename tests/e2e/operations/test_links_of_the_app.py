@@ -126,7 +126,7 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
         share_file(node, "reloaded.txt", pid_file=str(node.home / "conf/app.pid"))
         node.settings["app"].update(run_on="writer", directories=[str(node.home / "uploads")])
         node.settings["proxy"]["access_log"] = str(node.home / "logs/access.log")
-        node.settings["logs"] = {"files": [str(node.home / "logs/app*.log")]}
+        node.settings["log"] = {"files": [str(node.home / "logs/app*.log")]}
         node.settings["backup"] = {"dir": str(node.home / "backups"), "interval": "1s"}
         node.settings["database"] = {"topology": "primary", "url": f"sqlite:{node.home / DATABASE}"}
     create_database(first.home, "first")
@@ -180,6 +180,8 @@ def test_the_apps_variables_and_programs_take_effect_only_under_its_account(agen
     install_app(node)
     library = shutil.copy(next(Path("/usr/lib").glob("*/libanl.so.1")), node.home / "preloaded.so")
     (node.home / "conf/app.env").write_text(f"LD_PRELOAD={library}\nPATH={node.home}\n")
+    # The app's PATH has no shell.
+    node.settings["app"]["command"][:0] = ["sh", "-c", 'exec "$0" "$@"']
     hook = node.home / "hook"
     hook.write_text(f"#!/bin/sh\nid -un > {node.home}/hook-user\n")
     hook.chmod(0o755)

@@ -21,7 +21,7 @@ const PREFIX: &str = "BASIC_AGENT_LAUNCH_";
 /// A command of the app's.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Launch<'a> {
-    /// The program and its arguments. A bare name is looked up in the app's `PATH`.
+    /// The program and its arguments. A bare name is looked up in the app's `PATH`, and then in the caller's.
     pub words: &'a [String],
     /// These are added to the caller's variables, and to the user's `HOME`, `USER` and `LOGNAME`.
     pub variables: &'a [(String, String)],
@@ -74,10 +74,20 @@ pub fn execute(
     if let Err(error) = prepare(user, directory, dies_with_parent) {
         return error;
     }
-    let mut program = Program::new(path);
-    program.args(arguments).without_settings();
-    program.envs(env::vars_os().filter_map(restored));
-    program.command().exec()
+    let variables = Vec::from_iter(env::vars_os().filter_map(restored));
+    let exec = |path: &Path| {
+        let mut program = Program::new(path);
+        program.args(arguments).without_settings();
+        program.envs(variables.iter().cloned()).command().exec()
+    };
+    let own_search = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    let error = exec(path.as_ref());
+    // The app's `PATH` may have only its own programs, and the command may begin with `sh`.
+    let mut candidates = env::split_paths(&own_search).map(|directory| directory.join(path));
+    match candidates.find(|it| !path.contains('/') && it.is_file()) {
+        Some(found) if error.kind() == io::ErrorKind::NotFound => exec(&found),
+        _ => error,
+    }
 }
 
 fn prepare(user: Option<&str>, directory: Option<&Path>, dies_with_parent: bool) -> io::Result<()> {

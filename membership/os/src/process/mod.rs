@@ -133,7 +133,10 @@ impl Process {
         if unit.is_some() {
             // The unit has its own variables and directory, and the reaper runs `systemctl` as the agent's user.
             reaper.args(words);
-        } else if user.is_some() || lease.is_some() {
+        } else if user.is_some()
+            || lease.is_some()
+            || variables.iter().any(|(name, _)| name == "PATH")
+        {
             let launch = Launch {
                 words,
                 variables: &variables,

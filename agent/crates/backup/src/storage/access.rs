@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use basic_agent_config::OffsiteConfig;
 use basic_os::paths;
