@@ -47,9 +47,10 @@ class Group:
     The periodic task adds the number of its period and its host to the table `runs`.
     """
 
-    # What the set-up must take over: each unit with where it runs, and the names of the jobs.
+    # What the set-up must take over: each unit with where it runs, the jobs and the directories.
     services: dict
     jobs = ()
+    directories: list
     # A command that runs the SQL in its next argument.
     client: str
 
@@ -70,6 +71,7 @@ class WordPress(Group):
     """Debian's package under PHP-FPM, on MariaDB, with a crontab line."""
 
     services, jobs, client = {}, ("wordpress",), mariadb_client("wordpress")
+    directories = ["/var/lib/php/sessions", "/var/lib/wordpress/wp-content"]
     SETTINGS = f"""<?php
 define('DB_PASSWORD', '{DATABASE_PASSWORD}');
 define('DISABLE_WP_CRON', true);
@@ -120,6 +122,7 @@ class Django(Group):
     """A git checkout under gunicorn and its socket unit, on PostgreSQL, with Celery and a timer."""
 
     services = {"shop-worker.service": "writer", "shop-task.timer": "writer"}
+    directories = ["/srv/shop/media"]
     client = f"psql -XqAt postgres://shop:{DATABASE_PASSWORD}@127.0.0.1/shop -c"
     FILES = (
         (
@@ -226,6 +229,7 @@ class JobFirst(Group):
     """The sample server on MariaDB, a second one for logins, and a service that stores uploads."""
 
     services = {"auth.service": "all", "resume.service": "all", "shop-task.timer": "writer"}
+    directories = ["/srv/resume/files"]
     client = mariadb_client("shop")
     RESUMES = """
 import http.server

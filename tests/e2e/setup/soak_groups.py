@@ -95,6 +95,7 @@ def writer_of(machines):
 def test_a_whole_app_survives_restarts_a_handover_and_the_loss_of_a_host(boot, kind):
     app, machines = kind(), boot(3)
     (first, second, third), visitors = machines, Visitors(app)
+    parallel(lambda machine: machine.sh(f"hostname {machine.name}"), machines)
     parallel(app.install, machines)
     parallel(install_agent, machines)
     wait(visitors.visit, first, 80)
@@ -109,7 +110,7 @@ def test_a_whole_app_survives_restarts_a_handover_and_the_loss_of_a_host(boot, k
         assert settings(machine)["node"]["id"] == machine.name
         assert placements(machine) == app.services
         assert tuple(settings(machine).get("jobs", ())) == app.jobs
-    assert "/srv/shop/mails" not in str(settings(first)["app"]["directories"])
+    assert sorted(settings(first)["app"]["directories"]) == app.directories
     wait_well(machines)
 
     with repeating(*(partial(visitors.visit, machine) for machine in machines)) as progress:

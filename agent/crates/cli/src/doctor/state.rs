@@ -33,6 +33,8 @@ pub(super) async fn examine(subject: &Subject, settings: &Settings) -> Vec<Check
             findings.extend(new);
         }
         Err(_) if reported.at.is_some() && reported.skipped.is_none() => {}
+        // The agent also finds the app's units and crontab lines on a standby.
+        Err(_) if !findings.is_empty() => {}
         // The check of the app reports that, unless this is a standby.
         Err(Hidden::NotRunning) => return Vec::new(),
         Err(hidden) => {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use basic_agent_config::Schedule;
 
 use super::files::small_text;
-use super::names::file_name;
+use super::names::{file_name, has_whole};
 use super::process::Process;
 use super::roots::{entries, matching};
 
@@ -93,10 +93,14 @@ impl Line {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// Its command and its variables, in which it may name an app.
+    /// Its command and the variables that it uses, in which it may name an app. The others may be another line's.
     pub(crate) fn mentions(&self) -> String {
-        let values = self.variables.iter().filter(|(name, _)| name != "PATH");
-        values.fold(self.text.clone(), |text, (_, value)| text + "\n" + value)
+        let is_used = |name: &str| {
+            let spellings = [format!("${name}"), format!("${{{name}")];
+            name == "HOME" || spellings.iter().any(|it| has_whole(&self.text, it))
+        };
+        let used = self.variables.iter().filter(|(name, _)| is_used(name));
+        used.fold(self.text.clone(), |text, (_, value)| text + "\n" + value)
     }
 }
 
@@ -256,6 +260,15 @@ mod tests {
         let own = parse("/x".as_ref(), "@daily shop mail", Some("ann")).remove(0);
         assert_eq!(own.user, "ann");
         assert_eq!(own.task.unwrap().command, "shop mail");
+    }
+
+    #[test]
+    fn a_line_mentions_only_the_variables_that_it_uses() {
+        let text =
+            "APP=/srv/shop\n@daily root ${APP}/mail\n@daily root $APP/a\n@daily root $APPLE/a";
+        let lines = parse("/etc/crontab".as_ref(), text, None);
+        let names_app = lines.iter().map(|it| it.mentions().contains("/srv/shop"));
+        assert_eq!(Vec::from_iter(names_app), [true, true, false]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Applies what `recipes.toml` knows about particular apps.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use crate::inspect::roots::program_names;
@@ -50,7 +51,7 @@ impl Recipe {
         text(recipe, "name")
     }
 
-    /// The recipe's directories that exist.
+    /// The recipe's directories that exist, and are not a package's.
     pub(super) fn directories(&self, observed: &Observed) -> Vec<PathBuf> {
         let bases = || {
             observed
@@ -64,6 +65,9 @@ impl Recipe {
             .flat_map(|path| bases().map(move |base| base.join(path)));
         paths
             .filter_map(|path| paths::canonicalize(path, Intent::Write).ok())
+            .filter(|path| {
+                !path.starts_with("/usr") || path.metadata().is_ok_and(|it| it.uid() != 0)
+            })
             .collect()
     }
 
