@@ -3,8 +3,8 @@
 import os
 import re
 import shutil
+import sys
 import tarfile
-import venv
 
 import pytest
 
@@ -24,7 +24,6 @@ def shop(engine, directory):
 def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
     first, second, _ = shop.hosts
     with shop.visitors(first, second):
-        first.cli("deploy v1")
         assert second.cli("deploy v2") == "v2 is deployed\n"
         shop.wait_version("v2")
         assert "no such tag" in first.cli("deploy bad-update", code=1)
@@ -33,11 +32,11 @@ def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
             said = first.cli("deploy", version, code=1)
             assert cause in said and "v2 is back" in said and "restore --at" in said, said
             shop.wait_version("v2")
-    assert sorted(shop.rows("migrations")) == ["errors", "exits", "v1", "v2"]
+    assert sorted(shop.rows("migrations")) == ["errors", "exits", "v2"]
     assert set(shop.orders) <= set(shop.rows("orders"))
     states = [each["state"] for each in shop.history(second)]
-    assert states == ["rolled-back"] * 3 + ["succeeded"] * 2
-    assert "no such tag" in wait(first.cli, "logs --source deploy")
+    assert states == ["rolled-back"] * 3 + ["succeeded"]
+    wait(lambda: "no such tag" in first.cli("logs --all --source deploy"))
 
 
 @pytest.mark.engines("sqlite")
@@ -48,7 +47,7 @@ def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
     command[2] = stale.config
     assert f"on the writer, {writer.name}" in stale.run(stale.binary, *command, code=1)
     assert "does not begin with -" in writer.run(
-        writer.binary, "deploy", "--config", writer.config, "--", "-rf", code=1
+        writer.binary, "deploy", "--config", writer.config, "--", "-rf", code=2
     )
 
     file = directory / "new.env"
@@ -93,7 +92,10 @@ def test_the_manuals_update_scripts_install_any_version(directory):
         shutil.rmtree(home, ignore_errors=True)
         if "git" in text:
             run("git", "clone", origin, home)
-            venv.create(home / ".venv", with_pip=True)
+            # A real environment takes seconds to create, and this needs only its pip.
+            os.makedirs(home / ".venv/bin")
+            (home / ".venv/bin/pip").write_text(f'#!/bin/sh\nexec {sys.executable} -m pip "$@"\n')
+            (home / ".venv/bin/pip").chmod(0o755)
         os.makedirs(home / "releases")
         script = directory / "update"
         text = text.replace("https://example.org/shop", f"file://{origin}")

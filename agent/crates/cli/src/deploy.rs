@@ -113,7 +113,7 @@ fn outcome(deployment: &Deployment) -> String {
     lines.extend(deployment.migrated_at.iter().map(|moment| {
         format!("the migration has run, at least in part, and the data was not rolled back. It began at {moment}; `basic-agent restore --at` that moment would undo it, and every write since")
     }));
-    lines.push("`basic-agent logs --source deploy` has the scripts' output".to_owned());
+    lines.push("`basic-agent logs --all --source deploy` has the scripts' output".to_owned());
     lines.iter().map(|line| shown(line) + "\n").collect()
 }
 

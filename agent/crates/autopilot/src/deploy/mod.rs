@@ -170,7 +170,7 @@ impl Monitored for Deployments {
             Finding::error(Kind::AppOutdated, format!("{node} lacks the version of the app that the cluster runs"))
                 .about(node)
                 .cause(cause)
-                .evidence("`basic-agent deploy --list` has the versions, and `basic-agent logs --source deploy` the scripts' output")
+                .evidence("`basic-agent deploy --list` has the versions, and `basic-agent logs --all --source deploy` the scripts' output")
                 .next("remove the cause, and the node tries again; or run `basic-agent deploy VERSION`")
         };
         Vec::from_iter(self.problem.lock().clone().map(finding))

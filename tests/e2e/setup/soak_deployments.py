@@ -1,0 +1,126 @@
+"""`deploy`, `exec` and a change of a secret on hosts with systemd, after `init --detect`.
+
+Run by `scripts/soak deploy`, as root. LIBRARIES names the directory with Django and Celery.
+"""
+
+import os
+import secrets
+import time
+from functools import partial
+
+import pytest
+
+from apps.applications import Client
+from apps.groups import LIBRARIES, Django, install_site
+from harness.nodes import AGENT
+from harness.steps.systemd import PROXY, init, install_agent, set_up, wait_well
+from harness.support import SCRIPTS, parallel, repeating, wait
+
+
+class DjangoReleases(Django):
+    flags = "--run-on all"
+    migrate = '["/usr/bin/python3", "task.py"]'
+    update = """cat >/srv/shop/website/wsgi.py <<END
+import os
+from django.core import wsgi
+assert "$1" != "exits"
+django = wsgi.get_wsgi_application()
+def application(request, respond):
+    if "$1" == "errors" and request["REQUEST_METHOD"] == "POST":
+        respond("500 Error", [])
+        return []
+    extra = [("Version", "$1"), ("Key", os.environ.get("KEY", ""))]
+    return django(request, lambda status, headers: respond(status, headers + extra))
+END"""
+
+
+class PhpReleases:
+    """A script that does not parse stands for a release that exits."""
+
+    flags, migrate = "--database none --directory /srv/files", "[]"
+    update = """cat >/srv/shop/index.php <<END
+<?php $([ "$1" != exits ] || echo '}')
+header('Version: $1');
+if (\\$_SERVER['REQUEST_METHOD'] != 'POST') exit;
+if ('$1' == 'errors') http_response_code(500);
+else copy('php://input', '/srv/files/' . basename(\\$_SERVER['REQUEST_URI']));
+END"""
+    LOCATIONS = """root /srv/shop;
+index index.php;
+location /files/ { root /srv; }
+location / { try_files $uri /index.php; }
+location ~ \\.php$ { include snippets/fastcgi-php.conf; fastcgi_pass unix:/run/php/php-fpm.sock; }"""
+    upload = Django.upload
+
+    def install(self, machine):
+        machine.sh(f"""install -d -o www-data /srv/shop /srv/files
+            set -- v0; {self.update}
+            chown www-data /srv/shop/index.php
+            systemctl enable --now $(basename /usr/lib/systemd/system/php*-fpm.service)""")
+        install_site(machine, self.LOCATIONS)
+
+
+@pytest.fixture
+def mounts():
+    return {
+        LIBRARIES: os.environ["LIBRARIES"],
+        "/mnt/deploy": SCRIPTS / "deploy",
+        "/usr/bin/basic-agent": AGENT,
+    }
+
+
+@pytest.mark.parametrize("kind", [DjangoReleases, PhpReleases], ids=["django", "php"])
+def test_good_and_bad_releases_under_traffic(boot, kind):
+    app, machines = kind(), boot(3)
+    first, second, _ = machines
+    parallel(app.install, machines)
+    parallel(install_agent, machines)
+    fails = '[ "$1" != bad-update ] || { echo "no such tag"; exit 1; }'
+    for machine in machines:
+        machine.write("/usr/local/bin/update-shop", f"#!/bin/sh -e\n{fails}\n{app.update}\n")
+        machine.sh("chmod 755 /usr/local/bin/update-shop")
+    wait(Client(first, 80).send, "GET", "/")
+    scripts = """--set 'deploy.update=["/usr/local/bin/update-shop"]'"""
+    flags = f"--closed {app.flags} {scripts} --set 'deploy.migrate={app.migrate}'"
+    token = set_up(first, init(first, 80, flags))
+    for machine in machines[1:]:
+        set_up(machine, f"basic-agent join {token} --detect --service --yes")
+        machine.sh("rm -rf /var/lib/postgresql/*/main.saved-*")
+    files, failures = {}, []
+
+    def visit(machine):
+        name, text = secrets.token_hex(8), secrets.token_hex(100)
+        try:
+            files[app.upload(Client(machine, PROXY), name, text)] = text
+        except AssertionError as error:
+            failures.append(error)
+
+    def deploy(words, code=0):
+        began = time.monotonic()
+        said = second.sh(f"basic-agent deploy {words} 2>&1", code=code)
+        print(f"deploy {words}: {time.monotonic() - began:.1f} s\n{said}")
+        return said
+
+    def served(header):
+        responses = [Client(each, PROXY).send("GET", "/") for each in machines * 3]
+        return {response.headers.get(header) for response in responses}
+
+    with repeating(*(partial(visit, machine) for machine in (first, second))):
+        deploy("v1")
+        deploy("'v2 $HOME %n'")
+        assert served("Version") == {"v2 $HOME %n"}
+        assert "no such tag" in deploy("bad-update", code=1)
+        deploy("--rollback")
+        assert failures == []
+        for version in "exits", "errors":
+            assert "v1 is back" in deploy(version, code=1)
+            wait(lambda: served("Version") == {"v1"})
+    for path, text in files.items():
+        assert Client(first, PROXY).send("GET", path).text == text
+
+    if kind is DjangoReleases:
+        said = second.sh("basic-agent exec -- sh -c 'echo $(id -un) $PWD $DJANGO_SETTINGS_MODULE'")
+        assert said == "shop /srv/shop website.settings\n"
+        second.sh("(cat /etc/shop.env; echo KEY=new) | basic-agent config set agent/app.env")
+        assert served("Key") == {"new"}
+    wait_well(machines)
