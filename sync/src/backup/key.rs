@@ -15,6 +15,8 @@ pub(super) const CHECK_BYTES: usize = 16;
 pub struct BackupKey {
     seal: [u8; 32],
     check: [u8; 32],
+    /// Earlier releases took the byte order mark of a key file for a part of the secret.
+    marked: Option<Box<Self>>,
 }
 
 impl BackupKey {
@@ -22,6 +24,20 @@ impl BackupKey {
     /// not strengthen a short password.
     pub fn derive(secret: &str) -> Self {
         Self {
+            marked: Some(Box::new(Self::exactly(&format!("\u{feff}{secret}")))),
+            ..Self::exactly(secret)
+        }
+    }
+
+    /// This key, or the variant of it that has made `check` for a header that starts with `head`.
+    pub(super) fn matching(&self, head: &[u8], check: &[u8]) -> Option<&Self> {
+        let mut keys = [self].into_iter().chain(self.marked.as_deref());
+        keys.find(|key| key.check(head) == check)
+    }
+
+    fn exactly(secret: &str) -> Self {
+        Self {
+            marked: None,
             seal: blake3::derive_key(SEAL_CONTEXT, secret.as_bytes()),
             check: blake3::derive_key(CHECK_CONTEXT, secret.as_bytes()),
         }

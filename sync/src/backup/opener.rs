@@ -109,8 +109,7 @@ impl Opener {
             (false, None) => None,
             (false, Some(_)) => return Err(BackupError::KeyNotNeeded),
             (true, None) => return Err(BackupError::KeyNeeded),
-            (true, Some(key)) if key.check(head) != check => return Err(BackupError::WrongKey),
-            (true, Some(key)) => Some(key),
+            (true, Some(key)) => Some(key.matching(head, check).ok_or(BackupError::WrongKey)?),
         };
         let mut prefix = [0; PREFIX_BYTES];
         prefix.copy_from_slice(&head[PREFIX_AT..PREFIX_AT + PREFIX_BYTES]);

@@ -49,7 +49,10 @@ END"""
 index index.php;
 location /files/ { root /srv; }
 location / { try_files $uri /index.php; }
-location ~ \\.php$ { include snippets/fastcgi-php.conf; fastcgi_pass unix:/run/php/php-fpm.sock; }"""
+location ~ \\.php$ {
+    include snippets/fastcgi-php.conf;
+    fastcgi_pass unix:/run/php/php-fpm.sock;
+}"""
     upload = Django.upload
 
     def install(self, machine):

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use basic_os::paths;
+use basic_os::{paths, text};
 use basic_sync::backup::BackupKey;
 
 /// Minimum key length in characters, as for a cluster secret. That many hexadecimal digits hold 128
@@ -30,10 +30,9 @@ pub fn read_backup_secret(path: &Path) -> Result<String, &'static str> {
             "is world-readable; run `chmod 600` on it, and switch to a new key if others may have seen it",
         );
     }
-    let mut text = String::new();
-    let read = file.take(FILE_MAX + 1).read_to_string(&mut text);
-    read.map_err(|_| "is not text; `openssl rand -hex 32` generates a valid key")?;
-    if text.len() as u64 > FILE_MAX {
+    let text = text::read_from(file.take(FILE_MAX + 1));
+    let text = text.map_err(|_| "is not text; `openssl rand -hex 32` generates a valid key")?;
+    if metadata.len().max(text.len() as u64) > FILE_MAX {
         return Err("is larger than 4096 bytes, the limit for a key");
     }
     let text = text.trim();

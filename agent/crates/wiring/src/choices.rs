@@ -156,7 +156,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     // The new node reports a file that it gets no copy of.
     let copy = |item: &mut Item| {
         let path = item.as_str()?;
-        Some((path.to_owned(), copy_of(path.as_ref())?))
+        Some((path.to_owned(), text::read(path.as_ref()).ok()?))
     };
     Ok(Choices {
         settings: text,
@@ -171,11 +171,4 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         identities: data.filter_map(|path| identity(path)).collect(),
         installation,
     })
-}
-
-/// A UTF-8 file keeps its bytes, because a byte order mark may be part of a backup key.
-fn copy_of(path: &Path) -> Option<String> {
-    paths::read_to_string(path)
-        .or_else(|_| text::read(path))
-        .ok()
 }

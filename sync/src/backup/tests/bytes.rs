@@ -33,6 +33,12 @@ fn frames(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
 }
 
 #[test]
+fn a_backup_whose_key_had_a_byte_order_mark_opens_without_the_mark() {
+    let marked = BackupKey::derive("\u{feff}a secret of thirty-two characters");
+    assert!(items(&sealed(&small(), &marked), Some(&secret())).is_ok());
+}
+
+#[test]
 fn a_backup_round_trips_with_and_without_encryption() {
     let plain = small();
     let items = items(&plain, None).unwrap();

@@ -100,9 +100,15 @@ impl Cipher {
         let (nonce, msg) = rest
             .split_first_chunk::<NONCE_BYTES>()
             .ok_or_else(corrupt)?;
-        let opened = self.aead.decrypt(nonce.into(), Payload { msg, aad });
+        // Earlier releases took the byte order mark of a key file for a part of the secret.
+        let marked = (*head != self.head).then(|| Self::new(&format!("\u{feff}{}", self.secret)));
+        let cipher = marked
+            .as_ref()
+            .filter(|it| it.head == *head)
+            .unwrap_or(self);
+        let opened = cipher.aead.decrypt(nonce.into(), Payload { msg, aad });
         opened.map_err(|_| {
-            if head[0] == FORMAT && *head != self.head {
+            if head[0] == FORMAT && *head != cipher.head {
                 Error::WrongKey
             } else {
                 corrupt()
@@ -114,6 +120,12 @@ impl Cipher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_object_whose_key_had_a_byte_order_mark_opens_without_the_mark() {
+        let object = Cipher::new("\u{feff}one").seal("a", b"content").unwrap();
+        assert_eq!(Cipher::new("one").open("a", &object).unwrap(), b"content");
+    }
 
     #[test]
     fn an_object_decrypts_only_unmodified_with_its_name_and_key() {
