@@ -299,7 +299,7 @@ impl Monitored for Fingerprints {
             if files.len() > NAMED_MAX {
                 named.push(format!("and {} more", files.len() - NAMED_MAX));
             }
-            Finding::warning(Kind::AppCodeDiffers, format!("the app's code or settings on {node} differ from those on {reference}"))
+            Finding::warning(Kind::AppCodeDiffers, format!("the app on {node} differs from that on {reference} in {}", named[0]))
                 .about(node)
                 .subject(files[0].display())
                 .cause("a release or a change of a file has not reached every host")
