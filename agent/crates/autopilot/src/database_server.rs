@@ -39,6 +39,8 @@ pub fn launcher() -> Launcher {
 pub fn redis_launcher() -> Launcher {
     let is_failure = |text: &str| match text.starts_with(|c: char| c.is_ascii_digit()) {
         true => text.contains(" # ") && !text.contains(" # WARNING"),
+        // The advice that ends a crash report would displace its cause.
+        false if text.starts_with(' ') || text.starts_with("===") => false,
         // It quotes the line, which may have a password.
         false => !text.trim().is_empty() && !text.starts_with(">>>") && !text.contains("argv["),
     };

@@ -238,7 +238,8 @@ pub(super) fn is_unreadable(exit: &Error) -> bool {
 /// The warning about a replica that has exited because it cannot run a command.
 pub(super) fn rejection(exit: &Error) -> Option<Error> {
     let (_, rest) = exit.message.split_once(REJECTION)?;
-    let command = rest.split('\'').nth(1).unwrap_or_default();
+    let command = rest.split('\'').nth(1).filter(|it| !it.starts_with('<'));
+    let command = command.unwrap_or("as unknown");
     let message = format!(
         "its server has rejected the writer's command {command}, and was restarted for a new copy"
     );
