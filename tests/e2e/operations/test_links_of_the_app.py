@@ -9,6 +9,7 @@ import sqlite3
 import struct
 import time
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -74,7 +75,8 @@ def install_app(node):
 
 def share_file(node, name, **settings):
     path = node.home / "conf" / name
-    node.settings[f'files."shop/{name}"'] = {"path": str(path), "observe": "0s", **settings}
+    settings.update(path=str(path), observe="0s", drain=False)
+    node.settings[f'files."shop/{name}"'] = settings
     return path
 
 
@@ -87,6 +89,18 @@ def publish(node, name, text, options="", code=0):
 def exchange(first, second):
     here, atomically = -100, 2
     assert LIBC.renameat2(here, bytes(first), here, bytes(second), atomically) == 0
+
+
+@contextmanager
+def linked(node, name, top):
+    """Puts the app's link to the same name below `top` in the place of a file or folder."""
+    spare = node.directory / "spare"
+    spare.symlink_to(top / name)
+    os.lchown(spare, APP.pw_uid, APP.pw_gid)
+    exchange(node.home / name, spare)
+    yield
+    exchange(node.home / name, spare)
+    spare.unlink()
 
 
 @contextmanager
@@ -126,7 +140,7 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
         share_file(node, "reloaded.txt", pid_file=str(node.home / "conf/app.pid"))
         node.settings["app"].update(run_on="writer", directories=[str(node.home / "uploads")])
         node.settings["proxy"]["access_log"] = str(node.home / "logs/access.log")
-        node.settings["log"] = {"files": [str(node.home / "logs/app*.log")]}
+        node.settings["log"] = {"files": [f"{node.home}/logs/app{it}.log" for it in ("", "*")]}
         node.settings["backup"] = {"dir": str(node.home / "backups"), "interval": "1s"}
         node.settings["database"] = {"topology": "primary", "url": f"sqlite:{node.home / DATABASE}"}
     create_database(first.home, "first")
@@ -149,10 +163,15 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
             said += node.get("/v1/status").text + node.agent.log.read_text()
         return said
 
-    def swap(node, name, times):
-        for _ in range(times):
-            exchange(node.home / name, node.directory / "spare")
-            time.sleep(choose.choice([0, 0, 0.001, 0.02]))
+    def flicker(node, name):
+        pauses = random.Random(f"{seed} {node.name} {name}")
+        for _ in range(50):
+            with linked(node, name, closed):
+                time.sleep(pauses.choice([0, 0, 0.001, 0.02]))
+            time.sleep(pauses.choice([0, 0, 0.001, 0.02]))
+
+    def is_refused(name):
+        return f"/home/{name} is not followed" in provoke(name)
 
     names = [name for name in FOLDERS + FILES if name != "var"]
     choose.shuffle(names)
@@ -161,15 +180,13 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
         wait(lambda: (second.home / "uploads/1.txt").exists() and (second.home / DATABASE).exists())
         # The database comes last, because a writer that loses it stops serving.
         for name in [*names, *choose.sample(["var", DATABASE], 2)]:
-            for node in nodes:
-                (node.directory / "spare").symlink_to(closed / name)
-                give_to_app(node.directory / "spare")
-            parallel(lambda node, name=name: swap(node, name, 101), nodes)
-            wait(lambda name=name: f"/home/{name} is not followed" in provoke(name))
-            assert f"/home/{name} is not followed" in first.cli("doctor", code=1)
-            for node in nodes:
-                swap(node, name, 1)
-                (node.directory / "spare").unlink()
+            with linked(first, name, closed), linked(second, name, closed):
+                # A standby may replace the link to the database with a new copy.
+                if name != DATABASE:
+                    assert f"/home/{name} is not followed" in first.cli("doctor", code=1)
+                wait(is_refused, name)
+            steps = [partial(flicker, node, name) for node in nodes] + [partial(provoke, name)]
+            parallel(lambda step: step(), steps)
             assert events() == [], name
         assert (closed / "conf/site.txt").read_text() == MARKER
         assert events(), "the test's own read must be seen"
