@@ -4,9 +4,9 @@
 //! of their names tells their kind.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
 
 const INFIX: &str = ".saved-";
 
@@ -94,7 +94,7 @@ pub fn evict(
     let mut newer = Newer::default();
     for copy in copies {
         if is_expired(copy, newer) {
-            fs::remove_file(&copy.path)?;
+            crate::paths::remove_file(&copy.path)?;
         }
         newer.count += 1;
         newer.bytes += copy.bytes;
@@ -103,13 +103,17 @@ pub fn evict(
 }
 
 fn paths(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(directory)?.flatten();
+    let entries = crate::paths::read_dir(directory)?.flatten();
     let wanted = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
-    Ok(wanted.map(|entry| entry.path()).collect())
+    Ok(wanted
+        .map(|entry| directory.join(entry.file_name()))
+        .collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -187,7 +187,8 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
                 wait(is_refused, name)
             steps = [partial(flicker, node, name) for node in nodes] + [partial(provoke, name)]
             parallel(lambda step: step(), steps)
-            assert events() == [], name
+            touched = events()
+            assert not touched, "\n".join([name, *sorted(set(touched))])
         assert (closed / "conf/site.txt").read_text() == MARKER
         assert events(), "the test's own read must be seen"
 

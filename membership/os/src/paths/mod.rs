@@ -159,11 +159,16 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     Ok(renameat(&from.parent, &from.name, &to.parent, &to.name)?)
 }
 
-/// Like [`fs::read_dir`], for the names alone.
+/// Like [`fs::read_dir`]. An entry's own `path` leads nowhere, so join its name to `path` instead.
+pub fn read_dir(path: impl AsRef<Path>) -> io::Result<fs::ReadDir> {
+    fs::read_dir(directory(path, Intent::Read)?.pinned())
+}
+
+/// The names in a directory.
 pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
-    let directory = directory(path, Intent::Read)?;
-    let entries = fs::read_dir(directory.pinned())?;
-    entries.map(|entry| Ok(entry?.file_name())).collect()
+    read_dir(path)?
+        .map(|entry| Ok(entry?.file_name()))
+        .collect()
 }
 
 /// Whether the error is that of a link which must not be followed.

@@ -175,7 +175,7 @@ fn walk(
     found: &mut BTreeMap<PathBuf, PathBuf>,
 ) {
     let mut entries = Vec::from_iter(
-        fs::read_dir(directory)
+        paths::read_dir(directory)
             .into_iter()
             .flatten()
             .flatten()
@@ -187,7 +187,7 @@ fn walk(
             return;
         };
         *budget = left;
-        let path = entry.path();
+        let path = directory.join(entry.file_name());
         let name = name.join(entry.file_name());
         let Ok(kind) = entry.file_type() else {
             continue;

@@ -1,13 +1,14 @@
 //! What an app has written below its roots.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::fs::{self, File, Metadata};
+use std::fs::Metadata;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use rustix::fs::{Mode, OFlags};
+use basic_os::paths;
+use rustix::fs::OFlags;
 
 use super::app::{App, Usage};
 use super::names::{self, file_name};
@@ -97,7 +98,7 @@ pub(crate) fn small_text(path: &Path) -> String {
     let is_small = path
         .metadata()
         .is_ok_and(|it| it.is_file() && it.len() <= BYTES_MAX);
-    let bytes = is_small.then(|| basic_os::paths::read(path).ok()).flatten();
+    let bytes = is_small.then(|| paths::read(path).ok()).flatten();
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
@@ -115,7 +116,7 @@ fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
         if !seen.insert(directory.clone()) || names::is_disposable_directory(&directory) {
             continue;
         }
-        let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let mut entries = paths::read_dir(&directory).into_iter().flatten().flatten();
         let is_shared = names::is_shared(&directory);
         for entry in entries.by_ref().take(DIRECTORY_ENTRIES_MAX) {
             count += 1;
@@ -123,9 +124,11 @@ fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
                 continue;
             }
             match entry.metadata() {
-                Ok(metadata) if metadata.is_file() => visit(&entry.path(), &metadata),
+                Ok(metadata) if metadata.is_file() => {
+                    visit(&directory.join(entry.file_name()), &metadata)
+                }
                 Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => {
-                    queue.push_back((entry.path(), depth + 1));
+                    queue.push_back((directory.join(entry.file_name()), depth + 1));
                 }
                 _ => {}
             }
@@ -157,13 +160,10 @@ fn may_be_sqlite(path: &Path, metadata: &Metadata) -> bool {
 /// A database stays empty until its first commit.
 fn is_sqlite(path: &Path) -> bool {
     const HEADER: &[u8] = b"SQLite format 3\0";
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let Ok(file) = rustix::fs::open(path, flags, Mode::empty()) else {
+    let Ok(file) = paths::open_with(path, OFlags::NONBLOCK | OFlags::NOFOLLOW, 0) else {
         return false;
     };
     let mut start = Vec::new();
-    let read = File::from(file)
-        .take(HEADER.len() as u64)
-        .read_to_end(&mut start);
+    let read = file.take(HEADER.len() as u64).read_to_end(&mut start);
     read.is_ok() && (start == HEADER || start.is_empty() && names::is_database(path))
 }

@@ -1,7 +1,7 @@
 //! The directories in which an app may keep files.
 
 use std::collections::BTreeSet;
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -289,20 +289,21 @@ impl Roots {
 
 /// The entries of a directory that is not huge.
 pub fn entries(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = paths::read_dir(directory).into_iter().flatten().flatten();
     entries
         .take(super::files::DIRECTORY_ENTRIES_MAX)
-        .map(|entry| entry.path())
+        .map(|entry| directory.join(entry.file_name()))
         .collect()
 }
 
 /// The subdirectories, also linked ones, of a directory that is not huge.
 pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = paths::read_dir(directory).into_iter().flatten().flatten();
     let entries = entries.take(super::files::DIRECTORY_ENTRIES_MAX);
     let candidates = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
+    let directory = directory.to_owned();
     candidates
-        .map(|entry| entry.path())
+        .map(move |entry| directory.join(entry.file_name()))
         .filter(|path| path.is_dir())
 }
 
