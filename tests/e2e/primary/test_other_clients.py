@@ -19,6 +19,8 @@ host all bound 10.0.0.0/24 trust
 """
 POSTGRES_ACCOUNTS = ["CREATE USER shop PASSWORD 'secret' CONNECTION LIMIT 9", "CREATE USER bound"]
 MYSQL_ACCOUNTS = [
+    "CREATE USER IF NOT EXISTS root@'127.0.0.1'",
+    "GRANT ALL ON *.* TO root@'127.0.0.1' WITH GRANT OPTION",
     "CREATE USER shop IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 9",
     "CREATE USER bound@localhost IDENTIFIED BY 'secret', bound@'10.0.0.%'",
 ]
@@ -43,10 +45,6 @@ def test_other_hosts_keep_their_logins_and_gain_none(managed, engine, directory)
     rules.write_text(RULES)
     rules.chmod(0o644)
     writer.store.create(*ITEMS, *(POSTGRES_ACCOUNTS if is_postgres else MYSQL_ACCOUNTS))
-    if not is_postgres:
-        with writer.store.by_hand() as db:
-            db.sql("CREATE USER IF NOT EXISTS root@'127.0.0.1'")
-            db.sql("GRANT ALL ON *.* TO root@'127.0.0.1' WITH GRANT OPTION")
     for host, address in ((writer, "0.0.0.0"), (standby, standby.address)):
         settings = host.settings["database"]
         settings["command"] += [f"--hba-file={rules}" if is_postgres else "--skip-name-resolve"]
