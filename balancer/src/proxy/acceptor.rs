@@ -194,7 +194,7 @@ impl Acceptor {
                     http_port: None,
                 }),
                 Some(Err(error)) => {
-                    tracing::error!(%error, address = %port.address, "a proxy worker cannot listen")
+                    tracing::error!(%error, address = %port.address, "a proxy worker cannot listen");
                 }
                 None => {}
             }

@@ -34,7 +34,7 @@ async fn only_plain_requests_for_a_name_with_a_certificate_are_redirected() {
             |config| {
                 config
                     .trusted
-                    .extend(is_trusted.then(|| "127.0.0.0/8".parse::<ipnet::IpNet>().unwrap()))
+                    .extend(is_trusted.then(|| "127.0.0.0/8".parse::<ipnet::IpNet>().unwrap()));
             },
             |proxy| {
                 ports = Some(proxy.ports());

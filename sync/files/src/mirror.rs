@@ -48,6 +48,7 @@ struct Changes {
 }
 
 impl Mirror {
+    /// A mirror into these directories.
     pub fn new(directories: Directories) -> Self {
         Self {
             directories,

@@ -141,7 +141,7 @@ impl Context {
             match load_variables(path).await {
                 Ok(variables) => return variables,
                 Err(error) => {
-                    warn!(%error, "using [app] environment_file as it was when the agent started")
+                    warn!(%error, "using [app] environment_file as it was when the agent started");
                 }
             }
         }

@@ -306,7 +306,7 @@ impl Run {
                 match self.fitness(&node).await {
                     Some(fitness) if fitness.installed == wanted && fitness.is_settled => break,
                     Some(fitness) if !fitness.is_outdated && began.elapsed() < limit => {
-                        sleep(JUDGING_INTERVAL).await
+                        sleep(JUDGING_INTERVAL).await;
                     }
                     _ => {
                         self.record.steps.push(step(format!(

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::place::Place;
-use crate::storage::{CONCURRENCY, Chunker, Error, Id, Result, Storage, Uses};
+use crate::storage::{CONCURRENCY, ChunkNamer, Chunker, Error, Id, Result, Storage, Uses};
 
 /// Chunks are uploaded together once they reach either limit.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
@@ -37,7 +37,7 @@ pub(super) struct Uploader {
 
 /// What the storage has.
 struct Known {
-    name_chunk: Box<dyn Fn(&[u8]) -> Id + Send + Sync>,
+    name_chunk: ChunkNamer,
     /// The chunks that this chain uses. Nobody deletes them.
     used: HashSet<Id>,
     /// Other chunks, and the files of this and earlier chains. They may expire, so only the first batch relies on them.

@@ -28,7 +28,7 @@ pub(super) struct Attachments<'a> {
 }
 
 /// The agent that receives a dump or an archive as a plain file.
-pub struct Uploads<'a> {
+pub(super) struct Uploads<'a> {
     pub(super) words: &'a Attribution,
     pub(super) client: &'a Client,
 }

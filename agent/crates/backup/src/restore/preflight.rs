@@ -24,7 +24,7 @@ impl From<Unfit> for Error {
 }
 
 /// The state of the node that receives a restore.
-pub struct Receiver {
+pub(super) struct Receiver {
     pub(super) status: Status,
     pub(super) directories: Vec<DirectoryStatus>,
 }

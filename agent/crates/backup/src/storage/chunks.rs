@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{CONCURRENCY, Error, Result, Storage};
 
+/// Gives a chunk its id.
+pub(crate) type ChunkNamer = Box<dyn Fn(&[u8]) -> Id + Send + Sync>;
+
 const CHUNK_MIN: usize = 128 << 10;
 const CHUNK_AVERAGE: usize = 512 << 10;
 pub(super) const CHUNK_MAX: usize = 2 << 20;
@@ -72,7 +75,7 @@ impl Chunker {
 
 impl Storage {
     /// The function that names a chunk.
-    pub(crate) async fn chunk_namer(&self) -> Result<Box<dyn Fn(&[u8]) -> Id + Send + Sync>> {
+    pub(crate) async fn chunk_namer(&self) -> Result<ChunkNamer> {
         Ok(match self.keys().await? {
             Some(keys) => Box::new(move |chunk: &[u8]| keys.objects.id(chunk)),
             None => Box::new(|chunk: &[u8]| Id(blake3::hash(chunk).into())),

@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 pub(crate) use access::{Access, Secrets};
 pub(crate) use bucket::Summary;
 pub use bucket::{Catalog, Repository};
-pub(crate) use chunks::{Chunker, Id, Uses};
+pub(crate) use chunks::{ChunkNamer, Chunker, Id, Uses};
 use cipher::{Cipher, Keys};
 use directory::Directory;
 pub(crate) use directory::MARKER_FILE;

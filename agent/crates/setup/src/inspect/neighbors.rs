@@ -60,7 +60,8 @@ pub(crate) fn find(called: &[Address], stores: &[Address], known: &[&App]) -> Ve
         let is_known = skipped.iter().any(|it| it.pid == process.pid);
         if is_known || !may_be_neighbor(process) || neighbors.len() == NEIGHBORS_MAX {
             continue;
-        } else if !process.sockets().iter().any(|it| wanted.contains_key(it)) {
+        }
+        if !process.sockets().iter().any(|it| wanted.contains_key(it)) {
             continue;
         }
         let unit = units::unit_of(process);

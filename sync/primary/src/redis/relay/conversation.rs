@@ -278,7 +278,7 @@ impl Conversation {
             };
             match piece.part {
                 Part::Whole | Part::Head if !self.dialogue.is_opaque() => {
-                    self.send_command(piece, now)
+                    self.send_command(piece, now);
                 }
                 _ => self.to_server.bytes.extend_from_slice(piece.bytes),
             }

@@ -81,7 +81,7 @@ impl State {
             }
             (_, Some(transaction)) => *transaction = Transaction::Unrepeatable,
             (b"MULTI", None) => {
-                self.transaction = Some(Transaction::Recorded(command.bytes.to_vec()))
+                self.transaction = Some(Transaction::Recorded(command.bytes.to_vec()));
             }
             (b"WATCH", None) if self.watch == Watch::None => self.watch = Watch::Active,
             (b"UNWATCH", None) => self.watch = Watch::None,
