@@ -2,8 +2,10 @@
 
 import shutil
 
+import pytest
+
 from harness.nodes import ITEMS
-from harness.steps.backups import restorable_moment, write
+from harness.steps.backups import restorable_moment, restore, write
 from harness.support import wait
 
 
@@ -61,3 +63,35 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
     for host in primary.without(old):
         wait(lambda at: (uploads[at] / "note").read_text() == "second", host)
         wait(lambda at: not (uploads[at] / "newer").exists(), host)
+
+
+@pytest.mark.engines("postgres", "mariadb")
+def test_only_whole_server_rolls_other_databases_back(primary, directory):
+    host = primary[0]
+    primary.configure("backup", dir=str(directory / "backups"), continuous=True)
+    primary.start(*ITEMS, nodes=1)
+    host.db.sql("CREATE DATABASE blog")
+    host.db.sql("CREATE TABLE posts (id INT PRIMARY KEY)", database="blog")
+    moment = restorable_moment(host)
+    host.db.sql("INSERT INTO posts VALUES (1)", database="blog")
+
+    def counts():
+        [[items]] = host.db.sql("SELECT count(*) FROM items")
+        [[posts]] = host.db.sql("SELECT count(*) FROM posts", database="blog")
+        return items, posts
+
+    small = directory / "small"
+    small.mkdir()
+    without_space = f'mount -t tmpfs -o size=8m none {small} && TMPDIR={small} exec "$@"'
+    command = [host.binary, "restore", "--at", "latest", "--to", directory / "then"]
+    command = ["unshare", "--mount", "sh", "-c", without_space, "sh", *command]
+    said = host.run(*command, "--config", host.config, code=1)
+    assert "of free space" in said and "nothing was changed" in said
+    assert not (directory / "then").exists()
+
+    host.db.sql("DELETE FROM items")
+    assert "--whole-server" in restore(host, "--yes", "--at", moment)
+    assert wait(counts) == (2, 1)
+    host.db.sql("DELETE FROM items")
+    assert "from a dump" not in restore(host, "--yes", "--whole-server", "--at", moment)
+    assert wait(counts) == (2, 0)
