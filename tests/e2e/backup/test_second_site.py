@@ -61,7 +61,7 @@ def test_a_standby_site_follows_and_replaces_the_cluster(primary, directory):
 def test_a_rehearsal_has_the_data_and_does_nothing_in_the_clusters_name(primary, directory):
     old, rehearsal, _ = primary
     command = [sys.executable, "-c", "pass"]
-    old.settings["jobs.bill"] = {"command": command, "schedule": "@daily"}
+    old.settings["jobs.bill"] = {"command": command, "schedule": "0 0 1 1 *"}
     old.settings["alert_receivers.ops"] = {"url": f"http://127.0.0.1:{old.app_port}/alerts"}
     store, key = start_alone(primary, directory)
 
