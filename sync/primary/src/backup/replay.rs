@@ -347,14 +347,10 @@ async fn copy_settings(live: &Directory, data: &Directory) -> Result<()> {
     Ok(())
 }
 
-/// The scratch server has not waited for the disk.
+/// The scratch server has not waited for the disk. One call for each file would take minutes with thousands of tables.
 async fn sync(data: &Directory) -> Result<()> {
-    let find = Tool::new(&tool::find(&["find"], None)?, data.owner).in_directory(&data.path);
-    let sync = tool::find(&["sync"], None)?.display().to_string();
-    let words = [
-        ".", "(", "-type", "f", "-o", "-type", "d", ")", "-exec", &sync, "{}", "+",
-    ];
-    find.args(words).run().await.map(drop)
+    let sync = Tool::new(&tool::find(&["sync"], None)?, data.owner).in_directory(&data.path);
+    sync.args(["-f", "."]).run().await.map(drop)
 }
 
 fn not_replayed() -> Error {
