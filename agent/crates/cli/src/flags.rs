@@ -1,5 +1,6 @@
 //! Shared flags: the agent's address and the output format.
 
+use std::fs::File;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -7,6 +8,7 @@ use clap::Args;
 use basic_agent_client::Connection;
 use basic_agent_config::{Environment, HostPort, HttpUrl, Sources};
 use basic_agent_setup::node::FILE_DEFAULT;
+use basic_agent_setup::systemd::service;
 
 use super::CliError;
 use super::credentials::CredentialArgs;
@@ -41,6 +43,12 @@ pub(super) fn file_or_default(
     })
 }
 
+/// Like [`file_or_default`]; else the service's file, if this user can read it.
+pub(super) fn file_or_installed(named: Option<PathBuf>, environment: &Environment) -> Option<PathBuf> {
+    let installed = || File::open(service::CONFIG).ok().map(|_| service::CONFIG.into());
+    file_or_default(named, environment).or_else(installed)
+}
+
 /// Output options.
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct FormatArgs {
@@ -54,6 +62,13 @@ impl ClientArgs {
     pub(super) fn api(&self, environment: &Environment) -> Result<Connection, CliError> {
         self.credentials
             .connection(self.url(environment)?, environment)
+    }
+
+    /// Uses the service's configuration file if nothing else names an agent, as the backup commands do for the storage.
+    pub(super) fn default_to_installed(&mut self, environment: &Environment) {
+        if self.api.is_none() && environment.api().is_none() {
+            self.config = file_or_installed(self.config.take(), environment);
+        }
     }
 
     /// The agent's API address: the flag, else `BASIC_AGENT_API`, else the configured listen

@@ -307,7 +307,8 @@ impl Cli {
                 block_on(sync.execute(&client, output))
             }
             Command::Backup(backup) => backup.execute(&environment, output),
-            Command::Restore(restore) => {
+            Command::Restore(mut restore) => {
+                restore.client.default_to_installed(&environment);
                 let client = Client::new(restore.client.api(&environment)?);
                 block_on(restore.execute(&client, &environment, output))
             }

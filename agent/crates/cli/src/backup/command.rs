@@ -80,10 +80,21 @@ enum Sink {
 
 impl Backup {
     pub(crate) fn execute(
-        self,
+        mut self,
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        let client = match &mut self.action {
+            Some(Action::Drill(drill)) => Some(&mut drill.show.client),
+            Some(Action::List(list)) => Some(&mut list.show.client),
+            Some(Action::Promote(promote)) => Some(&mut promote.change.client),
+            Some(Action::Setup(setup)) => Some(&mut setup.client),
+            Some(Action::RecoveryKey(_) | Action::Release(_) | Action::Verify(_)) => None,
+            None => Some(&mut self.take.client),
+        };
+        if let Some(client) = client {
+            client.default_to_installed(environment);
+        }
         match self.action {
             Some(Action::Drill(drill)) => drill.execute(environment, output),
             Some(Action::List(list)) => list.execute(environment, output),

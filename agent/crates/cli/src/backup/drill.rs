@@ -25,7 +25,7 @@ pub(super) struct Drill {
     #[arg(long, hide = true)]
     worker: bool,
     #[command(flatten)]
-    show: Show,
+    pub(super) show: Show,
 }
 
 impl Drill {

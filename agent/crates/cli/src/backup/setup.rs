@@ -52,7 +52,7 @@ pub(super) struct SetUp {
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
-    client: ClientArgs,
+    pub(super) client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
 }

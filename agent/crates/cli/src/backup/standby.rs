@@ -28,7 +28,7 @@ pub(super) struct Promote {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    change: ChangeArgs,
+    pub(super) change: ChangeArgs,
 }
 
 impl Promote {

@@ -1,6 +1,5 @@
 //! Reaches off-site backups without an agent, with the settings of `[backup]`.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::autopilot::BackupReport;
@@ -8,11 +7,10 @@ use basic_agent_backup::continuous::{Location, Storage};
 use basic_agent_backup::file::{Access, url};
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Sources, StorageUrl};
-use basic_agent_setup::systemd::service;
 use clap::Args;
 
 use crate::autopilot::{Show, backups};
-use crate::flags::file_or_default;
+use crate::flags::file_or_installed;
 use crate::output::Output;
 use crate::{CliError, block_on};
 
@@ -23,7 +21,7 @@ pub(super) struct List {
     #[arg(value_name = "URL", value_parser = url)]
     url: Option<StorageUrl>,
     #[command(flatten)]
-    show: Show,
+    pub(super) show: Show,
 }
 
 /// Flags of `backup release`.
@@ -97,13 +95,8 @@ impl Release {
 
 /// The settings of this configuration file, of the usual one, or of the service's.
 pub(super) fn sources(config: Option<PathBuf>, environment: &Environment) -> Sources {
-    let installed = || {
-        File::open(service::CONFIG)
-            .ok()
-            .map(|_| service::CONFIG.into())
-    };
     Sources {
-        file: file_or_default(config, environment).or_else(installed),
+        file: file_or_installed(config, environment),
         environment: environment.clone(),
         flags: Vec::new(),
     }
