@@ -1,9 +1,13 @@
-"""A whole site is destroyed under load, and its standby site serves. Run by `scripts/soak backup`."""
+"""A site is destroyed under load, and its standby site serves. Run by `scripts/soak backup`."""
 
 import time
+from contextlib import closing
 from datetime import datetime
 from itertools import count
 
+import pytest
+
+from harness.servers.seaweedfs import Proxy
 from harness.steps.backups import restorable_moment
 from harness.steps.sites import (
     keep_uploads,
@@ -16,6 +20,14 @@ from harness.support import repeating, wait
 
 BEHIND_MAX = 10
 PROMOTION_MAX = 30
+
+
+@pytest.fixture
+def bucket(primary, site):
+    """The storage, on a host of its own."""
+    network = primary.network.attach("storage", 254)
+    with closing(Proxy(site.storage, address=network.address, network=network)) as site.proxy:
+        yield site
 
 
 class Load:
@@ -44,18 +56,18 @@ def moment_of(host):
     return datetime.fromisoformat(standby_report(host)["moment"]).timestamp()
 
 
-def test_the_standby_site_serves_after_the_other_is_destroyed(primary, engine, site):
+def test_the_standby_site_serves_after_the_other_is_destroyed(primary, engine, bucket):
     old = list(primary)
     keep_uploads(primary)
-    site.configure(primary, continuous=True, interval="1day")
+    bucket.configure(primary, continuous=True, interval="1day")
     primary.start("CREATE TABLE entries (id INT PRIMARY KEY)")
     restorable_moment(primary.roles()[0])
-    wait(lambda: site.backups() or False)
-    recovery_key = site.key.with_name("recovery.key")
+    wait(lambda: bucket.backups() or False)
+    recovery_key = bucket.key.with_name("recovery.key")
     recovery_key.write_text(old[0].cli("backup recovery-key"))
     [standby] = primary.add(1)
     primary.remove(standby)
-    recover_beside(standby, site.url, recovery_key, "--follow")
+    recover_beside(standby, bucket.url, recovery_key, "--follow")
     start_as_set_up(standby)
 
     def wait_current():

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from harness.nodes import ITEMS
-from harness.steps.backups import restorable_moment, restore, write
+from harness.steps.backups import restorable_moment, write
 from harness.support import wait
 
 
@@ -80,6 +80,11 @@ def test_only_whole_server_rolls_other_databases_back(primary, directory):
         [[posts]] = host.db.sql("SELECT count(*) FROM posts", database="blog")
         return items, posts
 
+    def roll_back(*flags):
+        said = host.cli("restore --yes --at", moment, *flags, code=None)
+        assert "restored the state of" in said, said
+        return said
+
     small = directory / "small"
     small.mkdir()
     without_space = f'mount -t tmpfs -o size=8m none {small} && TMPDIR={small} exec "$@"'
@@ -90,8 +95,8 @@ def test_only_whole_server_rolls_other_databases_back(primary, directory):
     assert not (directory / "then").exists()
 
     host.db.sql("DELETE FROM items")
-    assert "--whole-server" in restore(host, "--yes", "--at", moment)
+    assert "--whole-server" in roll_back()
     assert wait(counts) == (2, 1)
     host.db.sql("DELETE FROM items")
-    assert "from a dump" not in restore(host, "--yes", "--whole-server", "--at", moment)
+    assert "from a dump" not in roll_back("--whole-server")
     assert wait(counts) == (2, 0)

@@ -1,6 +1,6 @@
 """After a random history, the listed moments restore exactly.
 
-DATABASE_SEEDS selects the histories, and HISTORY_MOMENTS how many of the listed seconds are restored.
+DATABASE_SEEDS selects the histories, and HISTORY_MOMENTS limits the seconds that are restored.
 """
 
 import json

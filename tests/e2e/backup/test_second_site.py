@@ -65,7 +65,9 @@ def test_a_rehearsal_has_the_data_and_does_nothing_in_the_clusters_name(primary,
     old.settings["alert_receivers.ops"] = {"url": f"http://127.0.0.1:{old.app_port}/alerts"}
     store, key = start_alone(primary, directory)
 
-    said = recover_beside(rehearsal, store, key, "--rehearse", "--set", f"backup.dir={store}", code=1)
+    said = recover_beside(
+        rehearsal, store, key, "--rehearse", "--set", f"backup.dir={store}", code=1
+    )
     assert "must not store backups" in said
     said = recover_beside(rehearsal, store, key, "--rehearse", code=None)
     assert said.startswith("ba1") and "nothing was changed" not in said.lower(), said

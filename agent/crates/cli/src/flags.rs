@@ -44,8 +44,15 @@ pub(super) fn file_or_default(
 }
 
 /// Like [`file_or_default`]; else the service's file, if this user can read it.
-pub(super) fn file_or_installed(named: Option<PathBuf>, environment: &Environment) -> Option<PathBuf> {
-    let installed = || File::open(service::CONFIG).ok().map(|_| service::CONFIG.into());
+pub(super) fn file_or_installed(
+    named: Option<PathBuf>,
+    environment: &Environment,
+) -> Option<PathBuf> {
+    let installed = || {
+        File::open(service::CONFIG)
+            .ok()
+            .map(|_| service::CONFIG.into())
+    };
     file_or_default(named, environment).or_else(installed)
 }
 
