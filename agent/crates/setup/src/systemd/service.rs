@@ -133,6 +133,12 @@ impl Service {
         {
             writable.insert(nearest(path)?);
         }
+        // A shared file is replaced by a rename in its directory.
+        for file in settings.files.values() {
+            let path = nearest(&file.path)?;
+            let directory = path.ancestors().find(|path| path.is_dir());
+            writable.extend(directory.map(Path::to_owned));
+        }
         let backups = settings.backup.dir.as_deref();
         let backups = backups.map(nearest).transpose()?;
         writable.extend(backups.clone());
