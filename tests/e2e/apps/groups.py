@@ -199,7 +199,8 @@ ExecStart=/usr/bin/python3"""
         machine.write("/etc/shop.env", variables)
         needs = "[Unit]\nRequires=redis-server.service\nAfter=redis-server.service\n"
         gunicorn = f"{self.RUN} -m gunicorn --no-control-socket website.wsgi"
-        celery = f"{self.RUN} -m celery -A website.tasks worker --concurrency 1"
+        # By default, systemd's SIGTERM also reaches the pool, and any restart loses a running task.
+        celery = f"KillMode=mixed\n{self.RUN} -m celery -A website.tasks worker --concurrency 1"
         units = {
             "shop.socket": f"[Socket]\nListenStream=/run/shop.sock\n{enabled('sockets')}",
             "shop.service": f"[Unit]\nRequires=shop.socket\n[Service]\n{gunicorn}\n",

@@ -105,7 +105,7 @@ def test_a_whole_app_survives_restarts_a_handover_and_the_loss_of_a_host(boot, k
     for machine in second, third:
         set_up(machine, f"basic-agent join {token} --detect --service --yes")
         # `status` warns until an operator deletes a server's replaced data.
-        machine.sh("rm -rf /var/lib/postgresql/*/main.saved-* /var/lib/mysql.saved-*")
+        machine.sh("cd /var/lib; rm -rf postgresql/*/main.saved-* mysql.saved-* redis/*-saved-*")
     for machine in machines:
         assert settings(machine)["node"]["id"] == machine.name
         assert placements(machine) == app.services

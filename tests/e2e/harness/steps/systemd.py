@@ -58,7 +58,7 @@ def wait_well(machines):
     def well():
         for machine in machines:
             findings = report(machine, "status")["findings"]
-            assert findings == [], findings
+            assert findings == [], json.dumps(findings, indent=1)
             standbys = report(machine, "database writer")["failover"]["standbys"]
             assert len(standbys) == len(machines) - 1
 
