@@ -9,6 +9,7 @@ use super::crontab::Line;
 use super::marks::{Evidence, Marks};
 use super::neighbors::Neighbor;
 use super::units::Unit;
+use crate::systemd::units::property;
 
 /// It tells these findings from the inspection's others.
 pub(super) const CAUSE: &str =
@@ -44,6 +45,11 @@ pub(super) fn findings(
             (_, Some(neighbor)) => neighbor.why(),
             _ => continue,
         };
+        // The agent starts a timer's service itself, while the timer stays inactive.
+        let mut timers = managed.iter().filter(|it| it.ends_with(".timer"));
+        if timers.any(|timer| property(timer, "Unit") == unit.name) {
+            continue;
+        }
         let finding = outside(format!("the app's unit {}", unit.name)).subject(&unit.name);
         findings.push(finding.evidence(why).next(advice_for_unit(&unit.name)));
     }
