@@ -209,6 +209,38 @@ def test_no_node_takes_over_from_a_writer_that_wrote_alone(bare):
     ledger.check(bare)
 
 
+def test_writes_that_only_the_restarted_servers_had_are_saved_and_reported(bare):
+    bare.start()
+    writer, behind, other = roles(bare)
+    with bare.dropping((writer, behind)):
+        writer.redis("SET", "confirmed", "by-one-standby")
+        wait(lambda: "aof_buffer_length:0" in other.redis.direct("INFO", "persistence"))
+        lose_power([writer, other])
+    parallel(lambda host: host.start(), [writer, other])
+    roles(bare)
+    behind.redis.wait_finding("is saved in", "basic-agent-saved-")
+    saved = [path for host in bare for path in host.redis.directory.glob("basic-agent-saved-*")]
+    assert any(b"by-one-standby" in path.read_bytes() for path in saved)
+
+
+def test_repeated_failovers_are_explained(bare):
+    bare.start()
+    ledger = Ledger()
+    roles(bare)
+    for _ in range(3):
+        writer = next(host for host in bare if host.name == bare[0].redis.status()["writer"])
+        pids = faults.freeze([writer.redis.pid()])
+        other = bare.without(writer)[0]
+        wait(lambda it=other, old=writer: it.redis.status()["writer"] != old.name)
+        faults.send(pids, signal.SIGCONT)
+        wait(ledger.write, other)
+        wait(lambda: len(bare[0].redis.status()["failover"]["standbys"]) == 2)
+    bare[0].redis.wait_finding("keeps changing", "had no server that responded")
+    assert "had no server that responded" in bare[0].agent.log.read_text()
+    roles(bare)
+    ledger.check(bare)
+
+
 def test_a_witness_lets_a_pair_fail_over(bare):
     *pair, witness = bare
     del witness.settings["redis"], witness.settings["app"]

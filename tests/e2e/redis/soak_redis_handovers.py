@@ -15,6 +15,7 @@ from harness.caches import add_redis, hand_over, roles
 from harness.support import Process, free_ports, repeating, request, wait, wait_no_findings
 
 HANDOVERS = 20
+BACKLOG_MAX = 5
 PAGE = """<?php if ($_SERVER['REQUEST_URI'] == '/health') exit('ok');
 session_start(); $_SESSION['n'] = ($_SESSION['n'] ?? 0) + 1; usleep(20000); echo $_SESSION['n'];"""
 TASKS = """
@@ -55,7 +56,9 @@ make_server("127.0.0.1", int(tasks.os.environ["PORT"]), application).serve_forev
 
 def test_planned_handovers_fail_no_request_and_lose_no_task(agents, directory):
     add_redis(agents)
-    (directory / "index.php").write_text(PAGE)
+    page = directory / "site/index.php"
+    page.parent.mkdir()
+    page.write_text(PAGE)
     (directory / "tasks.py").write_text(TASKS)
     (directory / "producer.py").write_text(PRODUCER)
     done = directory / "done"
@@ -65,7 +68,7 @@ def test_planned_handovers_fail_no_request_and_lose_no_task(agents, directory):
             f"-dsession.save_handler=redis -dsession.save_path=tcp://127.0.0.1:{node.redis.port}"
         )
         php = f"env PHP_CLI_SERVER_WORKERS=2 php {sessions} -S 127.0.0.1:{node.app_port}".split()
-        node.settings["app"].update(health="/health", command=[*php, str(directory / "index.php")])
+        node.settings["app"].update(health="/health", command=[*php, str(page)])
     agents.start()
     roles(agents)
     first, second, third = agents
@@ -91,13 +94,16 @@ def test_planned_handovers_fail_no_request_and_lose_no_task(agents, directory):
         assert request(node.proxy, "/", headers=cookie).expect(200).text == str(views[node.name])
 
     def enqueue(kind):
+        # RQ forks for each job, so it cannot keep up.
+        if kind == "rq" and len(queued) > len(done.read_text().split()) + BACKLOG_MAX:
+            return
         name = f"{kind}-{next(numbers)}"
         request(port, f"/{kind}/{name}").expect(200)
         queued.append(name)
 
     with ExitStack() as stack:
         programs = [
-            start("celery", first, "-m", "celery", "-A", "tasks", "worker", "-c", 2),
+            start("celery", first, "-m", "celery", "-A", "tasks", "worker", "-c", 2, "-l", "INFO"),
             start("rq", second, "-m", "rq.cli", "worker"),
             start("producer", third, "-m", "producer"),
         ]
@@ -113,7 +119,7 @@ def test_planned_handovers_fail_no_request_and_lose_no_task(agents, directory):
         assert all(program.running for program in programs)
         for program in programs:
             output = program.log.read_text()
-            assert "Traceback" not in output and "onnection to" not in output, output[-3000:]
+            assert "Traceback" not in output and "lost" not in output, output[-3000:]
     assert sorted(done.read_text().split()) == sorted(queued)
     assert first.redis.status()["failover"]["term"] == term + HANDOVERS
     wait_no_findings(first.api)
