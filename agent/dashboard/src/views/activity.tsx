@@ -40,7 +40,13 @@ export function Activity({ cluster }: ClusterProps) {
         <Filter param="node" label="Node" all="All nodes" options={cluster.nodes.map(({ id }) => id)} />
       </div>
       <Card>
-        {tab === "deployments" ? <Deployments /> : tab === "audit" ? <Audit filter={filter} /> : <Events filter={filter} />}
+        {tab === "deployments" ? (
+          <Deployments />
+        ) : tab === "audit" ? (
+          <Audit filter={filter} />
+        ) : (
+          <Events filter={filter} />
+        )}
       </Card>
     </>
   );
