@@ -310,7 +310,7 @@ def test_a_recovered_node_orders_its_own_certificate(agents, authority, director
     node.start_app()
     node.agent.start(node.binary, "run", "--config", node.config)
     assert served(authority, [node], WWW) != old
-    request(node.http, "/").expect(301)
+    request(node.http, "/", headers={"Host": WWW}).expect(301)
 
 
 def test_join_detect_copies_the_settings_and_checks_the_http_port(agents, authority):
