@@ -28,8 +28,7 @@ FILES = ("conf/site.txt", "conf/app.env", "conf/app.pid", "logs/app.log", "logs/
 DATABASE = "var/shop.db"
 # The app's own work fails while a link is in its way.
 WORK = """
-import contextlib, itertools, os, pathlib, sqlite3, sys, time
-os.chdir(sys.argv[1])
+import contextlib, itertools, pathlib, sqlite3, time
 for n in itertools.count():
     with contextlib.suppress(OSError):
         pathlib.Path(f"uploads/{n % 20}.txt").write_text(str(n))
@@ -136,6 +135,8 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
     nodes = first, second = agents[:2]
     for node in nodes:
         install_app(node)
+        # The work moves with the writer, as the app does.
+        node.settings["app"]["command"][:0] = ["sh", "-c", '"$1" -c "$0" & exec "$@"', WORK]
         share_file(node, "site.txt")
         share_file(node, "reloaded.txt", pid_file=str(node.home / "conf/app.pid"))
         node.settings["app"].update(run_on="writer", directories=[str(node.home / "uploads")])
@@ -156,7 +157,9 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
             shared = "reloaded.txt" if name.endswith(".pid") else "site.txt"
             said = publish(first, shared, str(choose.random()), "--wait 2s", code=None)
         elif name == "conf/app.env":
-            said = first.cli("restart n1 --force", code=None)
+            said = first.cli(
+                "restart --force", first.get("/v1/database").json()["writer"], code=None
+            )
         for node in nodes:
             with suppress(OSError):
                 node.request(node.proxy, "/", timeout=1)
@@ -175,8 +178,7 @@ def test_no_link_in_a_configured_path_leads_the_agent_to_roots_files(agents, dir
 
     names = [name for name in FOLDERS + FILES if name != "var"]
     choose.shuffle(names)
-    work = (*AS_APP, PYTHON, "-c", WORK, first.home)
-    with watching(closed) as events, background(directory / "work.log", *work):
+    with watching(closed) as events:
         wait(lambda: (second.home / "uploads/1.txt").exists() and (second.home / DATABASE).exists())
         # The database comes last, because a writer that loses it stops serving.
         for name in [*names, *choose.sample(["var", DATABASE], 2)]:
