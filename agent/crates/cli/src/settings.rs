@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-use super::flags::file_or_default;
+use super::flags::{file_or_default, file_or_installed};
 use basic_agent_config::{Environment, FlagShape, FlagValue, Initial, KEYS, SET, Sources};
 
 const HEADING: &str = "Settings";
@@ -32,6 +32,15 @@ impl SettingsArgs {
     /// The flags in the order in which they were given.
     pub(super) fn flags(&self) -> &[FlagValue] {
         &self.flags.0
+    }
+
+    /// Like [`SettingsArgs::sources`]. Without a file and flags, they are those of the service.
+    pub(super) fn sources_or_installed(self, environment: Environment) -> Sources {
+        let mut sources = self.sources(environment);
+        if sources.flags.is_empty() {
+            sources.file = file_or_installed(sources.file, &sources.environment);
+        }
+        sources
     }
 
     /// File, environment and flags together.
