@@ -50,6 +50,18 @@ def test_each_account_can_do_what_the_manual_says(agents):
     assert "api.auth" not in node.cli("status") + node.cli("doctor", code=None)
 
 
+def test_other_accounts_do_not_see_the_apps_output_in_the_status(agents):
+    require_root()
+    node = agents[0]
+    node.settings["api"]["auth"] = "accounts"
+    node.settings["app"]["command"] = ["sh", "-c", "echo $((6 * 7))-secret; exit 1"]
+    node.start()
+    wait(lambda: "42-secret" in node.get("/v1/status").text)
+    url = f"http://127.0.0.1:{node.api}/v1/status"
+    seen = run("setpriv", f"--reuid={OTHER}", "curl", "-q", "-sf", url)
+    assert json.loads(seen)["findings"] and "42-secret" not in seen
+
+
 def test_one_command_closes_all_nodes_and_the_audit_log_names_the_account(agents):
     require_root()
     first, second, _ = agents

@@ -10,10 +10,13 @@ use basic_agent_api_types::status::{Probe, Status};
 use basic_agent_delivery::sinks::Sinks;
 use basic_agent_observe::metrics::Format;
 use basic_agent_observe::monitor::Monitor;
+use serde_json::Value;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::Api;
+use super::access::accounts::owns_agent;
+use super::caller::Caller;
 use super::problem::{Problem, Reply};
 
 /// The routes that the probe listener also serves.
@@ -54,11 +57,31 @@ async fn ready(State(monitor): State<Monitor>) -> Reply<Probe> {
 
 /// Returns this node's health and findings.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
-async fn status(State(monitor): State<Monitor>) -> Json<serde_json::Value> {
+async fn status(State(monitor): State<Monitor>, caller: Caller) -> Json<Value> {
     let (status, findings) = monitor.exact_status();
     let mut body = serde_json::json!(status);
     body["findings"] = serde_json::json!(findings);
+    if caller.role.is_none() && !caller.client.user.is_some_and(owns_agent) {
+        hide_details(&mut body);
+    }
     Json(body)
+}
+
+/// Removes the texts that may quote the output of the app or the database, which an ordinary account cannot read.
+fn hide_details(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(hide_details),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                let is_detail = matches!(name.as_str(), "cause" | "evidence" | "message");
+                match field {
+                    Value::String(text) if is_detail => *text = "only administrators see this".to_owned(),
+                    other => hide_details(other),
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Returns the metrics as Prometheus or OpenMetrics text.
