@@ -32,7 +32,8 @@ def execute(statement):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.respond(500 if VERSION == "errors" and self.path != "/health" else 200)
+        fails = KEY == "typo" or VERSION == "errors" and self.path != "/health"
+        self.respond(500 if fails else 200)
 
     def do_POST(self):
         name = self.rfile.read(int(self.headers["Content-Length"])).decode()

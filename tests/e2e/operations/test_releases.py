@@ -57,9 +57,11 @@ def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
         shop.wait_version("v1", "second")
     assert shop.failures == []
     assert "second" not in stale.cli("config get agent/app.env")
-    file.write_text("KEY=wrong\n")
-    assert "aborted" in stale.cli("config set agent/app.env", file, code=1)
-    shop.wait_version("v1", "second")
+    # The app exits with the first key, and fails its health check with the second.
+    for key in "wrong", "typo":
+        file.write_text(f"KEY={key}\n")
+        assert "aborted" in stale.cli("config set agent/app.env --wait 60s", file, code=1)
+        shop.wait_version("v1", "second")
     for host in shop.hosts:
         assert (host.directory / "shop.env").read_text() == "KEY=second\n"
 

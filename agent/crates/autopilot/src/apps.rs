@@ -275,13 +275,15 @@ impl Apps {
         let launching = self
             .rpc
             .call::<AppProcess>(member, LAUNCH, &limit, limit + STOP_MAX);
+        let began = Instant::now();
         let app = launching.await.map_err(|error| error.to_string())?;
+        let waited = limit.min(Duration::from_secs(began.elapsed().as_secs()));
         match app.state {
             ProcessState::Running | ProcessState::Unsupervised => Ok(app),
             ProcessState::Stopped if is_standby => Ok(app),
             _ => Err(app
                 .failure()
-                .unwrap_or_else(|| format!("it is not healthy after {limit:?}"))),
+                .unwrap_or_else(|| format!("it is not healthy after {waited:?}"))),
         }
     }
 

@@ -36,6 +36,8 @@ const APP_BACKOFF: RetryPolicy =
 const BACKOFF: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(500), Duration::from_secs(60));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a restart waits for an app on the writer that responds, but fails its health check.
+const ERRING_MAX: Duration = Duration::from_secs(10);
 const LAST_LINES: usize = 10;
 
 #[derive(Debug)]
@@ -308,7 +310,15 @@ impl Service {
         self.until(|state| state.rounds > round || round > 0 && state.round.is_none())
             .await;
         let settled = self.until(|state| state.process() != ProcessState::Starting);
-        let _ = timeout(limit, settled).await;
+        // The writer's app gets all requests once it responds, so its errors are not waited out.
+        let erring = async {
+            self.until(|state| self.is_app() && self.is_on_writer() && state.life.checks.has_responded).await;
+            sleep(ERRING_MAX).await;
+        };
+        tokio::select! {
+            _ = timeout(limit, settled) => {}
+            () = erring => {}
+        }
     }
 
     /// Launches it, and returns once it has exited or `stop` has ended it.
