@@ -75,7 +75,9 @@ fn hide_details(value: &mut Value) {
             for (name, field) in fields {
                 let is_detail = matches!(name.as_str(), "cause" | "evidence" | "message");
                 match field {
-                    Value::String(text) if is_detail => *text = "only administrators see this".to_owned(),
+                    Value::String(text) if is_detail => {
+                        *text = "only administrators see this".to_owned()
+                    }
                     other => hide_details(other),
                 }
             }

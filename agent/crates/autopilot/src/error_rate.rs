@@ -113,7 +113,7 @@ impl Monitored for ErrorRate {
                 ),
             )
             .about(&self.node)
-            .cause("its health check does not cover what fails")
+            .cause("the app, or something that it depends on, fails")
             .evidence(format!(
                 "{} of the last {} responses to the proxy on {}",
                 responses.errors, responses.all, self.node

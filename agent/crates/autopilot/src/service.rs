@@ -312,7 +312,10 @@ impl Service {
         let settled = self.until(|state| state.process() != ProcessState::Starting);
         // The writer's app gets all requests once it responds, so its errors are not waited out.
         let erring = async {
-            self.until(|state| self.is_app() && self.is_on_writer() && state.life.checks.has_responded).await;
+            self.until(|state| {
+                self.is_app() && self.is_on_writer() && state.life.checks.has_responded
+            })
+            .await;
             sleep(ERRING_MAX).await;
         };
         tokio::select! {

@@ -29,7 +29,7 @@ pub(super) struct Restart {
     /// Restart the app of every node, beginning with those that do not serve.
     #[arg(long, conflicts_with = "nodes")]
     rolling: bool,
-    /// How long draining, starting and returning to rotation may each take on a node.
+    /// How long draining, starting and returning to rotation may each take on a node. An app that runs only on the writer drains for 5 s at most.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_duration)]
     timeout: Duration,
     /// Restart even the only node that accepts requests.

@@ -152,7 +152,12 @@ impl Storage {
             end: mark.database,
             files: Some(files).filter(|_| mark.files.is_some()),
             omitted: (mark.files.into_iter().flat_map(|files| files.omitted))
-                .chain(mark.omits_redis.then(|| format!("{} as of this moment; a recovery uses its newest snapshot", crate::schedule::REDIS)))
+                .chain(mark.omits_redis.then(|| {
+                    format!(
+                        "{} as of this moment; a recovery uses its newest snapshot",
+                        crate::schedule::REDIS
+                    )
+                }))
                 .chain(behind)
                 .collect(),
         })

@@ -83,7 +83,7 @@ fn a_top_level_key_is_refused_with_its_table() {
     file_is_refused(
         "listen = \"127.0.0.1:1\"\n",
         &[
-            "agent.toml:1:1: listen: a key outside of any table; there are [peer] listen, [api] listen, [proxy] listen",
+            "agent.toml:1:1: listen: a key outside of any table; there are [peer] listen, [database] listen, [redis] listen, [api] listen, [proxy] listen",
         ],
     );
 }

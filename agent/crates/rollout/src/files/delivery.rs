@@ -289,7 +289,11 @@ impl Courier {
             return Err(Failure::Check(cause));
         }
         let mut deferred = false;
-        if !was_healthy {
+        // A restart tests the file whatever the app's state was, except on a standby and before the app's first start.
+        let turn = self.restart.as_ref().map(|restart| (restart.turn)());
+        let is_tried =
+            turn.is_some_and(|it| it != Turn::AfterAnother) && self.files.phase() == Phase::Serving;
+        if !was_healthy && !is_tried {
             // The app may need this file to start, so its failure says nothing about the file.
             if let Err(error) = self.reload(secret).await {
                 warn!(file = %self.id, %error, "cannot reload the app, which is down; will retry when it is up");
