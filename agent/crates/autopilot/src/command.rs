@@ -46,7 +46,7 @@ pub(crate) struct EnvironmentFile {
 
 impl AppCommand {
     /// `shared` are the variables of `[app] environment`.
-    pub async fn new(
+    pub async fn prepare(
         settings: &Settings,
         words: Vec<String>,
         shared: Variables,

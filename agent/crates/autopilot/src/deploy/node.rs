@@ -378,7 +378,7 @@ impl Deployments {
             .shared_variables
             .borrow()
             .clone();
-        let command = AppCommand::new(
+        let command = AppCommand::prepare(
             &self.parts.settings,
             words.to_vec(),
             shared.unwrap_or_default(),
