@@ -108,11 +108,11 @@ impl Root {
     fn create(&self, former: Option<Stat>) -> io::Result<()> {
         let owner = former.map(|Stat { user, group, .. }| Owner { user, group });
         paths::create_dir_all_for(&self.path, owner)?;
-        let Some(former) = former else {
-            return Ok(());
-        };
         let created = paths::open_with(&self.path, DIRECTORY | OFlags::NOFOLLOW, 0)?;
-        created.set_permissions(Permissions::from_mode(former.permissions()))
+        // Restored folders take this mode, so it is that of an ordinary folder at least. A private parent still protects it.
+        let usual = created.metadata()?.permissions().mode() & 0o7777 | 0o755;
+        let mode = former.map_or(usual, |former| former.permissions());
+        created.set_permissions(Permissions::from_mode(mode))
     }
 
     /// The directory's own state, as of the last operation.
