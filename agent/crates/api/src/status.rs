@@ -76,7 +76,7 @@ fn hide_details(value: &mut Value) {
                 let is_detail = matches!(name.as_str(), "cause" | "evidence" | "message");
                 match field {
                     Value::String(text) if is_detail => {
-                        *text = "only administrators see this".to_owned()
+                        *text = "only administrators see this".to_owned();
                     }
                     other => hide_details(other),
                 }

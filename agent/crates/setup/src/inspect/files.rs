@@ -125,7 +125,7 @@ fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
             }
             match entry.metadata() {
                 Ok(metadata) if metadata.is_file() => {
-                    visit(&directory.join(entry.file_name()), &metadata)
+                    visit(&directory.join(entry.file_name()), &metadata);
                 }
                 Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => {
                     queue.push_back((directory.join(entry.file_name()), depth + 1));
