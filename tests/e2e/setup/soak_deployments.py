@@ -88,7 +88,7 @@ def test_good_and_bad_releases_under_traffic(boot, kind):
     token = set_up(first, init(first, 80, flags))
     for machine in machines[1:]:
         set_up(machine, f"basic-agent join {token} --detect --service --yes")
-        machine.sh("rm -rf /var/lib/postgresql/*/main.saved-*")
+        machine.sh("rm -rf /var/lib/postgresql/*/main.saved-* /var/lib/redis/*-saved-*")
     files, failures = {}, []
 
     def visit(machine):
