@@ -76,12 +76,11 @@ impl Roles {
             .as_ref()
             .filter(|_| settings.needs_writer() && !settings.node.is_witness())
             .map(|voter| {
-                let pages = primary.clone().filter(|_| !has_server);
                 Placement::new(
                     cluster.clone(),
                     rpc.clone(),
                     voter,
-                    pages,
+                    primary.clone(),
                     supervisor,
                     only_on_writer,
                     jobs.clone(),

@@ -247,18 +247,18 @@ impl Primary {
         self.view().was_member
     }
 
-    /// Waits until the permission to run an app that writes the SQLite files differs from `permitted`.
+    /// Waits until the permission to run the writer's app and jobs differs from `permitted`.
     pub async fn app_permission_changes(&self, permitted: bool) {
         let mut access = self.0.access.subscribe();
         let _ = access
-            .wait_for(|access| access.serving.is_some() != permitted)
+            .wait_for(|access| access.permits_processes != permitted)
             .await;
     }
 
-    /// Notes whether an app that writes the SQLite files runs. Returns false, and notes nothing, if the app may not start.
+    /// Notes whether the writer's app or jobs run, which a handover waits for. Returns false, and notes nothing, if they may not start.
     pub fn set_app_running(&self, runs: bool) -> bool {
         self.update(|view| {
-            view.app_runs = runs && view.access().serving.is_some();
+            view.app_runs = runs && view.access().permits_processes;
             view.app_runs
         })
     }

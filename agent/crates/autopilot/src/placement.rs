@@ -36,8 +36,8 @@ pub struct Placement {
     rpc: Rpc,
     voter: Voter,
     quorum: watch::Receiver<Quorum>,
-    /// With SQLite, the app must also stop before a handover.
-    pages: Option<Primary>,
+    /// Its handover stops the processes first, while they can still use the database.
+    primary: Option<Primary>,
     supervisor: Arc<Supervisor>,
     jobs: Arc<Jobs>,
     lease: watch::Sender<Lease>,
@@ -54,7 +54,7 @@ impl Placement {
         cluster: Cluster,
         rpc: Rpc,
         voter: &Voter,
-        pages: Option<Primary>,
+        primary: Option<Primary>,
         supervisor: &Arc<Supervisor>,
         app_follows: bool,
         jobs: Arc<Jobs>,
@@ -75,7 +75,7 @@ impl Placement {
             rpc,
             voter: voter.clone(),
             quorum,
-            pages,
+            primary,
             supervisor: supervisor.clone(),
             jobs,
             lease,
@@ -178,8 +178,8 @@ impl Placement {
                 if let Some(directories) = self.jobs.directories.get() {
                     directories.take_over().await;
                 }
-                if let Some(pages) = &self.pages {
-                    pages.app_permission_changes(false).await;
+                if let Some(primary) = &self.primary {
+                    primary.app_permission_changes(false).await;
                 }
                 while !self.update(|lease, now, quorum, age| lease.acquire(term, now, quorum, age))
                 {
@@ -235,13 +235,13 @@ impl Placement {
 
     /// Returns once the processes have run and are gone.
     async fn serve(&self, term: Version) {
-        if (self.pages.as_ref()).is_none_or(|pages| pages.set_app_running(true)) {
+        if (self.primary.as_ref()).is_none_or(|primary| primary.set_app_running(true)) {
             info!(term = term.term, "starting what runs only on the writer");
             let over = self.stopped.child_token();
             let watching = async {
                 let refused = async {
-                    match &self.pages {
-                        Some(pages) => pages.app_permission_changes(true).await,
+                    match &self.primary {
+                        Some(primary) => primary.app_permission_changes(true).await,
                         None => std::future::pending().await,
                     }
                 };
@@ -274,9 +274,9 @@ impl Placement {
                 warn!("the writer's lease has expired, so what still ran under it was killed");
             }
             info!("stopped what runs only on the writer");
-            self.pages
+            self.primary
                 .as_ref()
-                .map(|pages| pages.set_app_running(false));
+                .map(|primary| primary.set_app_running(false));
         }
     }
 

@@ -228,7 +228,7 @@ struct Admitted;
 impl WriteGate for Gate {
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
         Box::pin(async {
-            match self.0.admit().await {
+            match self.0.admit_anywhere().await {
                 Ok(()) => Ok(Box::new(Admitted) as Box<dyn WritePermit>),
                 Err(error) => Err(crate::writer::for_client(error)),
             }

@@ -18,7 +18,7 @@ use crate::engine::guard::Guard;
 use crate::engine::{Contents, Engine};
 use crate::reconciler::control_loop::random;
 use crate::state::status::Role;
-use crate::state::view::{Service, View};
+use crate::state::view::{Processes, Service, View};
 use crate::{Result, TICK};
 
 /// Clients that have been silent for this long are between requests. A handover waits for such a pause.
@@ -27,6 +27,9 @@ const QUIET: Duration = Duration::from_millis(120);
 const QUIET_MAX: Duration = Duration::from_millis(360);
 /// How long a handover waits for the transactions that were open when it began, and the requests of an app that runs on the writer.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
+/// How long a handover keeps the server open for the writer's processes to stop. With the other waits, that is less than
+/// the 30 s after which the election moves the role in any case.
+const PROCESSES_MAX: Duration = Duration::from_secs(20);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
 /// A promotion that takes longer is reported.
@@ -333,14 +336,11 @@ impl Reconciler {
         let primary = &self.primary;
         loop {
             primary.until(|view| view.successor().is_some()).await;
-            let finishing = async {
-                primary.until(View::have_requests_ended).await;
-                self.await_transactions(connection).await
-            };
             tokio::select! {
                 () = primary.until(|view| view.successor().is_none()) => {}
-                _ = timeout(TRANSACTIONS_MAX, finishing) => break,
+                () = self.finish_work(connection) => break,
             }
+            primary.update(|view| view.local.processes = Processes::Permitted);
         }
         debug_assert_eq!(
             primary.view().local.service,
@@ -364,6 +364,26 @@ impl Reconciler {
             Ok::<_, Error>(true)
         };
         timeout(QUIESCE_MAX, quiescing).await == Ok(Ok(true))
+    }
+
+    /// Waits for the requests, then for the writer's processes, and then for the other clients' transactions.
+    async fn finish_work(&self, connection: &ReconnectingSession) {
+        let primary = &self.primary;
+        let began = Instant::now();
+        let _ = timeout(TRANSACTIONS_MAX, primary.until(View::have_requests_ended)).await;
+        let waited = began.elapsed();
+        primary.update(|view| view.local.processes = Processes::Stopping);
+        let stopping = primary.until(|view| !view.app_runs);
+        if timeout(PROCESSES_MAX.saturating_sub(waited), stopping).await.is_err() {
+            warn!("closing the database although the writer's processes have not stopped yet");
+        }
+        primary.update(|view| view.local.processes = Processes::Dismissed);
+        let finishing = async {
+            let is_closed = |view: &View| view.peers.values().all(|peer| !peer.keeps_open);
+            primary.until(is_closed).await;
+            self.await_transactions(connection).await
+        };
+        let _ = timeout(TRANSACTIONS_MAX.saturating_sub(waited), finishing).await;
     }
 
     async fn await_transactions(&self, connection: &ReconnectingSession) -> Result<()> {

@@ -134,9 +134,22 @@ impl Primary {
     /// # Errors
     /// If no node accepts writes.
     pub async fn admit(&self) -> Result<()> {
+        self.admit_by(|access| &access.route).await
+    }
+
+    /// Like [`Primary::admit`], for a request that any node's app may serve. It waits only while a connection would.
+    ///
+    /// # Errors
+    /// If no node accepts writes.
+    #[doc(hidden)]
+    pub async fn admit_anywhere(&self) -> Result<()> {
+        self.admit_by(|access| &access.database_route).await
+    }
+
+    async fn admit_by(&self, of: fn(&Access) -> &Route) -> Result<()> {
         let busy = |_| Error::new(Code::NoWriter, "too many requests are waiting for a writer");
         let _place = self.0.queued_writes.try_acquire().map_err(busy)?;
-        timeout(ROUTE_TIMEOUT, self.route(|access| &access.route))
+        timeout(ROUTE_TIMEOUT, self.route(of))
             .await
             .unwrap_or_else(|_| Err(self.no_writer()))
             .map(drop)

@@ -54,6 +54,8 @@ pub(crate) struct Status {
     pub(crate) relaying: bool,
     /// SQLite only: the node's proxy has requests at a draining writer.
     pub(crate) busy: bool,
+    /// Processes that run only on the writer still use its server, so this node admits clients even during a handover.
+    pub(crate) keeps_open: bool,
     /// SQLite only: the proxy's last ticket, and on the writer the tickets that are durable.
     pub(crate) ticket: u64,
     pub(crate) acknowledged: BTreeMap<String, u64>,

@@ -46,6 +46,17 @@ pub(crate) enum Service {
     Closed,
 }
 
+/// How far a server's handover has got with the processes that run only on the writer.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Processes {
+    #[default]
+    Permitted,
+    /// They must stop, and the server stays open so that they can finish their work.
+    Stopping,
+    /// The handover no longer waits for them.
+    Dismissed,
+}
+
 /// The state that the reconciler works towards.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Goal {
@@ -93,6 +104,7 @@ pub(crate) struct Local {
     /// The standbys whose confirmations the relay passes on.
     pub(crate) confirmers: Confirmation,
     pub(crate) service: Service,
+    pub(crate) processes: Processes,
     pub(crate) is_copying: bool,
     pub(crate) is_full: bool,
     /// The running server's program has been replaced.
@@ -130,12 +142,14 @@ pub(crate) struct Rollback {
 pub(crate) struct Access {
     /// Where a new request goes.
     pub(crate) route: Route,
-    /// Where a new database connection goes. It differs while a handover waits for requests, which may still connect.
+    /// Where a new database connection goes. It differs while a handover waits for requests or processes.
     pub(crate) database_route: Route,
     /// The current term. Connections of other terms must end.
     pub(crate) term: Option<Version>,
     /// The term in which this node's server may respond to clients, and its port.
     pub(crate) serving: Option<(Version, u16)>,
+    /// The processes that run only on the writer may run on this node.
+    pub(crate) permits_processes: bool,
     /// The relay must hold the server's responses.
     pub(crate) holding: bool,
     pub(crate) confirmers: Confirmation,
@@ -231,6 +245,7 @@ impl Local {
         self.guard = None;
         self.has_reset_log = false;
         self.service = Service::Serving;
+        self.processes = Processes::Permitted;
         self.confirmers = Confirmation::default();
         self.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
     }
@@ -420,15 +435,20 @@ impl View {
         // A peer may still be busy with the last handover, while this node has not opened yet.
         let has_requests = self.successor().is_some()
             && (self.own.busy || self.peers.values().any(|peer| peer.busy));
+        let is_kept_open =
+            self.own.keeps_open && self.successor().is_some() && route == Route::Pending;
+        let serving = self.term.zip(self.local.port).filter(|_| serves);
         Access {
-            database_route: if serves && has_requests {
-                Route::Open(self.config.node.clone())
-            } else {
-                route.clone()
+            database_route: match self.record() {
+                Some(record) if is_kept_open || serves && has_requests => {
+                    Route::Open(record.writer.name.clone())
+                }
+                _ => route.clone(),
             },
             route,
             term: self.term,
-            serving: self.term.zip(self.local.port).filter(|_| serves),
+            serving,
+            permits_processes: serving.is_some() && self.local.processes == Processes::Permitted,
             holding: self.held.is_some() || self.local.has_reset_log,
             confirmers: self.local.confirmers.clone(),
             peers: self.peers.keys().cloned().collect(),
@@ -659,10 +679,23 @@ impl View {
                 && self.startup >= Startup::Routed
                 && !matches!(route, Route::Refused(_)),
             busy: self.requests.in_flight > 0 && self.successor().is_some(),
+            keeps_open: self.keeps_open(leading),
             ticket: self.requests.ticket,
             acknowledged: self.requests.acknowledged.clone(),
             problems: failure.into_iter().chain(self.local_problems()).collect(),
         }
+    }
+
+    /// The other nodes repeat what the writer reports, so the writer learns when they have stopped admitting clients.
+    fn keeps_open(&self, is_leading: bool) -> bool {
+        if is_leading {
+            return self.config.has_server()
+                && self.app_runs
+                && self.local.processes != Processes::Dismissed;
+        }
+        let record = self.record().filter(|it| it.writer != self.quorum.node);
+        let writer = record.and_then(|record| self.leader(record));
+        writer.is_some_and(|writer| writer.keeps_open)
     }
 
     fn collect_reports(&self) -> Reports<Position> {
