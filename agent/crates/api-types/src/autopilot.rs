@@ -74,6 +74,10 @@ pub enum ProcessState {
 #[doc(hidden)]
 pub const NOT_SERVING: &str = "not serving: ";
 
+/// After [`NOT_SERVING`], the reason of an app that a deployment has taken out of rotation begins with this.
+#[doc(hidden)]
+pub const BEING_UPDATED: &str = "being updated to ";
+
 /// The reason of an app that counts as unhealthy because of a service begins with this.
 #[doc(hidden)]
 pub const SERVICE_FAILS: &str = "its service ";

@@ -83,7 +83,7 @@ kinds! {
     CatchingUp: DirectoryRefilling;
     MemberSuspect;
     RemovedStillRuns;
-    OperatorDecision: MemberDrained, MemberInMaintenance, MemberMarkedFailed, MemberWeightZero, MaintenanceMode;
+    OperatorDecision: MemberDrained, MemberInMaintenance, MemberMarkedFailed, MemberWeightZero, MaintenanceMode, DeploymentRunning;
     Migration: MigrationRolledBack, MigrationWaiting, SplitGroupUnhealthy, SplitExcludesWriter;
     SettingsNotApplied:
         SettingsInvalid, RestartRequired, CertificatePending, DomainNotServed, CertificateMissing, CertificateRenewalFailed;

@@ -374,7 +374,10 @@ impl Reconciler {
         let waited = began.elapsed();
         primary.update(|view| view.local.processes = Processes::Stopping);
         let stopping = primary.until(|view| !view.app_runs);
-        if timeout(PROCESSES_MAX.saturating_sub(waited), stopping).await.is_err() {
+        if timeout(PROCESSES_MAX.saturating_sub(waited), stopping)
+            .await
+            .is_err()
+        {
             warn!("closing the database although the writer's processes have not stopped yet");
         }
         primary.update(|view| view.local.processes = Processes::Dismissed);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
+use basic_agent_api_types::autopilot::{AppProcess, BEING_UPDATED, ProcessState};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::{CommandLine, DeployConfig};
@@ -460,7 +460,7 @@ impl Run {
             .deployments
             .member(node)
             .map(|it| it.metadata.app.clone());
-        let is_withdrawn = |reason: &String| reason.contains("being updated");
+        let is_withdrawn = |reason: &String| reason.contains(BEING_UPDATED);
         let unhealthy = announced
             .filter(|it| !it.healthy)
             .and_then(|it| it.reason)

@@ -132,8 +132,12 @@ impl Deployments {
 
     /// Whether the nodes' code is meant to differ now.
     pub fn is_in_progress(&self) -> bool {
-        let list = self.list().unwrap_or_default();
-        list.items.first().is_some_and(|it| it.state.is_active())
+        self.active().is_some()
+    }
+
+    fn active(&self) -> Option<Deployment> {
+        let last = self.list().ok()?.items.into_iter().next();
+        last.filter(|it| it.state.is_active())
     }
 
     fn node(&self) -> &str {
@@ -163,6 +167,30 @@ fn running(deployments: &Weak<Deployments>) -> Result<Arc<Deployments>, String> 
         .ok_or_else(|| "the agent is stopping".to_owned())
 }
 
+/// A reminder, which replaces the warnings about the nodes that the deployment has taken out of rotation.
+fn reminder(deployment: Deployment) -> Finding {
+    let fact = if deployment.state == DeploymentState::RollingBack {
+        format!(
+            "the deployment of {} is being rolled back",
+            deployment.version
+        )
+    } else {
+        format!("{} is being deployed", deployment.version)
+    };
+    let step = deployment
+        .steps
+        .last()
+        .map_or("starting", |it| it.text.as_str());
+    Finding::warning(Kind::DeploymentRunning, fact)
+        .subject("deployment")
+        .cause(format!(
+            "{} started it on {}",
+            deployment.by, deployment.coordinator
+        ))
+        .evidence(format!("its current step: {step}"))
+        .next("wait; `basic-agent deploy --list` shows its progress")
+}
+
 impl Monitored for Deployments {
     fn exact_findings(&self) -> Vec<Finding> {
         let node = self.node();
@@ -173,7 +201,11 @@ impl Monitored for Deployments {
                 .evidence("`basic-agent deploy --list` has the versions, and `basic-agent logs --all --source deploy` the scripts' output")
                 .next("remove the cause, and the node tries again; or run `basic-agent deploy VERSION`")
         };
-        Vec::from_iter(self.problem.lock().clone().map(finding))
+        let outdated = self.problem.lock().clone().map(finding);
+        outdated
+            .into_iter()
+            .chain(self.active().map(reminder))
+            .collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

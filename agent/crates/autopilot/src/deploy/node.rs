@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::{NOT_SERVING, ProcessState};
+use basic_agent_api_types::autopilot::{BEING_UPDATED, NOT_SERVING, ProcessState};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use basic_agent_config::{DatabaseSettings, DeployConfig};
 use basic_membership::{Member, MemberState};
@@ -259,7 +259,7 @@ impl Deployments {
     }
 
     async fn leave_rotation(&self, deployment: &Deployment) {
-        self.withdraw(Some(format!("being updated to {}", deployment.version)));
+        self.withdraw(Some(format!("{BEING_UPDATED}{}", deployment.version)));
         let apps = &self.parts.apps;
         if self.is_app_on_writer() {
             // The writer hands over by itself now. A standby must not be chosen before the others know.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::autopilot::{NOT_SERVING, SERVICE_FAILS};
+use basic_agent_api_types::autopilot::{BEING_UPDATED, NOT_SERVING, SERVICE_FAILS};
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
 use basic_membership::{Member, MemberState};
@@ -28,6 +28,15 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
         finding.map(|finding| finding.about(&member.id))
     };
     own(facts).into_iter().chain(members.filter_map(of_member))
+}
+
+/// While a deployment is reported, a node that it has taken out of rotation has no fault.
+pub(crate) fn excuse_updates(findings: &mut Vec<Finding>) {
+    let is = |finding: &Finding, kind: Kind| finding.kind == kind.to_string();
+    if findings.iter().any(|it| is(it, Kind::DeploymentRunning)) {
+        let reason = format!("{NOT_SERVING}{BEING_UPDATED}");
+        findings.retain(|it| !(is(it, Kind::AppUnhealthy) && it.cause.starts_with(&reason)));
+    }
 }
 
 pub(super) fn is_witness(member: &Member) -> bool {

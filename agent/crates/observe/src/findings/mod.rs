@@ -34,6 +34,7 @@ use basic_sync::net::{Corruption, DiskStatus, LinkStatus};
 use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
+pub(crate) use self::apps::excuse_updates;
 use crate::events::{HookStatus, JournalStatus};
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::Config;

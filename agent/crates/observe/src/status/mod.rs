@@ -142,6 +142,7 @@ impl Monitor {
         });
         findings.extend(sqlite_access::finding(&config));
         findings.extend(self.features().flat_map(|feature| feature.exact_findings()));
+        findings::excuse_updates(&mut findings);
         findings.sort_by_key(|finding| (finding.severity, finding.code));
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
             // In a cluster too large for a full mesh, most peers have no direct link and are
