@@ -6,7 +6,7 @@
 //! - `place`: whether this cluster, on these hosts, may store there.
 //! - [`schedule`]: takes the scheduled backups.
 //! - [`continuous`]: ships the writer's log.
-//! - `settings`: stores the node's settings when they change.
+//! - `settings`, `shared_files`: store these when they change, each as a `series` of versions.
 //! - `service`, `setup`: run these with the settings in force, and give a node those of `backup setup`.
 //! - [`drill`]: restores the backups on trial.
 //! - `standby`: applies another cluster's continuous backup.
@@ -31,11 +31,13 @@ mod place;
 pub mod restore;
 pub mod safety;
 pub mod schedule;
+mod series;
 #[doc(hidden)]
 pub mod service;
 mod settings;
 #[doc(hidden)]
 pub mod setup;
+mod shared_files;
 #[doc(hidden)]
 pub mod standby;
 pub mod storage;

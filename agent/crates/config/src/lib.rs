@@ -81,7 +81,7 @@ pub use config::{REHEARSAL_LABEL, STANDBY_SITE_LABEL};
 pub use conflict::Conflict;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 #[doc(hidden)]
-pub use deploy::{DeployConfig, SHARED_ENVIRONMENT};
+pub use deploy::{DeployConfig, SHARED_ENVIRONMENT, VERSION_FILE_NAME};
 pub use environment::Environment;
 #[doc(hidden)]
 pub use exposure::{CLOSED_FILE_NAME, STATUS_TOKEN_FILE_NAME};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded};
+use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use basic_os::account::Account;
@@ -47,6 +47,8 @@ pub struct Choices {
     pub keys: Option<String>,
     /// The name of the owner of each replicated directory, and of the SQLite file's. Only a backup has them.
     pub owners: BTreeMap<PathBuf, String>,
+    /// The version of the app that `deploy` has last installed there. Only a backup has it.
+    pub version: Option<String>,
 }
 
 impl Choices {
@@ -91,6 +93,10 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Choic
 pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
     let settings = loaded.settings();
     let keys = fs::read_to_string(settings.node.data_dir.join(KEYS_FILE_NAME))?;
+    let version = match fs::read_to_string(settings.node.data_dir.join(VERSION_FILE_NAME)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        version => Some(version?),
+    };
     let beside = (settings.database.sqlite_file()).and_then(|file| Some(file.parent()?.to_owned()));
     let owned = |path: &PathBuf| {
         let owner = Account::find(&path.metadata().ok()?.uid().to_string()).ok()??;
@@ -99,6 +105,7 @@ pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
     let directories = settings.directories.paths.values().chain(&beside);
     Ok(Choices {
         keys: Some(keys),
+        version,
         owners: directories.filter_map(owned).collect(),
         // A restored disk may have the same.
         identities: Vec::new(),
@@ -162,6 +169,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         settings: text,
         files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
         keys: None,
+        version: None,
         owners: BTreeMap::new(),
         password: content(&loaded.config.database.password_file)?,
         environment: content(&settings.process.environment_file)?,

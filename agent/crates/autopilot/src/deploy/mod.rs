@@ -4,6 +4,8 @@
 //! that succeeded. While no other is running, a node that has installed anything else returns to the current one by
 //! itself. That one rule (`node`) updates a node that joins or was away, and rolls back after a failure or after the
 //! coordinator has died. `coordinator` moves forward one node at a time, and `script` runs the user's commands.
+//!
+//! A backup has only the installed version. A recovered node begins a new history with it.
 
 mod coordinator;
 mod node;

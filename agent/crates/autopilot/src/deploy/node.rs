@@ -4,11 +4,12 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::autopilot::{BEING_UPDATED, NOT_SERVING, ProcessState};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
-use basic_agent_config::{DatabaseSettings, DeployConfig};
+use basic_agent_api_types::rfc3339;
+use basic_agent_config::{DatabaseSettings, DeployConfig, VERSION_FILE_NAME};
 use basic_membership::{Member, MemberState};
 use basic_os::atomic;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 /// Nodes that return to a version at the same time begin this far apart, so that each sees whether it is the last one serving.
 const STAGGER: Duration = Duration::from_secs(1);
+/// The id of the deployment that stands for a lost cluster's history. It sorts before all others.
+const RECOVERED: &str = "000000000000000-recovery";
 
 /// Whether a node can take part.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -85,6 +88,7 @@ impl Deployments {
         let mut delay = RETRY_DELAY_MIN;
         // A coordinator that was restarted cannot continue.
         self.abandon_own().await;
+        self.resume_history().await;
         loop {
             // The node must not become the writer while it waits here.
             if self.is_in_progress() && self.installed_id().await != self.current_id() {
@@ -94,6 +98,10 @@ impl Deployments {
             }
             if self.converge().await {
                 return;
+            }
+            // The code's source may be lost with the cluster, and no other node would serve. `follow` tries again.
+            if self.has_recovered_current() {
+                return self.withdraw(None);
             }
             self.back_off(&mut delay).await;
         }
@@ -169,6 +177,34 @@ impl Deployments {
         Ok(())
     }
 
+    /// After a recovery, makes the backup's version the current one.
+    async fn resume_history(&self) {
+        if self.parts.deploy.is_none() || !self.list().is_ok_and(|it| it.items.is_empty()) {
+            return;
+        }
+        let Ok(version) = tokio::fs::read_to_string(self.version_file()).await else {
+            return;
+        };
+        let record = Deployment {
+            id: RECOVERED.to_owned(),
+            version,
+            state: DeploymentState::Succeeded,
+            coordinator: self.node().to_owned(),
+            by: "recovery".to_owned(),
+            started: rfc3339(SystemTime::now()),
+            ..Deployment::default()
+        };
+        if let Err(error) = self.parts.records.put(TABLE, RECOVERED, &record).await {
+            warn!(%error, version = record.version, "cannot record the backup's version of the app");
+        }
+    }
+
+    /// Whether the current version is that of the backup from which this node was recovered.
+    fn has_recovered_current(&self) -> bool {
+        let history = self.list().unwrap_or_default().items;
+        current(&history).is_some_and(|it| it.id == RECOVERED && it.coordinator == self.node())
+    }
+
     /// Returns whether this node now has the current version, or has nothing to return to and may serve.
     async fn converge(&self) -> bool {
         let working = self.working.lock().await;
@@ -220,7 +256,9 @@ impl Deployments {
             self.withdraw(None);
             return Ok(());
         }
-        if self.is_spare().await {
+        // A recovered node has no other to hand over to.
+        let is_recovering = !supervisor.is_started() && self.has_recovered_current();
+        if !is_recovering && self.is_spare().await {
             self.leave_rotation(current).await;
         }
         self.install(current).await?;
@@ -443,6 +481,11 @@ impl Deployments {
         self.parts.settings.node.data_dir.join("deployed.json")
     }
 
+    /// The backups store this file whenever it changes.
+    fn version_file(&self) -> PathBuf {
+        self.parts.settings.node.data_dir.join(VERSION_FILE_NAME)
+    }
+
     async fn installed_id(&self) -> Option<String> {
         let installed: Installed =
             serde_json::from_slice(&tokio::fs::read(self.file()).await.ok()?).ok()?;
@@ -459,8 +502,15 @@ impl Deployments {
             is_complete,
         };
         let path = self.file();
-        let written =
-            spawn_blocking(move || atomic::replace(&path, &serde_json::to_vec(&installed)?)).await;
+        let version_file = self.version_file();
+        let version = deployment.version.clone();
+        let writing = spawn_blocking(move || {
+            if is_complete {
+                atomic::replace(&version_file, version.as_bytes())?;
+            }
+            atomic::replace(&path, &serde_json::to_vec(&installed)?)
+        });
+        let written = writing.await;
         let written = written.unwrap_or_else(|error| Err(error.into()));
         written.map_err(|error| format!("cannot write {}: {error}", self.file().display()))
     }

@@ -51,6 +51,7 @@ use tracing::warn;
 
 use crate::place::Place;
 use crate::service::Node;
+use crate::shared_files::SharedFiles;
 pub use crate::storage::{Location, Storage};
 pub(crate) use capture::IDLE_INTERVAL;
 pub(crate) use chains::Newest;
@@ -90,6 +91,8 @@ pub struct Continuous {
     redis: Option<Redis>,
     /// `None` unless they may be stored.
     settings: Option<watch::Receiver<Loaded>>,
+    /// `None` for the released constructor.
+    shared_files: Option<SharedFiles>,
     started: Instant,
     /// A random id of this object. With `started`, it orders the marks of two chains that overlap.
     run: u64,
@@ -115,6 +118,7 @@ enum Part {
     Files,
     Redis,
     Settings,
+    SharedFiles,
 }
 
 #[derive(Clone, Debug)]
@@ -155,6 +159,7 @@ impl Continuous {
             has_redis: settings.redis.is_some().into(),
             redis: node.redis.store().cloned(),
             settings: offsite.key_file.as_ref().map(|_| node.reloader.loaded()),
+            shared_files: Some(SharedFiles::new(settings, node)),
             ..Self::at(settings, place.clone(), node.name(), primary, records)
         }))
     }
@@ -176,6 +181,7 @@ impl Continuous {
             has_redis: false.into(),
             redis: None,
             settings: None,
+            shared_files: None,
             started: Instant::now(),
             run: getrandom::u64().unwrap_or_default(),
             spans: watch::Sender::default(),
@@ -275,6 +281,7 @@ impl Part {
             Self::Files => "the files",
             Self::Redis => "Redis",
             Self::Settings => "the settings",
+            Self::SharedFiles => "the shared files",
         };
         let fact = format!("the continuous backup of {name} is behind the database's");
         Finding::warning(Kind::ContinuousBackupPartial, fact)

@@ -20,7 +20,8 @@ use super::{
     Continuous, PLACE, Part, STATE, Storage, failed_moment, note_drill, now, other, published,
 };
 use crate::place::{Entry, OWNER_INTERVAL};
-use crate::settings::{self, Series};
+use crate::series::Series;
+use crate::settings;
 use crate::storage::{Error, Result};
 
 const RETRY: RetryPolicy =
@@ -93,6 +94,7 @@ impl Continuous {
             ended = self.keep_log(entry) => ended,
             error = self.refusal(changes) => Err(error),
             never = self.keep_settings() => match never {},
+            never = self.keep_shared_files() => match never {},
             never = self.keep_redis() => match never {},
         }
     }
@@ -129,6 +131,15 @@ impl Continuous {
         };
         let report = |error| self.note_lag(Part::Settings, error);
         settings::keep(&self.place, Series::Writer, settings, report).await
+    }
+
+    /// Only a recovery reads them, and that needs the settings.
+    async fn keep_shared_files(&self) -> Infallible {
+        let (Some(files), Some(_)) = (&self.shared_files, &self.settings) else {
+            return pending().await;
+        };
+        let report = |error| self.note_lag(Part::SharedFiles, error);
+        files.keep(&self.place, Series::Writer, report).await
     }
 
     async fn keep_log(self: &Arc<Self>, entry: &Entry) -> Result<Infallible> {

@@ -25,8 +25,9 @@ use crate::storage::Parts;
 use crate::{Console, Error, unusable};
 
 /// The names of a [`Remainder`]'s files, each of which may be missing.
-const DOCUMENTS: &str = "documents.backup";
-const REDIS: &str = "redis.rdb";
+pub(super) const DOCUMENTS: &str = "documents.backup";
+pub(super) const SHARED_FILES: &str = "shared-files.backup";
+pub(super) const REDIS: &str = "redis.rdb";
 const SQLITE: &str = "database.sqlite";
 const FILES: &str = "files.archive";
 
@@ -93,14 +94,17 @@ impl Recovery {
                 .map(key::read)
                 .transpose()?,
         };
-        restore_file(&file, !is_shared, &client_at(api), output).await
+        let client = client_at(api);
+        restore_file(&file, !is_shared, &client, output).await?;
+        let remainder = Remainder(scratch.to_owned());
+        remainder.load_shared_files(&client, output).await
     }
 }
 
 impl Remainder {
-    /// Copies the documents of a recovery, and its snapshot of Redis.
+    /// Copies the documents of a recovery, its shared files and its snapshot of Redis.
     pub(crate) fn keep_documents(&self, recovery: &Recovery) -> io::Result<()> {
-        for name in [DOCUMENTS, REDIS] {
+        for name in [DOCUMENTS, SHARED_FILES, REDIS] {
             let mut source = File::open(recovery.scratch.path().join(name))?;
             self.replace(name, |file| io::copy(&mut source, file).map(drop))?;
         }
@@ -143,7 +147,20 @@ impl Remainder {
             file: self.0.join(DOCUMENTS).into(),
             key: None,
         };
-        restore_file(&documents, false, &client, output).await
+        restore_file(&documents, false, &client, output).await?;
+        self.load_shared_files(&client, output).await
+    }
+
+    /// Merges the shared files that were stored apart from the documents, if there are any.
+    async fn load_shared_files(&self, client: &Client, output: &mut dyn Console) -> Result<(), Error> {
+        if self.open(SHARED_FILES)?.is_none() {
+            return Ok(());
+        }
+        let files = Located {
+            file: self.0.join(SHARED_FILES).into(),
+            key: None,
+        };
+        restore_file(&files, false, client, output).await
     }
 
     /// Sends the snapshot of Redis to the temporary agent, if there is one.

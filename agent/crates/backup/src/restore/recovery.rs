@@ -1,6 +1,6 @@
 //! `init --recover`: chooses the backup, and reads its settings and documents. Changes nothing on this host.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ use tempfile::TempDir;
 use toml_edit::{DocumentMut, value};
 
 use super::attachments::{Report, Uploads};
-use super::new_node::client_at;
+use super::new_node::{DOCUMENTS, REDIS, SHARED_FILES, client_at};
 use super::recovery_key::RecoveryKey;
 use crate::continuous::{IDLE_INTERVAL, Location, Newest, Storage};
 use crate::file::{ArchiveError, Source, Survey, key, split_name, url};
-use crate::settings::Series;
-use crate::storage::{Parts, time_of};
+use crate::series::Series;
+use crate::storage::{self, Parts, time_of};
 use crate::{Console, Error, unusable};
 
 /// A cluster whose log is this recent may still run.
@@ -55,7 +55,7 @@ pub struct Recovery {
     /// When Redis held what is restored.
     redis_taken: Option<Timestamp>,
     pub(super) offsite: OffsiteConfig,
-    /// A private directory with the key, the credentials, and the backup's documents and Redis.
+    /// A private directory with the key, the credentials, and the backup's documents, shared files and Redis.
     pub(super) scratch: TempDir,
 }
 
@@ -119,9 +119,18 @@ impl Recovery {
                 recovery.moment = newest.map(|it| it.time);
             }
         }
+        let mut shared_files = Vec::new();
         if named.is_none() {
-            choices = recovery.latest_settings(choices, &survey, at).await?;
+            let series = if recovery.moment.is_some() || is_continuous(&choices) {
+                Series::Writer
+            } else {
+                Series::Node(&survey.manifest.node)
+            };
+            choices = recovery.latest_settings(choices, series, at).await?;
+            shared_files = recovery.latest_shared_files(series, output).await?;
         }
+        let path = recovery.scratch.path().join(SHARED_FILES);
+        fs::write(path, shared_files).map_err(unusable)?;
         recovery.take_settings(choices)?;
         recovery.redis_taken = taken;
         if recovery.moment.is_some() {
@@ -209,12 +218,12 @@ impl Recovery {
     }
 
     fn documents(&self) -> PathBuf {
-        self.scratch.path().join("documents.backup")
+        self.scratch.path().join(DOCUMENTS)
     }
 
     /// The file is empty if the backup has no Redis.
     fn snapshot(&self) -> PathBuf {
-        self.scratch.path().join("redis.rdb")
+        self.scratch.path().join(REDIS)
     }
 
     /// Chooses the backup, and copies its documents and its snapshot of Redis.
@@ -274,22 +283,17 @@ impl Recovery {
     async fn latest_settings(
         &self,
         of_backup: Choices,
-        survey: &Survey,
+        series: Series<'_>,
         at: Option<Timestamp>,
     ) -> Result<Choices, Error> {
-        let series = if self.moment.is_some() || is_continuous(&of_backup) {
-            Series::Writer
-        } else {
-            Series::Node(&survey.manifest.node)
-        };
         let storage = self.storage()?;
         let read = async |at| match storage.settings(series, at).await {
             // In a directory, the key may have changed since. The backup is then the newer.
-            Err(crate::storage::Error::WrongKey) => Ok(None),
+            Err(storage::Error::WrongKey) => Ok(None),
             settings => settings.map_err(unusable),
         };
         let mut choices = read(None).await?.unwrap_or(of_backup);
-        // The server of that time has the account of that time.
+        // The server of that time has the account of that time, and the schema of that version of the app.
         if at.is_some()
             && let Some(then) = read(at).await?
         {
@@ -302,8 +306,28 @@ impl Recovery {
                 choices.password = then.password;
             }
             choices.settings = settings.to_string();
+            choices.version = then.version;
         }
         Ok(choices)
+    }
+
+    /// The shared files that were stored last, as a backup. It is empty if there are none, or they are unusable.
+    async fn latest_shared_files(
+        &self,
+        series: Series<'_>,
+        output: &mut dyn Console,
+    ) -> Result<Vec<u8>, Error> {
+        match self.storage()?.shared_files(series).await {
+            // In a directory, the key may have changed since. The backup is then the newer.
+            Err(storage::Error::WrongKey) => Ok(Vec::new()),
+            Err(error @ storage::Error::Corrupt(_)) => {
+                output.remark(&format!(
+                    "the shared files are those of the scheduled backup, because {error}"
+                ));
+                Ok(Vec::new())
+            }
+            files => files.map_err(unusable),
+        }
     }
 
     /// Replaces a backup's snapshot of Redis with the continuous backup's, unless that is older.

@@ -37,8 +37,10 @@ use remote::Remote;
 
 use crate::continuous::Continuous;
 use crate::place::{OWNER_INTERVAL, Place};
+use crate::series::Series;
 use crate::service::Node;
-use crate::settings::{self, Series};
+use crate::settings;
+use crate::shared_files::SharedFiles;
 use crate::storage::{Error, Location};
 
 const RETRY: RetryPolicy =
@@ -56,6 +58,8 @@ pub struct Backups {
     about: About,
     replica: Handle,
     database: Option<Database>,
+    /// `None` for the released constructors.
+    shared_files: Option<SharedFiles>,
     // The released setters, such as `include`, set the next four late.
     directories: OnceLock<Directories>,
     settings: OnceLock<watch::Receiver<Loaded>>,
@@ -74,6 +78,7 @@ struct Included {
     redis: Option<RedisNode>,
     /// The node's settings and secrets. Only an encrypted backup has them.
     settings: Option<watch::Receiver<Loaded>>,
+    shared_files: Option<SharedFiles>,
     continuous: Option<Arc<Continuous>>,
 }
 
@@ -124,6 +129,7 @@ impl Backups {
             directories: node.directories.clone(),
             redis: Some(node.redis.clone()),
             settings: Some(node.reloader.loaded()),
+            shared_files: Some(SharedFiles::new(settings, node)),
             continuous,
         };
         let replica = node.replica.clone();
@@ -186,6 +192,7 @@ impl Backups {
             directories,
             redis,
             settings,
+            shared_files,
             continuous,
         } = included;
         Arc::new(Self {
@@ -200,6 +207,7 @@ impl Backups {
             },
             replica,
             database,
+            shared_files,
             directories: directories.map(OnceLock::from).unwrap_or_default(),
             settings: settings.map(OnceLock::from).unwrap_or_default(),
             continuous: continuous.map(OnceLock::from).unwrap_or_default(),
@@ -287,7 +295,7 @@ impl Backups {
         self.place.as_ref()
     }
 
-    /// With a continuous backup, the writer does that.
+    /// Stores the settings and the shared files when they change. With a continuous backup, the writer does that.
     async fn keep_settings(&self, place: &Place, cluster: &Cluster) {
         let Some(settings) = self
             .secret_settings()
@@ -302,7 +310,17 @@ impl Backups {
         let series = Series::Node(&self.about.node);
         // The backups report the same causes.
         let report = |error: Option<String>| debug!(error, "attempted to store the settings");
-        match settings::keep(place, series, settings.clone(), report).await {}
+        let files = async {
+            let report = |error: Option<String>| debug!(error, "attempted to store the shared files");
+            match &self.shared_files {
+                Some(files) => files.keep(place, series, report).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            never = settings::keep(place, series, settings.clone(), report) => match never {},
+            never = files => match never {},
+        }
     }
 
     /// The settings hold secrets, so they are stored only encrypted.

@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Seek as _};
 use std::time::{Duration, Instant};
 
-use basic_agent_config::Settings;
+use basic_agent_config::{Settings, VERSION_FILE_NAME};
 use basic_directories::{Directories, Mirror, ReplayedFiles, Selection};
+use basic_os::atomic;
 use basic_primary::{LogCursor, Replay};
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::{mpsc, watch};
@@ -24,7 +25,7 @@ const CHAINS_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A failed replay is repeated from the base copy, which may be large.
 const COPY_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// How often the documents, the keys and Redis's snapshot are downloaded. A promotion downloads them again.
+/// How often the documents, the keys, the app's version and Redis's snapshot are downloaded. A promotion downloads them again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// A site that runs stores a piece within this time, even if it is idle.
 const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(3));
@@ -246,6 +247,10 @@ impl Follower {
         let location = self.location().map_err(crate::unusable)?;
         let recovery = Recovery::newest(location, &self.settings.offsite, &mut Unwatched).await?;
         self.files.keep(&recovery).map_err(crate::unusable)?;
+        if let Some(version) = &recovery.choices.version {
+            let path = self.settings.node.data_dir.join(VERSION_FILE_NAME);
+            atomic::replace(&path, version.as_bytes()).map_err(crate::unusable)?;
+        }
         let is_outdated = fingerprint(&recovery.choices) != self.origin.settings;
         self.progress.send_modify(|it| it.is_outdated = is_outdated);
         Ok(())

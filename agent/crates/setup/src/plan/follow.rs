@@ -10,7 +10,7 @@ use crate::inspect::roots::Account;
 use crate::inspect::service::Server;
 use crate::inspect::sockets;
 use basic_agent_backup::restore::Purpose;
-use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL};
+use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL, VERSION_FILE_NAME};
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::rehearsal;
 use basic_os::paths;
@@ -178,6 +178,16 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -
     if let Some(keys) = &choices.keys {
         let path = plan.data_dir.join(KEYS_FILE_NAME);
         plan.secrets.push((path, keys.clone()));
+    }
+    if let Some(version) = &choices.version {
+        let path = plan.data_dir.join(VERSION_FILE_NAME);
+        plan.secrets.push((path, version.clone()));
+        let how = if purpose == Some(Purpose::Rehearsal) {
+            "the cluster runs it; a rehearsal does not install it"
+        } else {
+            "[deploy] update installs it before the app starts"
+        };
+        plan.found("version", version, how);
     }
     if let Some(password) = &choices.password {
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
