@@ -53,7 +53,7 @@ pub(super) struct Mark {
     /// The files are only as of this earlier time, because their changes were still being uploaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) files_at: Option<i64>,
-    /// The scheduled backups that were complete by now, although they are dated later.
+    /// The scheduled backups that had begun by now, although they are dated later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) misdated_backups: Vec<Timestamp>,
     /// The id of the agent's run, and for how long that had lasted.

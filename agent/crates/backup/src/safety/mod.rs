@@ -180,6 +180,7 @@ impl SafetyMonitor {
                 .last_success
                 .as_ref()
                 .and_then(|taken| taken.parse().ok()),
+            begun: backups.begun(),
             omits: omitted.is_some_and(|omitted| !omitted.is_empty()),
             shares_chunks: true,
         };
@@ -245,10 +246,13 @@ impl SafetyMonitor {
     }
 }
 
-/// When each node's newest scheduled backup began.
+/// When each node's newest scheduled backup began, and the one that it may be taking.
 pub(crate) fn newest_backups(records: &Records) -> Vec<Timestamp> {
     let schedules = records.all::<Schedule>(SCHEDULES).unwrap_or_default();
-    schedules.iter().filter_map(|(_, it)| it.newest).collect()
+    let dates = schedules.iter().flat_map(|(_, it)| [it.newest, it.begun]);
+    let mut dates = Vec::from_iter(dates.flatten());
+    dates.dedup();
+    dates
 }
 
 /// Whether no other node with backups is of a release that would delete a continuous backup's chunks.

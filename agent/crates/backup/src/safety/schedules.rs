@@ -27,6 +27,8 @@ pub(super) struct Schedule {
     pub(super) is_continuous: bool,
     pub(super) is_failing: bool,
     pub(super) newest: Option<Timestamp>,
+    /// The date of the backup that was begun last. It may still be running.
+    pub(super) begun: Option<Timestamp>,
     /// The newest backup omits something.
     pub(super) omits: bool,
     /// The node knows that a continuous backup may refer to chunks.

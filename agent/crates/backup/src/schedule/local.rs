@@ -76,12 +76,14 @@ impl Local {
         self.files().into_iter().map(describe).collect()
     }
 
-    pub(super) fn store(&self, contents: Contents, position: Position) -> io::Result<()> {
+    /// `begun` gets the backup's date.
+    pub(super) fn store(&self, contents: Contents, position: Position, begun: impl FnOnce(Timestamp)) -> io::Result<()> {
         let _turn = STORING.lock().unwrap_or_else(PoisonError::into_inner);
         // The directory may have been unmounted during the dump.
         self.prepare_directory()?;
         let series = self.stored_series();
         let taken = Timestamp::now();
+        begun(taken);
         let name = self.name(taken);
         let partial = format!("{}.backup.partial", self.node);
         let mut file = draft(&self.directory.join(partial))?;

@@ -95,6 +95,8 @@ struct History {
     files: Vec<KeptBackup>,
     /// The storage has been listed. Until then, an empty `files` says nothing.
     is_listed: bool,
+    /// The date of the backup that was begun last, in whole seconds as in its name.
+    begun: Option<Timestamp>,
     next: Option<Timestamp>,
     error: Option<String>,
     last_failure: Option<BackupFailure>,
@@ -401,6 +403,15 @@ impl Backups {
         self.history.borrow().is_listed
     }
 
+    pub(crate) fn begun(&self) -> Option<Timestamp> {
+        self.history.borrow().begun
+    }
+
+    fn note_begun(&self, taken: Timestamp) {
+        let taken = Timestamp::from_second(taken.as_second()).ok();
+        self.history.send_modify(|history| history.begun = taken);
+    }
+
     async fn refresh(&self, local: &Arc<Local>) {
         let local = Arc::clone(local);
         let files = spawn_blocking(move || local.kept())
@@ -425,7 +436,10 @@ impl Backups {
         let this = Arc::clone(self);
         let local = Arc::clone(local);
         let redis = self.snapshot().await;
-        let storing = spawn_blocking(move || local.store(this.contents(rows, redis)?, position));
+        let storing = spawn_blocking(move || {
+ let contents = this.contents(rows, redis)?;
+ local.store(contents, position, |taken| this.note_begun(taken))
+});
         Ok(storing.await.map_err(io::Error::from)??)
     }
 

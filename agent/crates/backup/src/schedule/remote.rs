@@ -153,6 +153,7 @@ impl Backups {
         place.add_members(&look.entry).await?;
         let this = Arc::clone(self);
         let taken = Timestamp::now();
+        self.note_begun(taken);
         let name = backup_name(&self.about.node, taken);
         let (rows, position) = self.rows().await?;
         let redis = self.snapshot().await;
