@@ -123,7 +123,8 @@ mod tests {
         let (_directory, storage) = storage("key");
         for (folder, kept) in [(Folder::Settings, 12), (Folder::SharedFiles, 10)] {
             for number in 0..12 {
-                let added = storage.add_version(folder, Series::Writer, vec![number], Duration::MAX);
+                let added =
+                    storage.add_version(folder, Series::Writer, vec![number], Duration::MAX);
                 added.await.unwrap();
             }
             let versions = storage.versions(folder, Series::Writer).await.unwrap();

@@ -103,6 +103,8 @@ impl Cadence {
 pub(super) struct Queued {
     pub(super) packed: Vec<u8>,
     pub(super) marks: Option<Span>,
+    /// The last mark's [`Mark::began`], if the piece has marks.
+    pub(super) complete_at: Option<i64>,
     _space: OwnedSemaphorePermit,
 }
 
@@ -111,6 +113,8 @@ pub(super) struct Cutter {
     frames: Vec<u8>,
     /// The time of each mark in `frames`, and where it ends.
     marks: Vec<(i64, usize)>,
+    /// The last mark's [`Mark::began`].
+    complete_at: Option<i64>,
     /// The kind of frame that a write produces.
     kind: u8,
     /// Something was written since the last mark.
@@ -182,6 +186,7 @@ impl Cutter {
         let cutter = Self {
             frames: Vec::new(),
             marks: Vec::new(),
+            complete_at: None,
             kind: DATABASE,
             has_changed: true,
             cadence: Cadence {
@@ -211,6 +216,7 @@ impl Cutter {
         }
         self.frame(MARK, &serde_json::to_vec(mark)?)?;
         self.marks.push((mark.time, self.frames.len()));
+        self.complete_at = mark.began;
         let has_changed = std::mem::take(&mut self.has_changed);
         if self.cadence.is_complete(Instant::now(), has_changed) {
             self.cut_at_mark()?;
@@ -236,6 +242,7 @@ impl Cutter {
                 let piece = Queued {
                     packed,
                     marks,
+                    complete_at: marks.and(self.complete_at),
                     _space,
                 };
                 return (self.queue.send(piece)).map_err(|_| io::ErrorKind::BrokenPipe.into());

@@ -98,6 +98,8 @@ pub struct Continuous {
     run: u64,
     /// What can be restored, oldest first. Current only on the writer.
     spans: watch::Sender<Vec<Span>>,
+    /// The stored log has all that was acknowledged before this time. On a busy host, its last mark is seconds later.
+    complete_at: watch::Sender<Option<i64>>,
     /// The marks that were stored since the storage was last listed.
     unlisted: watch::Sender<Vec<Span>>,
     /// The chains whose marks do not count.
@@ -185,6 +187,7 @@ impl Continuous {
             started: Instant::now(),
             run: getrandom::u64().unwrap_or_default(),
             spans: watch::Sender::default(),
+            complete_at: watch::Sender::default(),
             unlisted: watch::Sender::default(),
             withdrawn: watch::Sender::default(),
             lags: watch::Sender::default(),

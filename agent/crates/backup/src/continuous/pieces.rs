@@ -169,6 +169,16 @@ pub(super) fn join(spans: impl IntoIterator<Item = Span>) -> Vec<Span> {
     spans
 }
 
+/// Shortens the span of the log's last mark to the time up to which that mark has every commit.
+pub(super) fn end_at(spans: &mut [Span], complete_at: i64) {
+    for span in spans {
+        // A span that ends much later has the marks of a clock that was set back since.
+        if (0..=MARK_DISTANCE_MAX).contains(&(span.until - complete_at)) {
+            span.until = complete_at.max(span.from);
+        }
+    }
+}
+
 /// The whole seconds in each span.
 pub(super) fn describe(spans: &[Span]) -> Vec<RestorableSpan> {
     let seconds = |span: &Span| {
@@ -193,5 +203,13 @@ pub(super) mod tests {
         };
         let objects = Vec::from_iter((1..).zip(spans).map(piece));
         Chain::new(name.to_owned(), owner.to_owned(), &objects)
+    }
+
+    #[test]
+    fn the_time_that_the_last_round_has_taken_is_not_claimed() {
+        let marks = [(1000, 9000), (20_000, 32_700), (600_000, 608_000)];
+        let mut spans = marks.map(|(from, until)| Span { from, until });
+        end_at(&mut spans, 29_800);
+        assert_eq!(spans.map(|it| it.until), [9000, 29_800, 608_000]);
     }
 }

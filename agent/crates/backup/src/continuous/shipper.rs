@@ -109,6 +109,7 @@ impl Continuous {
                 self.failure.send_replace(None);
                 let is_withdrawn = self.withdrawn.borrow().contains(&chain);
                 if !is_withdrawn {
+                    self.complete_at.send_replace(queued.complete_at);
                     self.extend_spans(marks).await;
                 }
                 marked.send_replace(true);
@@ -150,6 +151,9 @@ impl Continuous {
 
     pub(super) async fn publish_spans(&self) {
         let mut spans = self.spans.borrow().clone();
+        if let Some(complete_at) = *self.complete_at.borrow() {
+            pieces::end_at(&mut spans, complete_at);
+        }
         spans.drain(..spans.len().saturating_sub(SPANS_MAX));
         if let Err(error) = self.records.put(STATE, SPANS, &spans).await {
             debug!(%error, "the restorable spans cannot be published");

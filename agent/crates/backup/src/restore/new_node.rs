@@ -152,7 +152,11 @@ impl Remainder {
     }
 
     /// Merges the shared files that were stored apart from the documents, if there are any.
-    async fn load_shared_files(&self, client: &Client, output: &mut dyn Console) -> Result<(), Error> {
+    async fn load_shared_files(
+        &self,
+        client: &Client,
+        output: &mut dyn Console,
+    ) -> Result<(), Error> {
         if self.open(SHARED_FILES)?.is_none() {
             return Ok(());
         }

@@ -77,7 +77,12 @@ impl Local {
     }
 
     /// `begun` gets the backup's date.
-    pub(super) fn store(&self, contents: Contents, position: Position, begun: impl FnOnce(Timestamp)) -> io::Result<()> {
+    pub(super) fn store(
+        &self,
+        contents: Contents,
+        position: Position,
+        begun: impl FnOnce(Timestamp),
+    ) -> io::Result<()> {
         let _turn = STORING.lock().unwrap_or_else(PoisonError::into_inner);
         // The directory may have been unmounted during the dump.
         self.prepare_directory()?;

@@ -313,7 +313,8 @@ impl Backups {
         // The backups report the same causes.
         let report = |error: Option<String>| debug!(error, "attempted to store the settings");
         let files = async {
-            let report = |error: Option<String>| debug!(error, "attempted to store the shared files");
+            let report =
+                |error: Option<String>| debug!(error, "attempted to store the shared files");
             match &self.shared_files {
                 Some(files) => files.keep(place, series, report).await,
                 None => pending().await,
@@ -437,9 +438,9 @@ impl Backups {
         let local = Arc::clone(local);
         let redis = self.snapshot().await;
         let storing = spawn_blocking(move || {
- let contents = this.contents(rows, redis)?;
- local.store(contents, position, |taken| this.note_begun(taken))
-});
+            let contents = this.contents(rows, redis)?;
+            local.store(contents, position, |taken| this.note_begun(taken))
+        });
         Ok(storing.await.map_err(io::Error::from)??)
     }
 
