@@ -5,13 +5,15 @@ import re
 import shutil
 import sys
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 from harness.cluster import hosts_of
 from harness.steps.releases import Shop
 from harness.stores import primary_store
-from harness.support import REPOSITORY, run, wait
+from harness.support import REPOSITORY, parallel, run, wait
 
 
 @pytest.fixture
@@ -20,11 +22,25 @@ def shop(engine, directory):
         yield Shop(hosts)
 
 
+def reports_only_the_deployment(host):
+    assert "being updated to v2" in host.get("/v1/members").text
+    kinds = [each["kind"] for each in host.findings()]
+    return "deployment-running" in kinds and "app-unhealthy" not in kinds
+
+
 @pytest.mark.engines("postgres", "sqlite")
 def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
     first, second, _ = shop.hosts
     with shop.visitors(first, second):
-        assert second.cli("deploy v2") == "v2 is deployed\n"
+        holds = [host.directory / "hold-v2" for host in shop.hosts]
+        parallel(Path.touch, holds)
+        with ThreadPoolExecutor() as pool:
+            command = pool.submit(second.cli, "deploy v2")
+            try:
+                wait(lambda: all(map(reports_only_the_deployment, shop.hosts)))
+            finally:
+                parallel(Path.unlink, holds)
+            assert command.result() == "v2 is deployed\n"
         shop.wait_version("v2")
         assert "no such tag" in first.cli("deploy bad-update", code=1)
         assert shop.failures == []
