@@ -46,12 +46,16 @@ def test_a_standby_site_follows_and_replaces_the_cluster(primary, directory):
     assert "standby site for" in site.cli("status")
     assert "FAIL" not in site.cli("doctor")
     site.get("/readyz").expect(503)
+    (directory / "motd").write_text("hello\n")
+    old.cli("config set web/motd", directory / "motd")
+    wait(lambda: next(store.glob("continuous/shared-files/[0-9]*-writer")))
 
     assert "promoted" in site.cli("backup promote --force")
     wait(lambda: names(site) == ["apple", "pear", "plum"])
     wait(lambda: site.request(site.proxy, "/health").expect(200))
     write(site, "INSERT INTO items (name) VALUES ('quince')")
     assert (uploads(site) / "new").read_text() == "old"
+    assert site.cli("config get web/motd") == "hello\n"
     wait(lambda: "backup-place-taken" in kinds(old))
     assert "backup release" not in old.cli("status", code=None)
     restorable_moment(site)
