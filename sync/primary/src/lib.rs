@@ -60,7 +60,11 @@ pub use engine::log_stream::LogCursor;
 #[doc(hidden)]
 pub use engine::logins;
 pub use pages::Permit;
+#[doc(hidden)]
+pub use process::image::{Image, Mount};
 pub use process::server::{Launch, Launcher};
+#[doc(hidden)]
+pub use relay::container::Entrance;
 
 use self::relay::{cancellation, clients, transport};
 use self::state::view::{Access, View};
@@ -121,8 +125,13 @@ impl Config {
         self.url.endpoint().is_some()
     }
 
+    /// Whether the server runs from the copy of a container image.
+    fn has_image(&self) -> bool {
+        self.command.first().and_then(Image::of).is_some()
+    }
+
     fn admits_other_hosts(&self) -> bool {
-        self.listen.iter().any(|it| !it.ip().is_loopback())
+        self.listen.iter().any(|it| !it.ip().is_loopback()) || self.has_image()
     }
 
     fn sqlite_file(&self) -> Option<PathBuf> {

@@ -40,9 +40,9 @@ kinds! {
     StrangeAgent: AddressTaken, OldIncarnation;
     MemberFailed;
     AppCrashLoop;
-    AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, JobFailed, JobMissed;
+    AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
     AppUnhealthy: AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled;
+    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired;
     AppUnreachable;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:

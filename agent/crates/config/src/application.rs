@@ -52,6 +52,9 @@ pub struct ApplicationConfig {
     /// `[deploy]`.
     #[doc(hidden)]
     pub deploy: Option<crate::DeployConfig>,
+    /// `[compose]`.
+    #[doc(hidden)]
+    pub compose: Option<crate::ComposeConfig>,
     /// The shared files whose delivery restarts the app.
     #[doc(hidden)]
     pub restarting_files: Vec<String>,

@@ -10,10 +10,10 @@ pub const SHARED_ENVIRONMENT: &str = "agent/app.env";
 #[doc(hidden)]
 pub const VERSION_FILE_NAME: &str = "deployed-version";
 
-/// The settings of a node that has `[deploy] update`.
+/// The settings of a node that has `[deploy] update`, or an app in a container.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeployConfig {
-    /// Not empty.
+    /// Empty if a version is a tag of the app's image.
     pub update: CommandLine,
     /// Empty if there is no migration.
     pub migrate: CommandLine,

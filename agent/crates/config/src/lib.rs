@@ -17,6 +17,7 @@ mod backup_key;
 mod buffers;
 mod check;
 mod collection;
+mod compose;
 mod config;
 mod conflict;
 mod database;
@@ -92,6 +93,8 @@ pub use https::HttpsConfig;
 #[doc(hidden)]
 pub use installation::Installation;
 pub use key::Initial;
+#[doc(hidden)]
+pub use compose::ComposeConfig;
 pub use label::labels;
 pub use load::Loaded;
 pub use log_filter::LogFilter;

@@ -3,6 +3,7 @@
 mod application;
 mod backup;
 mod backup_setup;
+mod compose;
 mod database;
 mod deploy;
 mod https;
@@ -65,6 +66,7 @@ impl Config {
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
+        reader.application.compose = reader.compose(&mut config);
         reader.application.deploy = reader.deploy();
         if reader.is_witness {
             config

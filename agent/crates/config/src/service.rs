@@ -29,6 +29,8 @@ pub enum ServiceLaunch {
     Unit(String),
     /// Not empty.
     Command(CommandLine),
+    /// A service of the Compose project.
+    Container(String),
 }
 
 /// The keys of `[app]` that a service or a job may set for itself.
@@ -50,7 +52,15 @@ impl ServiceSettings {
     pub fn unit(&self) -> Option<&str> {
         match &self.launch {
             ServiceLaunch::Unit(unit) => Some(unit),
-            ServiceLaunch::Command(_) => None,
+            _ => None,
+        }
+    }
+
+    /// Its service in the Compose project.
+    pub fn container(&self) -> Option<&str> {
+        match &self.launch {
+            ServiceLaunch::Container(service) => Some(service),
+            _ => None,
         }
     }
 }

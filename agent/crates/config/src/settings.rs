@@ -35,6 +35,8 @@ pub struct Settings {
     pub jobs: BTreeMap<String, JobSettings>,
     /// The services, by name.
     pub services: BTreeMap<String, ServiceSettings>,
+    /// The Compose project whose containers the agent runs.
+    pub compose: Option<crate::ComposeConfig>,
     /// The replicated directories.
     pub directories: DirectorySettings,
     /// Which nodes run the app. [`DatabaseSettings::Pages`] implies the writer.
@@ -112,6 +114,7 @@ impl Settings {
             buffers: application.buffers,
             jobs: application.jobs,
             services: application.services,
+            compose: application.compose,
             directories: DirectorySettings {
                 paths: application.directories,
                 ignore: application.ignore,
@@ -160,6 +163,14 @@ impl Settings {
             .into_iter()
             .chain(services)
             .collect()
+    }
+
+    /// The Compose services of the app and the services, with where they run.
+    pub fn containers(&self) -> BTreeMap<&str, RunOn> {
+        let app = self.compose.as_ref().and_then(|it| it.app.as_deref());
+        let services = self.services.values();
+        let services = services.filter_map(|it| Some((it.container()?, it.run_on)));
+        services.chain(app.map(|it| (it, self.run_on))).collect()
     }
 
     /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.

@@ -5,6 +5,7 @@
 //! It writes the command's pid there, and stops the command when the socket closes, even if the caller was killed.
 //! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
+mod engine_client;
 #[doc(hidden)]
 pub mod launch;
 pub mod reaper;
@@ -52,6 +53,8 @@ pub struct Options {
     pub directory: Option<PathBuf>,
     /// This systemd service runs in place of the command.
     pub unit: Option<String>,
+    /// With the socket of a container engine, the command's words are the ids of containers.
+    pub engine: Option<PathBuf>,
 }
 
 impl Options {
@@ -63,6 +66,7 @@ impl Options {
             lease: None,
             directory: None,
             unit: None,
+            engine: None,
         }
     }
 }
@@ -106,6 +110,7 @@ impl Process {
             lease,
             directory,
             unit,
+            engine,
         } = options;
         if lease
             .as_ref()
@@ -128,10 +133,11 @@ impl Process {
             .args(interrupt.then_some("--interrupt"))
             .args(lease.as_ref().map(|_| "--leased"))
             .args(unit.iter().flat_map(|unit| ["--unit", unit]))
+            .args(engine.iter().flat_map(|it| ["--engine".as_ref(), it.as_os_str()]))
             .arg("--")
             .inherit(|name| name != "NOTIFY_SOCKET" && !is_setting(name));
-        if unit.is_some() {
-            // The unit has its own variables and directory, and the reaper runs `systemctl` as the agent's user.
+        if unit.is_some() || engine.is_some() {
+            // A unit or a container has its own variables and directory, and the reaper starts it as the agent's user.
             reaper.args(words);
         } else if user.is_some()
             || lease.is_some()

@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::engine_client;
 use crate::program::Program;
 use crate::unit::Unit;
 
@@ -67,48 +68,115 @@ pub async fn run_with(
             )
             .await
     };
-    tokio::select! {
-        code = running => return Ok(code),
-        () = lease => {}
+    let ended = tokio::select! {
+        code = running => Some(code),
+        () = lease => None,
+    };
+    if let Some(code) = ended {
+        // A detached or killed client has left its containers without a lease.
+        if is_leased {
+            kill_containers(program, arguments).await;
+        }
+        return Ok(code);
     }
     let code = children.stop(Signal::KILL, KILL_TIMEOUT).await;
+    kill_containers(program, arguments).await;
     report_expiry("the command");
     Ok(code)
 }
 
 /// Like [`run_with`], for a systemd service.
 pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io::Result<i32> {
+    run_managed(name, Unit::find(name), stop_timeout, is_leased).await
+}
+
+/// Processes that are the children of a manager, such as systemd or a container engine.
+#[doc(hidden)]
+pub trait Managed {
+    /// Returns the main process, or 0.
+    fn start(&self) -> impl Future<Output = io::Result<i32>>;
+    /// Waits until it has ended. Returns its exit code.
+    fn exit(&self) -> impl Future<Output = i32>;
+    /// The exit code after a failed start.
+    fn exit_code(&self) -> impl Future<Output = i32>;
+    /// Stops it in its own way, and kills it after `limit`.
+    fn stop(&self, limit: Duration) -> impl Future<Output = ()>;
+    fn kill(&self) -> impl Future<Output = ()>;
+}
+
+impl Managed for Unit {
+    async fn start(&self) -> io::Result<i32> {
+        Unit::start(self).await
+    }
+
+    async fn exit(&self) -> i32 {
+        Unit::exit(self).await
+    }
+
+    async fn exit_code(&self) -> i32 {
+        Unit::exit_code(self).await
+    }
+
+    async fn stop(&self, limit: Duration) {
+        Unit::stop(self, limit).await;
+    }
+
+    async fn kill(&self) {
+        Unit::kill(self).await;
+    }
+}
+
+/// Like [`run_with`], for what `finding` returns.
+#[doc(hidden)]
+pub async fn run_managed(
+    name: &str,
+    finding: impl Future<Output = impl Managed>,
+    stop_timeout: Duration,
+    is_leased: bool,
+) -> io::Result<i32> {
     let (mut reader, mut writer) = caller()?.into_split();
     let mut terminate = signal(SignalKind::terminate())?;
-    let unit = Unit::find(name).await;
+    let managed = finding.await;
     let stop = Notify::new();
     let running = async {
         let lifetime = async {
-            let pid = match unit.start().await {
+            let pid = match managed.start().await {
                 Ok(pid) => pid,
                 Err(error) => {
                     let _ = writeln!(io::stderr(), "{error}");
-                    return Ok(unit.exit_code().await.max(1));
+                    return Ok(managed.exit_code().await.max(1));
                 }
             };
             let _ = writer.write_i32(pid).await;
-            Ok(unit.exit().await)
+            Ok(managed.exit().await)
         };
         let outcome = tokio::select! {
             outcome = lifetime => outcome,
             () = stop.notified() => Ok(0),
             _ = terminate.recv() => Ok(0),
         };
-        unit.stop(stop_timeout).await;
+        managed.stop(stop_timeout).await;
         outcome
     };
     tokio::select! {
         outcome = running => return outcome,
         () = lease(&mut reader, is_leased, &stop) => {}
     }
-    unit.kill().await;
+    managed.kill().await;
     report_expiry(name);
     Ok(KILLED)
+}
+
+/// Killing the client of a container engine leaves its containers running.
+async fn kill_containers(program: &str, arguments: &[String]) {
+    let words = [&[program.to_owned()], arguments].concat();
+    let Some(words) = engine_client::kill_command(&words) else {
+        return;
+    };
+    let mut kill = Program::new(&words[0]);
+    if let Ok(running) = kill.args(&words[1..]).spawn(Stdio::null(), Stdio::null()) {
+        let _ = timeout(KILL_TIMEOUT, running.finish()).await;
+    }
 }
 
 /// Call it after the kill, because the pipe to a frozen agent may be full.

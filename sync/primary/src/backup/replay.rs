@@ -68,7 +68,11 @@ impl Replay {
             });
         };
         let engine = engine::open(&config).await?;
-        let workspace = Workspace::inside(scratch, Some(engine.directory().owner))?;
+        // An image's programs see only the volume of their data.
+        let workspace = match config.has_image() {
+            true => Workspace::beside(engine.directory())?,
+            false => Workspace::inside(scratch, Some(engine.directory().owner))?,
+        };
         Self::with_server(config, engine, workspace)
     }
 
@@ -199,7 +203,7 @@ impl Replay {
             return Err(Error::new(Code::Invalid, message));
         }
         let data = self.close().await?;
-        sync(&data).await?;
+        sync(&data, &self.server()?.config).await?;
         paths::rename(&data.path, &target.path)?;
         Ok(atomic::sync_parent(&target.path)?)
     }
@@ -230,12 +234,12 @@ impl Replay {
         drop(session);
         restored.accounts = replayer.keep_accounts().await?;
         let data = self.close().await?;
-        copy_settings(&live, &data).await?;
+        copy_settings(&live, &data, &self.server()?.config).await?;
         if live.join("pg_wal").is_symlink() {
             let what = "the link pg_wal; the log is now on the disk of the data";
             restored.omitted.push(what.to_owned());
         }
-        sync(&data).await?;
+        sync(&data, &self.server()?.config).await?;
         self.workspace.directory.write(COMPLETE, b"")?;
         Ok(restored)
     }
@@ -324,7 +328,7 @@ impl fmt::Debug for Replay {
 }
 
 /// Replaces the settings of the base copy, which may be old or another host's.
-async fn copy_settings(live: &Directory, data: &Directory) -> Result<()> {
+async fn copy_settings(live: &Directory, data: &Directory, config: &Config) -> Result<()> {
     let settings = |directory: &Directory| {
         let mut names = directory.names()?;
         names.retain(|name| {
@@ -332,7 +336,7 @@ async fn copy_settings(live: &Directory, data: &Directory) -> Result<()> {
         });
         Result::<_>::Ok(names)
     };
-    let remove = Tool::new(&tool::find(&["rm"], None)?, data.owner).in_directory(&data.path);
+    let remove = Tool::new(&tool::utility("rm", &config.command)?, data.owner).in_directory(&data.path);
     remove
         .args(["-rf", "--"])
         .args(settings(data)?)
@@ -340,7 +344,7 @@ async fn copy_settings(live: &Directory, data: &Directory) -> Result<()> {
         .await?;
     let own = settings(live)?;
     if !own.is_empty() {
-        let copy = Tool::new(&tool::find(&["cp"], None)?, data.owner).in_directory(&live.path);
+        let copy = Tool::new(&tool::utility("cp", &config.command)?, data.owner).in_directory(&live.path);
         let copy = copy.args(["-a", "--"]).args(own);
         copy.args([data.path.display().to_string()]).run().await?;
     }
@@ -348,8 +352,8 @@ async fn copy_settings(live: &Directory, data: &Directory) -> Result<()> {
 }
 
 /// The scratch server has not waited for the disk. One call for each file would take minutes with thousands of tables.
-async fn sync(data: &Directory) -> Result<()> {
-    let sync = Tool::new(&tool::find(&["sync"], None)?, data.owner).in_directory(&data.path);
+async fn sync(data: &Directory, config: &Config) -> Result<()> {
+    let sync = Tool::new(&tool::utility("sync", &config.command)?, data.owner).in_directory(&data.path);
     sync.args(["-f", "."]).run().await.map(drop)
 }
 

@@ -71,6 +71,17 @@ impl OutsideRules {
         lines.join("\n")
     }
 
+    /// The lines for a server from a container, whose rules for loopback were not meant for the host's accounts. Those get
+    /// the rules for every address, or else need a password, as `administrator` always does.
+    pub(super) fn render_loopback(&self, administrator: Option<&str>) -> String {
+        let line = |subject: &str, method: &str| format!("{subject} 127.0.0.0/8 {method}\n");
+        let own = administrator.map(|user| line(&format!("host all,replication {user}"), "md5"));
+        let general = self.rules.iter().filter(|rule| rule.network.is_none());
+        let general = general.map(|rule| line(&rule.subject, &rule.method));
+        let rest = line("host all all", "md5") + &line("host replication all", "reject");
+        own.into_iter().chain(general).chain([rest]).collect()
+    }
+
     /// Returns false if the rule had to be made stricter.
     fn add(&mut self, fields: &[String]) -> bool {
         let [kind, databases, users, address, rest @ ..] = fields else {
@@ -170,6 +181,19 @@ fn fields(record: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_hosts_accounts_gain_nothing_from_a_containers_trust_in_loopback() {
+        let image = "local all all trust\nhost all all 127.0.0.1/32 trust\nhost all all all scram-sha-256";
+        let lines = OutsideRules::parse(image).render_loopback(Some("agent"));
+        let expected = [
+            "host all,replication agent 127.0.0.0/8 md5",
+            "host all all 127.0.0.0/8 scram-sha-256",
+            "host all all 127.0.0.0/8 md5",
+            "host replication all 127.0.0.0/8 reject",
+        ];
+        assert_eq!(Vec::from_iter(lines.lines()), expected);
+    }
 
     /// The rules that the server applies to a client, without their address.
     fn applied(text: &str, client: &str) -> Vec<String> {

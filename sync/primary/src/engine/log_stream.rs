@@ -135,6 +135,7 @@ pub(crate) async fn write_base(program: &Tool, to: Sink<'_>) -> Result<()> {
     tokio::try_join!(copying, running.finish()).map(drop)
 }
 
-pub(crate) fn tar(directory: &Directory) -> Result<Tool> {
-    Ok(Tool::new(&tool::find(&["tar"], None)?, directory.owner).in_directory(&directory.path))
+/// `command` is that of the directory's server.
+pub(crate) fn tar(directory: &Directory, command: &[String]) -> Result<Tool> {
+    Ok(Tool::new(&tool::utility("tar", command)?, directory.owner).in_directory(&directory.path))
 }

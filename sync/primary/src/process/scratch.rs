@@ -23,9 +23,8 @@ pub(crate) struct ScratchServer {
 
 impl ScratchServer {
     pub(crate) fn start(server: &Tool) -> Result<Self> {
-        let mut program = server.as_owner();
-        program.parent_death_signal("QUIT");
-        let running = Running::start(&program, Stdio::null(), Stdio::null())?;
+        let program = server.as_dependent();
+        let running = Running::start(server, &program, Stdio::null(), Stdio::null())?;
         Ok(Self {
             pid: running.process.pid(),
             exit: Box::pin(running.finish()),

@@ -8,6 +8,7 @@ use basic_os::account::Account;
 use basic_os::program::{self, Failure, Program};
 use basic_sql::{Code, Error};
 
+use super::image::Image;
 use crate::Result;
 use crate::data::directory::Owner;
 
@@ -29,8 +30,15 @@ pub(crate) struct Running {
     pub(crate) process: program::Running,
 }
 
-/// The first of the programs that exists. `beside` is searched before `PATH`.
+/// The first of the programs that exists. `beside` is searched before `PATH`, or in its place if it is in an image.
 pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
+    if let Some(image) = beside.or(names.first().map(Path::new)).and_then(Image::of) {
+        let names = Vec::from_iter(names.iter().filter_map(|it| it.rsplit('/').next()));
+        return names.iter().find_map(|name| image.find(name)).ok_or_else(|| {
+            let message = format!("the server's image lacks {}", names.join(" or "));
+            Error::new(Code::Server, message).next("use an image that has that program")
+        });
+    }
     let path = env::var_os("PATH").unwrap_or_default();
     let beside = beside.and_then(|program| Some(program.canonicalize().ok()?.parent()?.to_owned()));
     let directories = beside.into_iter().chain(env::split_paths(&path));
@@ -54,6 +62,12 @@ pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
             )
             .next("install the database server with its client programs, or set [database] command")
         })
+}
+
+/// A program such as `cp` for the files of the server that `command` starts. An image's user may reach them only there.
+pub(crate) fn utility(name: &str, command: &[String]) -> Result<PathBuf> {
+    let in_image = command.first().filter(|it| Image::of(it).is_some());
+    find(&[name], in_image.map(Path::new))
 }
 
 /// The ids of a user of this host.
@@ -93,13 +107,30 @@ impl Tool {
         self
     }
 
-    /// The command as the caller's own user, with the caller's home and directory.
+    /// The command as the caller's own user, with the caller's home and directory, unless it is in an image.
     pub(crate) fn into_command(self) -> std::process::Command {
-        self.program.command()
+        self.in_image(false).unwrap_or(self.program).command()
+    }
+
+    /// Like [`Tool::as_owner`]. The program gets SIGQUIT when the thread that started it ends.
+    pub(super) fn as_dependent(&self) -> Program {
+        self.in_image(true).unwrap_or_else(|| {
+            let mut program = self.as_owner();
+            program.parent_death_signal("QUIT");
+            program
+        })
+    }
+
+    fn in_image(&self, dies_with_parent: bool) -> Option<Program> {
+        let image = Image::of(self.program.words().next()?)?;
+        Some(image.wrap(&self.program, self.owner, &self.directory, dies_with_parent))
     }
 
     /// The program as the owner, without the agent's variables.
     pub(super) fn as_owner(&self) -> Program {
+        if let Some(program) = self.in_image(false) {
+            return program;
+        }
         let mut program = self.program.clone();
         // Debian's PostgreSQL reads its TLS key through one of the owner's supplementary groups.
         program.user(self.owner.user, self.owner.group);
@@ -114,7 +145,7 @@ impl Tool {
         input: impl Into<Stdio>,
         output: impl Into<Stdio>,
     ) -> Result<Running> {
-        Running::start(&self.as_owner(), input, output)
+        Running::start(self, &self.as_owner(), input, output)
     }
 
     /// Runs the program and returns its output, which must be small.
@@ -152,7 +183,9 @@ impl Tool {
 }
 
 impl Running {
+    /// `program` is a form of `tool`.
     pub(super) fn start(
+        tool: &Tool,
         program: &Program,
         input: impl Into<Stdio>,
         output: impl Into<Stdio>,
@@ -161,7 +194,7 @@ impl Running {
             let executed = program.words().next().unwrap_or_default();
             failure(&executed.to_string_lossy(), &error.to_string())
         })?;
-        let name = program.name();
+        let name = tool.program.name();
         Ok(Self { name, process })
     }
 

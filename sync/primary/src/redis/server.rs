@@ -18,6 +18,7 @@ use super::settings::Keeper;
 use super::{Config, blocking, files};
 use crate::Result;
 use crate::data::directory::Directory;
+use crate::process::image::Image;
 use crate::process::server::Launch;
 use crate::process::tool::{self, Tool};
 
@@ -353,7 +354,8 @@ pub(super) fn command(config: &Config) -> Result<(PathBuf, Vec<String>)> {
         let next = "install Redis or Valkey, version 7 or later, or correct [redis] command";
         tool::find(names, None).map_err(|error| error.next(next))
     };
-    if let [program, arguments @ ..] = &config.command[..] {
+    let expanded = Image::expand(&config.command);
+    if let [program, arguments @ ..] = expanded.as_deref().unwrap_or(&config.command) {
         return Ok((find(&[program])?, arguments.to_vec()));
     }
     for name in ["redis", "valkey"] {

@@ -97,7 +97,7 @@ pub(crate) enum Server<L> {
 
 /// Listens as soon as the address is free, and serves the clients. Never returns.
 pub(crate) async fn run<R: Relay>(relay: &R) {
-    let mut listeners = loop {
+    let listeners = loop {
         let outcome = relay.listen().await;
         let previous = relay.set_listening(outcome.as_ref().map(drop).map_err(Clone::clone));
         match outcome {
@@ -109,6 +109,11 @@ pub(crate) async fn run<R: Relay>(relay: &R) {
         }
         sleep(BIND_INTERVAL).await;
     };
+    accept(relay, listeners).await;
+}
+
+/// Serves the clients of these listeners. Never returns.
+pub(crate) async fn accept<R: Relay>(relay: &R, mut listeners: Listeners) {
     let mut clients = JoinSet::new();
     let mut runtime = relay.runtime();
     loop {

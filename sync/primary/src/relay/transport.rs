@@ -34,7 +34,7 @@ const BACKLOG: i32 = 1024;
 pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 
 pub(crate) type Listeners = SelectAll<Accepted>;
-type Accepted = BoxStream<'static, io::Result<Client>>;
+pub(super) type Accepted = BoxStream<'static, io::Result<Client>>;
 
 pub(crate) struct Client {
     pub(crate) stream: Box<dyn Stream>,
@@ -155,7 +155,7 @@ fn covers(bound: SocketAddr, address: SocketAddr) -> bool {
 }
 
 /// The address need not exist yet: a bridge may come up after the agent, and a floating address moves.
-fn bind_further(address: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn bind_further(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
@@ -170,7 +170,7 @@ fn bind_further(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-fn accept_tcp(listener: TcpListener) -> Accepted {
+pub(super) fn accept_tcp(listener: TcpListener) -> Accepted {
     let accept = move |context: &mut std::task::Context<'_>| {
         listener.poll_accept(context).map(|accepted| {
             Some(accepted.and_then(|(client, peer)| {
@@ -205,6 +205,10 @@ async fn accept_unix(path: &Path) -> io::Result<Accepted> {
     // The kernel lists a socket under the path that it was bound to. Binding replaces nothing.
     let listener = UnixListener::bind(path)?;
     open_to_all(&pinned)?;
+    Ok(accept_on_socket(listener))
+}
+
+pub(super) fn accept_on_socket(listener: UnixListener) -> Accepted {
     let accept = move |context: &mut std::task::Context<'_>| {
         listener.poll_accept(context).map(|accepted| {
             Some(accepted.map(|(client, _)| Client {
@@ -214,12 +218,12 @@ async fn accept_unix(path: &Path) -> io::Result<Accepted> {
             }))
         })
     };
-    Ok(stream::poll_fn(accept).boxed())
+    stream::poll_fn(accept).boxed()
 }
 
 /// The directory's owner could put a link in the socket's place, so the mode is set through a descriptor.
 #[cfg(target_os = "linux")]
-fn open_to_all(path: &Path) -> io::Result<()> {
+pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
     use std::os::fd::AsRawFd as _;
 
     use rustix::fs::Mode;
@@ -238,6 +242,6 @@ fn open_to_all(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn open_to_all(path: &Path) -> io::Result<()> {
+pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o777))
 }

@@ -87,10 +87,13 @@ impl Reader {
         let unit = self.optional(&service::UNIT);
         let command = self.optional(&service::COMMAND).unwrap_or_default();
         let has_command = !command.words().is_empty();
+        let has_unit = unit.is_some();
         let settings = ServiceSettings {
-            launch: unit.map_or(ServiceLaunch::Command(command), |unit| {
-                ServiceLaunch::Unit(unit.0)
-            }),
+            launch: match (self.optional(&service::CONTAINER), unit) {
+                (Some(container), _) => ServiceLaunch::Container(container.0),
+                (None, Some(unit)) => ServiceLaunch::Unit(unit.0),
+                (None, None) => ServiceLaunch::Command(command),
+            },
             run_on: self.required(&service::RUN_ON),
             health: self.optional(&service::HEALTH),
             process: self.process(&service::PROCESS),
@@ -99,6 +102,13 @@ impl Reader {
         let is_for_command = process.user.is_some()
             || process.working_dir.is_some()
             || process.environment_file.is_some();
+        if let Some(container) = settings.container() {
+            if has_unit || has_command || is_for_command {
+                let expected = "possible together with unit, command, user, working_dir or environment_file";
+                self.refuse_in_table(service::CONTAINER.id(), container, expected);
+            }
+            return settings;
+        }
         let expected = match settings.unit() {
             None if !has_command => "a systemd unit; every service needs either unit or command",
             Some(_) if has_command => "possible together with command; remove one of them",

@@ -13,7 +13,8 @@ impl Reader {
             timeout: self.required(&keys::TIMEOUT),
             observe: self.required(&keys::OBSERVE),
         };
-        if !deploy.update.words().is_empty() {
+        let has_image = (self.application.compose.iter()).any(|it| it.code_service().is_some());
+        if !deploy.update.words().is_empty() || has_image {
             return Some(deploy);
         }
         if let Some(program) = deploy.migrate.words().first() {

@@ -7,6 +7,7 @@ use basic_agent_api_types::files::FileId;
 
 use crate::address::{AppUrl, HealthPath, HostPort};
 use crate::application::{Directories, RunOn, Unit, Wipes};
+use crate::compose::ServiceName;
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
@@ -29,6 +30,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &PROBES_DOWN,
     &COMMAND,
     &UNIT,
+    &CONTAINER,
     &WORKING_DIR,
     &ENVIRONMENT,
     &ENVIRONMENT_FILE,
@@ -251,4 +253,10 @@ pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
     id("dismiss"),
     Initial::Default(""),
     "State of the app that need not be replicated, and is not reported: paths, server addresses, \"locks\" or \"conflicts\". Each finding names its entry.",
+);
+
+pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
+    "app",
+    "web",
+    "The app's service in the Compose project, in place of a command.",
 );

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 use crate::database::{DatabaseUrl, Migrations, TablePatterns, TopologyName, Writes};
+use crate::compose::ServiceName;
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::listen::ListenAddresses;
@@ -24,6 +25,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &AUTO_ADOPT,
     &DATA_DIR,
     &COMMAND,
+    &CONTAINER,
     &SOCKET,
     &LISTEN,
     &LOG_MAX,
@@ -147,3 +149,9 @@ pub(crate) static LOG_MAX: Key<ByteSize> = Key::new(
     "Topology primary: how much of the server's log is kept for an absent standby. One that needs more gets a new copy.",
 )
 .within(ByteSize::mib(32), ByteSize::tib(1));
+
+pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
+    "database",
+    "db",
+    "Topology primary: the service from whose image the agent runs the server, in place of a command.",
+);

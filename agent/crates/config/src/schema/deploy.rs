@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use crate::compose::ServiceName;
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::sink::Text;
 
-pub(super) static KEYS: &[&dyn AnyKey] = &[&UPDATE, &MIGRATE, &USER, &TIMEOUT, &OBSERVE];
+pub(super) static KEYS: &[&dyn AnyKey] = &[&UPDATE, &MIGRATE, &CONTAINER, &USER, &TIMEOUT, &OBSERVE];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {
@@ -46,3 +47,9 @@ pub(crate) static OBSERVE: Key<Duration> = Key::new(
     "How long a new version must serve well before the last node is updated.",
 )
 .within(Duration::ZERO, Duration::from_secs(3600));
+
+pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
+    "deploy",
+    "web",
+    "The service in whose image exec and migrate run; by default the app's. Without update, a version is a tag of that image.",
+);

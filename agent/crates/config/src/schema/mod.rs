@@ -9,6 +9,7 @@ pub(super) mod api;
 pub(super) mod app;
 pub(super) mod backup;
 mod collection;
+pub(super) mod compose;
 pub(super) mod database;
 pub(super) mod deploy;
 pub(super) mod events;
@@ -60,6 +61,7 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     alerts::KEYS,
     traces::KEYS,
     deploy::KEYS,
+    compose::KEYS,
 ];
 
 /// Every key outside the families.

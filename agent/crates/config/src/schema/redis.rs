@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use crate::compose::ServiceName;
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::listen::ListenAddresses;
 use crate::redis::RedisUrl;
 
 pub(super) static KEYS: &[&dyn AnyKey] =
-    &[&URL, &PASSWORD_FILE, &DATA_DIR, &COMMAND, &SOCKET, &LISTEN];
+    &[&URL, &PASSWORD_FILE, &DATA_DIR, &COMMAND, &CONTAINER, &SOCKET, &LISTEN];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {
@@ -59,4 +60,10 @@ pub(crate) static SOCKET: Key<PathBuf> = Key::new(
         example: "/run/redis/redis-server.sock",
     },
     "A Unix socket that also leads to the writer's server.",
+);
+
+pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
+    "redis",
+    "redis",
+    "The service from whose image the agent runs the server, in place of a command.",
 );

@@ -3,6 +3,7 @@
 use super::process::ProcessKeys;
 use crate::application::RunOn;
 use crate::family::Family;
+use crate::compose::ServiceName;
 use crate::hook::{CommandLine, WebhookUrl};
 use crate::key::{Initial, Key, KeyId};
 use crate::service::ServiceUnit;
@@ -14,6 +15,7 @@ pub(crate) static SERVICES: Family = Family {
     keys: &[
         &UNIT,
         &COMMAND,
+        &CONTAINER,
         &RUN_ON,
         &HEALTH,
         &PROCESS.user,
@@ -62,3 +64,9 @@ pub(crate) static HEALTH: Key<WebhookUrl> = Key::new(
 );
 
 pub(crate) static PROCESS: ProcessKeys = ProcessKeys::of(TABLE);
+
+pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
+    TABLE,
+    "worker",
+    "Its service in the Compose project, in place of a unit.",
+);

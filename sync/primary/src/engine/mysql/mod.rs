@@ -465,7 +465,7 @@ impl Engine for Mysql {
         if self.is_mariadb {
             self.snapshot_unpacker(data)
         } else {
-            Ok(log_stream::tar(data)?.args(["-xf", "-"]))
+            Ok(log_stream::tar(data, &self.config.command)?.args(["-xf", "-"]))
         }
     }
 

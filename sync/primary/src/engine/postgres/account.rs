@@ -105,7 +105,7 @@ impl Postgres {
         .into_bytes();
         let changed = last_change(theirs).unwrap_or_default();
         // `cat` runs as the server's user, who could otherwise link to a file that only the agent may read.
-        let cat = Tool::new(&tool::find(&["cat"], None)?, self.directory.owner);
+        let cat = Tool::new(&tool::utility("cat", &self.config.command)?, self.directory.owner);
         let (cat, mut copy) = (
             cat.args([theirs.display().to_string()]),
             tempfile::tempfile()?,
@@ -119,6 +119,11 @@ impl Postgres {
         let outside = OutsideRules::parse(&String::from_utf8_lossy(&text));
         let directory = theirs.parent().unwrap_or(theirs);
         rules.extend(relocate(outside.render().as_bytes(), directory));
+        if self.config.has_image() {
+            let administrator = self.config.url.password()?.map(|_| identifier(self.config.endpoint().user));
+            let loopback = outside.render_loopback(administrator.as_deref());
+            rules.extend(relocate(loopback.as_bytes(), directory));
+        }
         if (self.major.parse()).is_ok_and(|major: u32| major >= INCLUDE_SINCE) {
             rules.extend([b"include ", &quoted(theirs)[..], b"\n"].concat());
         } else {

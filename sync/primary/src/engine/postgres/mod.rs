@@ -469,7 +469,7 @@ impl Engine for Postgres {
     }
 
     fn base_unpacker(&self, data: &Directory) -> Result<Tool> {
-        Ok(log_stream::tar(data)?.args(["-xf", "-"]))
+        Ok(log_stream::tar(data, &self.config.command)?.args(["-xf", "-"]))
     }
 
     async fn replayer(&self, data: &Directory) -> Result<Box<dyn Replayer>> {

@@ -1,0 +1,174 @@
+//! Runs the commands of Compose for a node's project.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, io};
+
+use basic_agent_config::{ComposeConfig, Settings};
+use basic_os::program::{Failure, Program, last_lines};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::engine::{Engine, Summary};
+use crate::project::Project;
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long an operator's own command of Compose may delay the agent's.
+const OPERATOR_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Only the agent's commands have this option and its value.
+const OWN_OPTION: [&str; 2] = ["--ansi", "never"];
+
+#[derive(Debug)]
+pub struct Compose {
+    pub config: ComposeConfig,
+    pub engine: Engine,
+    /// The agent's own.
+    pub(crate) data_dir: PathBuf,
+    /// The services that the agent runs on some node.
+    pub(crate) managed: BTreeSet<String>,
+    /// The services that may run here now.
+    pub(crate) placed: Mutex<BTreeSet<String>>,
+    /// The project, and when its files had changed before it was read.
+    known: Mutex<Option<(Vec<Option<SystemTime>>, Arc<Project>)>>,
+    /// Two commands at once would both create the network.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Compose {
+    /// `None` without `[compose]`.
+    pub fn of(settings: &Settings) -> Option<Self> {
+        let config = settings.compose.clone()?;
+        Some(Self {
+            engine: Engine::at(&config.engine),
+            config,
+            data_dir: settings.node.data_dir.clone(),
+            managed: settings.containers().into_keys().map(str::to_owned).collect(),
+            placed: Mutex::default(),
+            known: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The words of a command with the user's files, and with the agent's if `is_overridden`. They need
+    /// [`Compose::variables`].
+    pub fn words(&self, is_overridden: bool, arguments: &[&str]) -> Vec<String> {
+        let config = &self.config;
+        let text = |path: &Path| config.directory.join(path).display().to_string();
+        let mut words = config.command.clone();
+        words.extend(OWN_OPTION.map(str::to_owned));
+        words.extend(["--project-directory".to_owned(), config.directory.display().to_string()]);
+        words.extend(config.name.iter().flat_map(|name| ["--project-name".to_owned(), name.clone()]));
+        let own = is_overridden.then_some(config.override_file.as_path());
+        let files = config.files.iter().map(Path::new).chain(own);
+        words.extend(files.flat_map(|file| ["--file".to_owned(), text(file)]));
+        words.extend(arguments.iter().map(|it| (*it).to_owned()));
+        words
+    }
+
+    pub fn variables(&self) -> Vec<(String, String)> {
+        let host = format!("unix://{}", self.engine.socket().display());
+        vec![("DOCKER_HOST".to_owned(), host)]
+    }
+
+    /// Reads the project again if one of its files has changed.
+    pub async fn project(&self) -> io::Result<Arc<Project>> {
+        let files = self.config.files.iter().map(String::as_str).chain([".env"]);
+        let changed = |file| self.config.directory.join(file).metadata().ok()?.modified().ok();
+        let stamps = Vec::from_iter(files.map(changed));
+        if let Some((_, project)) = self.known.lock().as_ref().filter(|(old, _)| *old == stamps) {
+            return Ok(project.clone());
+        }
+        let text = self.run(false, &["--profile", "*", "config", "--format", "json"]).await?;
+        let project = Arc::new(Project::parse(&text)?);
+        *self.known.lock() = Some((stamps, project.clone()));
+        Ok(project)
+    }
+
+    pub async fn containers(&self) -> io::Result<Vec<Summary>> {
+        self.engine.containers(&self.project().await?.name).await
+    }
+
+    /// Brings a service's containers up to date without starting them, and returns their ids.
+    pub async fn create(&self, service: &str) -> io::Result<Vec<String>> {
+        let project = self.project().await?;
+        let scale = format!("{service}={}", project.service(service)?.replicas());
+        self.up(&["--no-start", "--scale", &scale, service]).await?;
+        let containers = self.containers().await?.into_iter();
+        Ok(containers.filter(|it| it.service() == service).map(|it| it.id).collect())
+    }
+
+    /// Runs `compose up` for the services among the arguments alone.
+    pub async fn up(&self, arguments: &[&str]) -> io::Result<()> {
+        let _turn = self.turn.lock().await;
+        self.await_operator().await;
+        self.write_override().await?;
+        let arguments = [&["up", "--no-deps", "--no-build"], arguments].concat();
+        self.run(true, &arguments).await.map(drop)
+    }
+
+    /// Waits a bounded time while somebody's command changes the project's containers. Both commands could fail otherwise.
+    pub async fn await_operator(&self) {
+        let began = Instant::now();
+        while began.elapsed() < OPERATOR_WAIT && is_being_changed(&self.config.directory) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the command's output. No variable of the caller's shell reaches the project.
+    pub async fn run(&self, is_overridden: bool, arguments: &[&str]) -> io::Result<String> {
+        let words = self.words(is_overridden, arguments);
+        let mut program = Program::new(&words[0]);
+        program.args(&words[1..]).envs(self.variables());
+        program.inherit(|name| name == "PATH" || name == "HOME" || name == "DOCKER_CONFIG");
+        program.directory(&self.config.directory);
+        let running = async { program.spawn(Stdio::null(), Stdio::piped())?.finish().await };
+        let cause = match timeout(COMMAND_TIMEOUT, running).await {
+            Ok(Ok(output)) => return Ok(output),
+            Ok(Err(Failure::Exit { errors, .. })) => last_lines(&errors, 1).concat(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "it did not exit in time".to_owned(),
+        };
+        let directory = self.config.directory.display();
+        Err(io::Error::other(format!("Compose has failed in {directory}: {cause}")))
+    }
+}
+
+fn is_being_changed(directory: &Path) -> bool {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let mut here = processes.filter(|it| fs::read_link(it.path().join("cwd")).is_ok_and(|it| it == directory));
+    here.any(|it| is_change(&fs::read_to_string(it.path().join("cmdline")).unwrap_or_default()))
+}
+
+/// An attached `up` never ends, so it does not count.
+fn is_change(command_line: &str) -> bool {
+    let words = Vec::from_iter(command_line.split('\0'));
+    let has = |wanted: &[&str]| words.iter().any(|word| wanted.contains(word));
+    words.iter().take(2).any(|word| word.ends_with("compose"))
+        && !words.windows(2).any(|pair| pair == OWN_OPTION)
+        && !has(&["exec", "run"])
+        && (has(&["down", "restart", "stop", "start", "create", "rm"]) || has(&["up"]) && has(&["-d", "--detach"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_operators_command_that_ends_is_awaited() {
+        for (command, expected) in [
+            ("docker compose down", true),
+            ("/usr/bin/docker-compose up -d web", true),
+            ("docker compose up", false),
+            ("docker compose logs -f", false),
+            ("docker compose exec web rm x", false),
+            ("docker compose --ansi never up --detach db", false),
+            ("rm compose.old", false),
+        ] {
+            assert_eq!(is_change(&command.replace(' ', "\0")), expected, "{command}");
+        }
+    }
+}

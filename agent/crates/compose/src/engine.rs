@@ -1,0 +1,289 @@
+//! The calls of Docker's Engine API that the agent needs. podman has the same.
+//!
+//! The paths have no version, so the engine uses its own. States stay text, because podman has more of them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use crate::or_default;
+
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+const SERVICE_LABEL: &str = "com.docker.compose.service";
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Clone, Debug)]
+pub struct Engine(PathBuf);
+
+/// A container in a list.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Summary {
+    pub id: String,
+    pub state: String,
+    #[serde(deserialize_with = "or_default")]
+    pub labels: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_default")]
+    pub ports: Vec<Port>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Port {
+    pub public_port: Option<u16>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Container {
+    pub id: String,
+    /// The id of its image.
+    pub image: String,
+    pub state: State,
+    pub config: RunConfig,
+    #[serde(deserialize_with = "or_default")]
+    pub mounts: Vec<MountPoint>,
+    pub network_settings: Value,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct State {
+    pub running: bool,
+    pub pid: i32,
+    pub exit_code: i32,
+}
+
+/// How an image or a container runs.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct RunConfig {
+    #[serde(deserialize_with = "or_default")]
+    pub env: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub cmd: Vec<String>,
+    pub tty: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MountPoint {
+    pub r#type: String,
+    pub source: PathBuf,
+    pub destination: PathBuf,
+    #[serde(rename = "RW")]
+    pub is_writable: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ImageDetails {
+    pub id: String,
+    #[serde(deserialize_with = "or_default")]
+    pub config: RunConfig,
+    #[serde(rename = "RootFS")]
+    pub root_fs: Value,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Volume {
+    pub driver: String,
+    pub mountpoint: PathBuf,
+    #[serde(deserialize_with = "or_default")]
+    pub options: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Information {
+    pub docker_root_dir: PathBuf,
+    #[serde(deserialize_with = "or_default")]
+    pub security_options: Vec<String>,
+}
+
+impl Engine {
+    pub fn at(socket: &Path) -> Self {
+        Self(socket.to_owned())
+    }
+
+    pub fn socket(&self) -> &Path {
+        &self.0
+    }
+
+    pub async fn information(&self) -> io::Result<Information> {
+        self.get("/info").await
+    }
+
+    /// The running containers of all projects.
+    pub async fn running(&self) -> io::Result<Vec<Summary>> {
+        self.get("/containers/json").await
+    }
+
+    /// A project's containers, without those of `compose run`.
+    pub async fn containers(&self, project: &str) -> io::Result<Vec<Summary>> {
+        let filters = json!({ "label": [format!("{PROJECT_LABEL}={project}")] }).to_string();
+        let filters = utf8_percent_encode(&filters, NON_ALPHANUMERIC);
+        let path = format!("/containers/json?all=true&filters={filters}");
+        let mut found: Vec<Summary> = self.get(&path).await?;
+        found.retain(|it| !it.label(ONE_OFF_LABEL).eq_ignore_ascii_case("true"));
+        Ok(found)
+    }
+
+    pub async fn container(&self, id: &str) -> io::Result<Container> {
+        self.get(&format!("/containers/{id}/json")).await
+    }
+
+    /// The paths that a container has added or changed outside its mounts.
+    pub async fn changes(&self, id: &str) -> io::Result<Vec<PathBuf>> {
+        const DELETED: u64 = 2;
+        let changes: Option<Vec<Value>> = self.get(&format!("/containers/{id}/changes")).await?;
+        let kept = changes.iter().flatten().filter(|it| it["Kind"] != DELETED);
+        Ok(kept.filter_map(|it| it["Path"].as_str().map(PathBuf::from)).collect())
+    }
+
+    /// `None` if this host lacks it.
+    pub async fn image(&self, name: &str) -> io::Result<Option<ImageDetails>> {
+        optional(self.get(&format!("/images/{name}/json")).await)
+    }
+
+    /// `None` if this host lacks it.
+    pub async fn volume(&self, name: &str) -> io::Result<Option<Volume>> {
+        optional(self.get(&format!("/volumes/{name}")).await)
+    }
+
+    pub async fn start(&self, id: &str) -> io::Result<()> {
+        self.change(Method::POST, &format!("/containers/{id}/start"), RESPONSE_TIMEOUT).await
+    }
+
+    /// Sends the container's own stop signal, and SIGKILL after `limit`.
+    pub async fn stop(&self, id: &str, limit: Duration) -> io::Result<()> {
+        let path = format!("/containers/{id}/stop?t={}", limit.as_millis().div_ceil(1000));
+        optional(self.change(Method::POST, &path, limit + RESPONSE_TIMEOUT).await).map(drop)
+    }
+
+    /// Its volumes stay.
+    pub async fn remove(&self, id: &str) -> io::Result<()> {
+        let path = format!("/containers/{id}?force=true");
+        optional(self.change(Method::DELETE, &path, RESPONSE_TIMEOUT).await).map(drop)
+    }
+
+    /// A response that has no limit in size or time.
+    pub(crate) async fn stream(&self, path: &str) -> io::Result<Incoming> {
+        self.send(Method::GET, path).await
+    }
+
+    async fn change(&self, method: Method, path: &str, limit: Duration) -> io::Result<()> {
+        timeout(limit, self.send(method, path)).await.map_err(|_| self.silent())?.map(drop)
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> io::Result<T> {
+        let reading = async { read(self.stream(path).await?).await };
+        let body = timeout(RESPONSE_TIMEOUT, reading).await.map_err(|_| self.silent())??;
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    async fn send(&self, method: Method, path: &str) -> io::Result<Incoming> {
+        let unreachable = |error: io::Error| {
+            let socket = self.0.display();
+            io::Error::other(format!("cannot reach the container engine at {socket}: {error}"))
+        };
+        let stream = UnixStream::connect(&self.0).await.map_err(unreachable)?;
+        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
+        let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        let request = Request::builder().method(method).uri(path).header("host", "localhost");
+        let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let status = response.status();
+        if status.is_success() || status == StatusCode::NOT_MODIFIED {
+            return Ok(response.into_body());
+        }
+        let body: Value = serde_json::from_slice(&read(response.into_body()).await?).unwrap_or_default();
+        let kind = match status {
+            StatusCode::NOT_FOUND => io::ErrorKind::NotFound,
+            _ => io::ErrorKind::Other,
+        };
+        let cause = body["message"].as_str().unwrap_or(status.as_str());
+        Err(io::Error::new(kind, format!("the container engine reports: {cause}")))
+    }
+
+    fn silent(&self) -> io::Error {
+        let message = format!("the container engine at {} does not respond", self.0.display());
+        io::Error::new(io::ErrorKind::TimedOut, message)
+    }
+}
+
+impl Summary {
+    /// The value of a label, or the empty text.
+    pub fn label(&self, name: &str) -> &str {
+        self.labels.get(name).map_or("", String::as_str)
+    }
+
+    pub fn service(&self) -> &str {
+        self.label(SERVICE_LABEL)
+    }
+
+    pub fn is_running(&self) -> bool {
+        matches!(&*self.state, "running" | "paused" | "restarting")
+    }
+}
+
+impl Container {
+    /// Its addresses on the engine's networks.
+    pub fn addresses(&self) -> Vec<std::net::IpAddr> {
+        let networks = self.network_settings["Networks"].as_object();
+        let networks = networks.into_iter().flat_map(|it| it.values());
+        networks.filter_map(|it| it["IPAddress"].as_str()?.parse().ok()).collect()
+    }
+
+    /// The innermost mount that holds a path of the container.
+    pub fn mount_of(&self, path: &Path) -> Option<&MountPoint> {
+        let holding = self.mounts.iter().filter(|it| path.starts_with(&it.destination));
+        holding.max_by_key(|it| &it.destination)
+    }
+
+    /// Where the host has a path of the container.
+    pub fn host_path(&self, path: &Path) -> Option<PathBuf> {
+        let mount = self.mount_of(path).filter(|it| it.r#type != "tmpfs")?;
+        let rest = path.strip_prefix(&mount.destination).ok()?;
+        Some(mount.source.iter().chain(rest).collect())
+    }
+}
+
+impl RunConfig {
+    pub fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.env.iter().filter_map(|it| it.split_once('='))
+    }
+
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.variables().find(|(own, _)| *own == name).map(|(_, value)| value)
+    }
+}
+
+async fn read(body: Incoming) -> io::Result<Bytes> {
+    let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+    Ok(collected.map_err(io::Error::other)?.to_bytes())
+}
+
+fn optional<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,33 @@
+//! A Compose project on a node. This crate is internal to Basic Agent, and its paths may change in any release.
+//!
+//! The user's files stay as they are. An override file makes the containers of the database and of Redis idle, and
+//! gives the other services no replicas where they must not run. So no command of Compose starts a second copy.
+//!
+//! - [`engine`]: the API of Docker or podman.
+//! - [`project`]: what `compose config` prints. [`Compose`] runs that and the other commands.
+//! - [`overrides`]: the override file, and the tag that a deployment has chosen.
+//! - [`leased`]: the containers of one service under the reaper.
+//! - [`server`]: a server's command, and the place of its data. `export` copies its image, and [`sandbox`] enters that.
+
+#![allow(missing_docs, reason = "the fields are those of the engine's and Compose's own formats")]
+
+mod commands;
+pub mod engine;
+mod export;
+pub mod leased;
+pub mod overrides;
+pub mod project;
+pub mod sandbox;
+pub mod server;
+
+pub use commands::Compose;
+pub use export::Staleness;
+
+use serde::{Deserialize, Deserializer};
+
+/// Go prints an empty list or map as `null`.
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}

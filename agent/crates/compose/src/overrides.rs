@@ -1,0 +1,283 @@
+//! The override file, which the agent keeps up to date, and the tag that a deployment has chosen.
+
+use std::collections::BTreeSet;
+use std::fs::Permissions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use basic_agent_config::ComposeConfig;
+use basic_os::atomic;
+use basic_os::paths::{self, Draft};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::Compose;
+use crate::project::{Project, Service};
+
+/// The names under which Compose finds an override file by itself.
+pub const AUTOMATIC_FILES: [&str; 4] = [
+    "compose.override.yaml",
+    "compose.override.yml",
+    "docker-compose.override.yaml",
+    "docker-compose.override.yml",
+];
+/// Marks the container of a server as idle.
+pub const IDLE_LABEL: &str = "basic-agent.idle";
+const HEADER: &str = "# Written by basic-agent, which replaces any change.\n";
+const IDLE_SCRIPT: &str = r#"echo "basic-agent runs this server, and this container leads to it; see basic-agent logs"
+trap exit TERM INT QUIT; while :; do sleep 86400 & wait; done"#;
+/// The server no longer trusts its socket, so `compose exec db psql` finds the container's own password in a file.
+const PASSWORD_SCRIPT: &str = r#"password=${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")}
+rm -f "$PGPASSFILE"; umask 077
+printf '*:*:*:*:%s\n' "$(printf %s "$password" | sed 's/[\\:]/\\&/g')" > "$PGPASSFILE"
+chown postgres "$PGPASSFILE" 2>/dev/null
+"#;
+
+/// The image that a deployment has put in the place of the project's own.
+#[derive(Serialize, Deserialize)]
+struct Deployed {
+    replaced: String,
+    image: String,
+}
+
+impl Compose {
+    /// Sets the services that may run here.
+    pub fn place(&self, services: BTreeSet<String>) {
+        *self.placed.lock() = services;
+    }
+
+    /// Writes the file, unless it is up to date. Never replaces one of the user's.
+    pub async fn write_override(&self) -> io::Result<()> {
+        let project = self.project().await?;
+        let mut document = render(&self.config, &project, &self.managed, &self.placed.lock());
+        for (name, service) in &project.services {
+            let image = self.image_of(&project, service);
+            if image != service.image && self.managed.contains(name) {
+                document["services"][name]["image"] = image.into();
+            }
+        }
+        // JSON is YAML, in which Compose would substitute variables.
+        let text = format!("{HEADER}{}\n", format!("{document:#}").replace('$', "$$"));
+        let path = self.override_path();
+        match paths::read_to_string(&path) {
+            Ok(old) if old == text => return Ok(()),
+            Ok(old) if !is_own(&old) => {
+                let message = format!("{} is no longer the agent's file; rename it", path.display());
+                return Err(io::Error::other(message));
+            }
+            _ => {}
+        }
+        let draft = Draft::new_in(atomic::directory_of(&path), ".basic-agent")?;
+        draft.as_file().set_permissions(Permissions::from_mode(0o644))?;
+        draft.as_file().write_all(text.as_bytes())?;
+        draft.persist(path.file_name().unwrap_or_default())
+    }
+
+    pub fn override_path(&self) -> PathBuf {
+        self.config.directory.join(&self.config.override_file)
+    }
+
+    /// The line of `.env` with which the user's own commands read the override, unless they do without it.
+    pub fn variable_line(&self) -> Option<String> {
+        let own = self.config.override_file.to_string_lossy();
+        let files = self.config.files.join(":");
+        (!AUTOMATIC_FILES.contains(&&*own)).then(|| format!("COMPOSE_FILE={files}:{own}"))
+    }
+
+    /// Appends that line, unless it is the last that sets the variable.
+    pub fn announce_override(&self) -> io::Result<()> {
+        let Some(line) = self.variable_line() else {
+            return Ok(());
+        };
+        let path = self.config.directory.join(".env");
+        let text = paths::read_to_string(&path).unwrap_or_default();
+        if text.lines().rfind(|it| it.contains("COMPOSE_FILE=")) == Some(&line) {
+            return Ok(());
+        }
+        let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+        writeln!(paths::append(&path, 0o644)?, "{separator}{line}")
+    }
+
+    /// The image that a service runs with. A change of the project's own image ends a deployment's choice.
+    pub fn image_of(&self, project: &Project, service: &Service) -> String {
+        let code = self.config.code_service().and_then(|it| project.services.get(it));
+        let stored = paths::read(self.deployed_path()).unwrap_or_default();
+        match serde_json::from_slice::<Deployed>(&stored) {
+            Ok(deployed) if code.is_some_and(|it| it.image == service.image && it.image == deployed.replaced) => deployed.image,
+            _ => service.image.clone(),
+        }
+    }
+
+    /// Makes a tag of the app's image the one that its services start with, and pulls it if it is missing.
+    pub async fn install(&self, tag: &str) -> io::Result<()> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        if tag.is_empty() || !tag.chars().all(is_allowed) {
+            return Err(io::Error::other(format!("{tag:?} is not the tag of an image")));
+        }
+        let project = self.project().await?;
+        let name = self.config.code_service().unwrap_or_default();
+        let service = project.service(name)?;
+        let deployed = Deployed {
+            replaced: service.image.clone(),
+            image: format!("{}:{tag}", service.repository()),
+        };
+        if self.engine.image(&deployed.image).await?.is_none() {
+            let pull = self.data_dir.join("compose-pull.json");
+            let document = json!({ "services": { name: { "image": deployed.image } } });
+            atomic::replace(&pull, document.to_string().as_bytes())?;
+            let file = std::path::absolute(&pull)?.display().to_string();
+            self.run(false, &["--file", &file, "pull", "--quiet", name]).await?;
+        }
+        if self.engine.image(&deployed.image).await?.is_none() {
+            return Err(io::Error::other(format!("this host lacks the image {}, and cannot pull it", deployed.image)));
+        }
+        atomic::replace(&self.deployed_path(), &serde_json::to_vec(&deployed)?)?;
+        self.write_override().await
+    }
+
+    fn deployed_path(&self) -> PathBuf {
+        self.data_dir.join("deployed-image.json")
+    }
+}
+
+/// Whether the agent has written a file with this text.
+pub fn is_own(text: &str) -> bool {
+    text.starts_with(HEADER)
+}
+
+fn render(
+    config: &ComposeConfig,
+    project: &Project,
+    managed: &BTreeSet<String>,
+    placed: &BTreeSet<String>,
+) -> Value {
+    let has_app = config.app.iter().any(|app| placed.contains(app));
+    let mut services = Map::new();
+    for (name, service) in &project.services {
+        let is = |role: &Option<String>| role.as_ref() == Some(name);
+        let mut own = json!({});
+        if is(&config.database) || is(&config.redis) {
+            own = idle(service, is(&config.database));
+        } else if !(placed.contains(name) || has_app && !managed.contains(name)) {
+            own = json!({ "scale": 0, "deploy": { "replicas": 0 } });
+        }
+        if managed.contains(name) {
+            // The engine would start it at boot, or after the lease has ended it.
+            own["restart"] = "no".into();
+        }
+        services.insert(name.clone(), own);
+    }
+    // `down --volumes` spares these, from under a server that it would not stop.
+    let volumes = project.volumes.iter().filter(|(key, volume)| {
+        let mut servers = config.database.iter().chain(&config.redis).filter_map(|it| project.services.get(it));
+        volume.others.is_empty() && servers.any(|it| it.volumes.iter().any(|it| it.source == **key))
+    });
+    let volumes = volumes.map(|(key, it)| (key.clone(), json!({ "name": it.name, "external": true })));
+    json!({ "services": services, "volumes": Map::from_iter(volumes) })
+}
+
+fn idle(service: &Service, is_database: bool) -> Value {
+    let has_password = is_database && service.environment.keys().any(|it| it.starts_with("POSTGRES_PASSWORD"));
+    let script = [if has_password { PASSWORD_SCRIPT } else { "" }, IDLE_SCRIPT].concat();
+    let mut own = json!({ "entrypoint": ["sh", "-c", script, "sh"], "labels": { IDLE_LABEL: "true" } });
+    if has_password {
+        own["environment"] = json!({ "PGPASSFILE": "/tmp/.pgpass" });
+    }
+    if service.healthcheck.is_some() {
+        // The user's check may read files of a server that no longer runs there.
+        own["healthcheck"] = json!({ "test": ["CMD-SHELL", "exit 0"] });
+    }
+    own
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use basic_agent_config::{Config, Sources};
+
+    use super::*;
+
+    const PROJECT: &str = r#"{"name": "shop", "volumes": {"db": {"name": "shop_db"}, "files": {"name": "shop_files"}}, "services": {
+        "web": {"image": "shop:1"}, "worker": {"image": "shop:1"}, "migrate": {"image": "shop:1"},
+        "db": {"image": "postgres", "environment": {"POSTGRES_PASSWORD": "secret"}, "volumes": [{"source": "db"}]}}}"#;
+
+    /// A project whose Compose program prints `PROJECT`.
+    fn compose(directory: &std::path::Path, override_file: &str) -> Compose {
+        fs::write(directory.join("project.json"), PROJECT).unwrap();
+        let settings = format!(
+            r#"node.data_dir = {directory:?}
+            app.container = "web"
+            services.worker.container = "worker"
+            [database]
+            url = "postgres://agent@127.0.0.1:9403/shop"
+            topology = "primary"
+            data_dir = "/nonexistent"
+            container = "db"
+            [compose]
+            directory = {directory:?}
+            override_file = {override_file:?}
+            command = ["sh", "-c", "cat project.json", "sh"]"#
+        );
+        let file = directory.join("agent.toml");
+        fs::write(&file, settings).unwrap();
+        let sources = Sources { file: Some(file), ..Sources::default() };
+        Compose::of(&Config::load(&sources).unwrap().settings()).unwrap()
+    }
+
+    async fn written(compose: &Compose) -> Value {
+        compose.write_override().await.unwrap();
+        let text = fs::read_to_string(compose.override_path()).unwrap();
+        assert!(!text.contains("secret") && !text.replace("$$", "").contains('$'));
+        serde_json::from_str(text.strip_prefix(HEADER).unwrap()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_standby_has_no_replicas_and_the_writer_no_restart_policy() {
+        let directory = tempfile::tempdir().unwrap();
+        let compose = compose(directory.path(), AUTOMATIC_FILES[0]);
+        let standby = written(&compose).await;
+        for name in ["web", "worker", "migrate"] {
+            assert_eq!(standby["services"][name]["deploy"]["replicas"], 0, "{name}");
+        }
+        assert_eq!(standby["services"]["db"]["labels"][IDLE_LABEL], "true");
+        assert_eq!(standby["volumes"], json!({ "db": { "name": "shop_db", "external": true } }));
+
+        compose.place(["web", "worker"].map(str::to_owned).into());
+        let writer = written(&compose).await;
+        assert_eq!(writer["services"]["web"], json!({ "restart": "no" }));
+        assert_eq!(writer["services"]["migrate"], json!({}));
+        assert_eq!(writer["services"]["db"], standby["services"]["db"]);
+    }
+
+    #[tokio::test]
+    async fn the_users_own_files_are_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let compose = compose(directory.path(), "compose.basic-agent.yaml");
+        let variables = directory.path().join(".env");
+        fs::write(&variables, "A=1\r\nB=2").unwrap();
+        compose.announce_override().unwrap();
+        compose.announce_override().unwrap();
+        let expected = "A=1\r\nB=2\nCOMPOSE_FILE=compose.yaml:compose.basic-agent.yaml\n";
+        assert_eq!(fs::read_to_string(variables).unwrap(), expected);
+
+        fs::write(compose.override_path(), "services: {}").unwrap();
+        assert!(compose.write_override().await.is_err());
+        assert_eq!(fs::read_to_string(compose.override_path()).unwrap(), "services: {}");
+    }
+
+    #[tokio::test]
+    async fn a_deployed_tag_lasts_until_the_projects_image_changes() {
+        let directory = tempfile::tempdir().unwrap();
+        let compose = compose(directory.path(), AUTOMATIC_FILES[0]);
+        for (replaced, expected) in [("shop:1", json!("shop:2")), ("shop:0", Value::Null)] {
+            let deployed = json!({ "replaced": replaced, "image": "shop:2" });
+            fs::write(compose.deployed_path(), deployed.to_string()).unwrap();
+            let services = &written(&compose).await["services"];
+            assert_eq!([&services["web"]["image"], &services["worker"]["image"]], [&expected; 2]);
+            assert_eq!(services["db"]["image"], Value::Null);
+        }
+        assert!(compose.install("1; reboot").await.unwrap_err().to_string().contains("not the tag"));
+    }
+}

@@ -1,0 +1,148 @@
+//! A project as `compose config --format json` prints it, without the agent's override.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::or_default;
+
+/// The engines' default.
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Project {
+    pub name: String,
+    pub services: BTreeMap<String, Service>,
+    pub volumes: BTreeMap<String, VolumeDefinition>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Service {
+    /// Never empty after [`Project::parse`].
+    pub image: String,
+    pub build: Option<Value>,
+    pub command: Option<Vec<String>>,
+    pub entrypoint: Option<Vec<String>>,
+    #[serde(deserialize_with = "or_default")]
+    pub environment: BTreeMap<String, Option<String>>,
+    pub volumes: Vec<ServiceVolume>,
+    pub depends_on: BTreeMap<String, Value>,
+    pub healthcheck: Option<Value>,
+    pub network_mode: Option<String>,
+    pub stop_grace_period: Option<String>,
+    scale: Option<u32>,
+    deploy: Value,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct ServiceVolume {
+    /// `volume`, `bind` or another.
+    pub r#type: String,
+    /// A key of [`Project::volumes`], or a path of the host. An anonymous volume has none.
+    pub source: String,
+    pub target: PathBuf,
+    pub read_only: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct VolumeDefinition {
+    /// The engine's name for it.
+    pub name: String,
+    #[serde(flatten)]
+    pub others: BTreeMap<String, Value>,
+}
+
+impl Project {
+    pub fn parse(text: &str) -> io::Result<Self> {
+        // The output can be read as a Compose file again, so each dollar sign is doubled. The parser's message could
+        // quote a secret.
+        let mut project: Self = serde_json::from_str(&text.replace("$$", "$")).map_err(|error| {
+            let line = error.line();
+            io::Error::other(format!("line {line} of `compose config` is not understood; use Compose 2.20 or later"))
+        })?;
+        for (name, service) in &mut project.services {
+            if service.image.is_empty() {
+                service.image = format!("{}-{name}", project.name);
+            }
+        }
+        Ok(project)
+    }
+
+    pub fn service(&self, name: &str) -> io::Result<&Service> {
+        let missing = || io::Error::other(format!("the Compose project has no service {name}"));
+        self.services.get(name).ok_or_else(missing)
+    }
+
+    /// The services that one depends on, directly or not.
+    pub fn dependencies(&self, name: &str) -> BTreeSet<&str> {
+        let mut found = BTreeSet::new();
+        let mut pending = vec![name];
+        while let Some(next) = pending.pop() {
+            let direct = self.services.get(next).into_iter().flat_map(|it| it.depends_on.keys());
+            for dependency in direct {
+                if found.insert(dependency.as_str()) {
+                    pending.push(dependency);
+                }
+            }
+        }
+        found
+    }
+}
+
+impl Service {
+    pub fn replicas(&self) -> u64 {
+        let replicas = self.scale.map(u64::from).or(self.deploy["replicas"].as_u64());
+        replicas.unwrap_or(1).max(1)
+    }
+
+    /// The time between its stop signal and SIGKILL.
+    pub fn stop_timeout(&self) -> Duration {
+        let own = self.stop_grace_period.as_deref();
+        own.and_then(|text| humantime::parse_duration(text).ok()).unwrap_or(STOP_GRACE_PERIOD)
+    }
+
+    /// Its image's name without a tag or a digest.
+    pub fn repository(&self) -> &str {
+        let name = self.image.split('@').next().unwrap_or_default();
+        match name.rsplit_once(':') {
+            // The colon of a registry's port comes before a slash.
+            Some((repository, tag)) if !tag.contains('/') => repository,
+            _ => name,
+        }
+    }
+
+    /// The last part of [`Service::repository`].
+    pub fn product(&self) -> &str {
+        self.repository().rsplit('/').next().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_output_of_compose_config_is_read() {
+        let text = r#"{"name": "shop", "services": {
+            "front": {"image": "localhost:5000/a/nginx", "command": null, "depends_on": {"web": {}}},
+            "web": {"build": {}, "environment": {"A": "x$$y", "B": null}, "depends_on": {"db": {}},
+                    "deploy": {"replicas": 3}, "stop_grace_period": "1m30s"},
+            "db": {"image": "postgres:17@sha256:00"}}}"#;
+        let project = Project::parse(text).unwrap();
+        let [front, web, db] = ["front", "web", "db"].map(|it| project.service(it).unwrap());
+        assert_eq!([front, web, db].map(Service::repository), ["localhost:5000/a/nginx", "shop-web", "postgres"]);
+        assert_eq!(web.environment["A"].as_deref(), Some("x$y"));
+        assert_eq!((web.replicas(), db.replicas()), (3, 1));
+        assert_eq!((web.stop_timeout().as_secs(), db.stop_timeout().as_secs()), (90, 10));
+        assert_eq!(Vec::from_iter(project.dependencies("front")), ["db", "web"]);
+        assert!(!Project::parse(r#"{"services": "secret"}"#).unwrap_err().to_string().contains("secret"));
+    }
+}
