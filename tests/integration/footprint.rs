@@ -1,7 +1,7 @@
 //! A cluster's startup time, idle memory and idle CPU use.
 //!
-//! The figures are printed. Memory is checked against its limit. The time limits are loose enough
-//! for a busy machine; the benchmarks measure those figures precisely.
+//! The figures are printed. Memory and wake-ups are checked against their limits. Times depend on the
+//! machine and the build, so only a hang or a busy loop fails here, and the benchmarks measure them.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -16,6 +16,8 @@ use crate::support::{LIMIT, agent};
 /// The limit on an idle agent's heap and stacks. It excludes code, which is several times larger in
 /// a debug build.
 const ANONYMOUS_MAX: u64 = 24 << 20;
+/// An idle agent's timers and heartbeats wake it about 240 times a second.
+const WAKE_UPS_MAX: u64 = 320;
 /// How long the idle agents are measured.
 const WATCHED: Duration = Duration::from_secs(10);
 
@@ -47,22 +49,39 @@ async fn three_nodes_start_quickly_and_use_little_memory_when_idle() {
         agent(&cluster, 3).await,
     ];
     let before: Vec<Usage> = agents.iter().map(|agent| agent.usage().unwrap()).collect();
+    let woken = agents.map(wake_ups);
     tokio::time::sleep(WATCHED).await;
-    for (agent, before) in agents.iter().zip(before) {
+    for ((agent, before), woken) in agents.iter().zip(before).zip(woken) {
+        let rate = wake_ups(*agent).saturating_sub(woken) / WATCHED.as_secs();
         let now = agent.usage().unwrap();
         let busy = (now.processor - before.processor).as_secs_f64() / WATCHED.as_secs_f64();
         eprintln!(
-            "agent {}: {:.1} MiB resident, {:.1} % of a core, {} open files",
+            "agent {}: {:.1} MiB resident, {:.1} % of a core, {rate} wake-ups a second, {} open files",
             agent.pid,
             now.resident as f64 / f64::from(1 << 20),
             busy * 100.0,
             now.open_files
         );
         assert!(now.anonymous <= ANONYMOUS_MAX, "{now:?}");
-        // Twice the documented limit, because this build is not fully optimised.
-        assert!(busy <= 0.04, "{:.1} % of a core at rest", busy * 100.0);
+        assert!(
+            (1..=WAKE_UPS_MAX).contains(&rate),
+            "{rate} wake-ups a second"
+        );
+        // A busy loop never waits, so it has no wake-ups.
+        assert!(busy <= 0.25, "{:.1} % of a core at rest", busy * 100.0);
     }
     assert!(ready < Duration::from_secs(30), "ready after {ready:?}");
+}
+
+/// How often the threads that a process has now have waited.
+fn wake_ups(process: ProcessId) -> u64 {
+    let threads = fs::read_dir(format!("/proc/{}/task", process.pid)).unwrap();
+    let count = |thread: fs::DirEntry| {
+        let status = fs::read_to_string(thread.path().join("status")).ok()?;
+        let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:")?;
+        rest.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    threads.flatten().filter_map(count).sum()
 }
 
 #[tokio::test]
