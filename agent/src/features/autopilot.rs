@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basic_agent_autopilot::backup_service::{CurrentBackups, Node, Service};
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
+use basic_agent_autopilot::containers::Containers;
 use basic_agent_autopilot::drill::Drills;
 use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
@@ -21,6 +22,14 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         features.monitored.push(context.apps.supervisor().clone());
     }
     features.monitored.push(context.apps.clone());
+    let supervisor = context.apps.supervisor().clone();
+    let redis = context.roles.writer.redis().store().cloned();
+    if let Some(containers) =
+        Containers::new(settings, supervisor, context.roles.primary.clone(), redis)
+    {
+        tasks.spawn("containers", containers.clone().run());
+        features.monitored.push(containers);
+    }
     let (jobs, writer) = (context.roles.jobs.clone(), context.roles.writer.clone());
     if settings.launches_processes() {
         follow_environment(context, tasks);

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{io, mem};
 
+use basic_agent_compose::Compose;
 use basic_agent_config::{Installation, Settings};
 use basic_agent_rollout::files::parse_env;
 use basic_os::process::User;
@@ -45,8 +46,36 @@ pub(crate) struct EnvironmentFile {
 }
 
 impl AppCommand {
-    /// `shared` are the variables of `[app] environment`.
+    /// `shared` are the variables of `[app] environment`. An app in a container gets a new one for the command, which
+    /// with a `name` cannot run twice at once.
     pub async fn prepare(
+        settings: &Settings,
+        words: Vec<String>,
+        shared: Variables,
+        name: Option<&str>,
+    ) -> io::Result<Self> {
+        let compose = Compose::of(settings);
+        let Some((compose, service)) = compose
+            .as_ref()
+            .and_then(|it| Some((it, it.config.code_service()?)))
+        else {
+            return Self::on_host(settings, words, shared).await;
+        };
+        let project = compose.project().await?;
+        let name = name.map(|name| format!("--name={}-basic-agent-{name}", project.name));
+        let mut arguments = vec!["run", "--rm", "--no-deps"];
+        arguments.extend(name.as_deref().into_iter().chain([service]));
+        arguments.extend(words.iter().map(String::as_str));
+        Ok(Self {
+            words: compose.words(true, &arguments),
+            user: None,
+            directory: Some(compose.config.directory.clone()),
+            variables: compose.variables(),
+        })
+    }
+
+    /// Like [`AppCommand::prepare`], and never in a container.
+    pub(crate) async fn on_host(
         settings: &Settings,
         words: Vec<String>,
         shared: Variables,
@@ -57,6 +86,7 @@ impl AppCommand {
         };
         let process = settings.process.clone();
         let data_dir = settings.node.data_dir.clone();
+        let project = settings.compose.as_ref().map(|it| it.directory.clone());
         spawn_blocking(move || {
             let mut variables = unit.variables;
             for file in &unit.environment_files {
@@ -71,7 +101,7 @@ impl AppCommand {
             Ok(Self {
                 words,
                 user: process.user.or(unit.user).or(detected),
-                directory: process.working_dir.or(unit.directory),
+                directory: process.working_dir.or(unit.directory).or(project),
                 variables,
             })
         })

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use basic_agent_compose::Compose;
 use basic_agent_config::{
     ApplicationConfig, Config, LaunchConfig, RunOn, ServiceSettings, Settings,
 };
@@ -18,6 +19,7 @@ use tracing::warn;
 
 use crate::process::{Lease, Options, User};
 use crate::proxies::Proxies;
+use crate::service::Service;
 
 /// These apply to a supervisor that was given no [`Surroundings`].
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -48,6 +50,10 @@ pub(crate) struct Context {
     pub(crate) withdrawal: watch::Sender<Option<String>>,
     /// While this is set, a new writer starts nothing, because its database is being migrated.
     pub(crate) is_migrating: watch::Sender<bool>,
+    /// Set while the servers' containers lead to the relays.
+    pub(crate) are_relays_reachable: watch::Sender<bool>,
+    /// The app and the services, once they exist.
+    pub(crate) services: OnceLock<Vec<Weak<Service>>>,
     /// Signals a change of any service's state.
     pub(crate) changed: watch::Sender<()>,
 }
@@ -57,6 +63,7 @@ pub(crate) struct Context {
 #[doc(hidden)]
 pub struct Surroundings {
     pub(crate) unit: Option<String>,
+    compose: Option<Arc<Compose>>,
     directory: Option<PathBuf>,
     /// `[app] environment_file`, and its variables at the agent's start.
     environment_file: Option<PathBuf>,
@@ -74,6 +81,7 @@ impl Surroundings {
         let variables = process.environment_file.as_deref().map(read_variables);
         Ok(Self {
             unit: process.unit.clone(),
+            compose: Compose::of(settings).map(Arc::new),
             directory: process.working_dir.clone(),
             environment_file: process.environment_file.clone(),
             variables: variables.transpose()?.unwrap_or_default(),
@@ -88,6 +96,7 @@ impl Surroundings {
     pub(crate) fn of_app(application: &ApplicationConfig, variables: Variables) -> Self {
         Self {
             unit: application.unit.clone(),
+            compose: None,
             directory: application.working_dir.clone(),
             environment_file: None,
             variables,
@@ -102,6 +111,10 @@ impl Surroundings {
 impl Context {
     pub(crate) fn is_app_on_writer(&self) -> bool {
         self.is_app_on_writer.load(SeqCst)
+    }
+
+    pub(crate) fn compose(&self) -> Option<&Arc<Compose>> {
+        self.surroundings.get()?.compose.as_ref()
     }
 
     pub(crate) fn start_timeout(&self) -> Duration {

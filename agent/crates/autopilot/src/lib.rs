@@ -5,11 +5,13 @@
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
 //! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
 //! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
-//! `command` runs any program as the app. The re-exports keep the released paths of code that lives in other crates.
+//! `containers` keeps a Compose project in order. `command` runs any program as the app. The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
 #[doc(hidden)]
 pub mod command;
+#[doc(hidden)]
+pub mod containers;
 mod context;
 pub mod database_server;
 #[doc(hidden)]

@@ -1,9 +1,10 @@
 //! One thing that the agent launches: the app, a service or a job. They differ only in their settings.
 //!
-//! This file launches, restarts and stops it. `checks` probes it, `units` keeps its systemd units in order, and
-//! `report` describes it.
+//! This file launches, restarts and stops it. `checks` probes it, `units` keeps its systemd units in order,
+//! `container` prepares its containers, and `report` describes it.
 
 mod checks;
+mod container;
 mod report;
 mod units;
 
@@ -108,12 +109,9 @@ impl Service {
     pub(crate) fn app(context: Arc<Context>) -> Self {
         let command = context.launch.command.clone();
         let is_supervised = !command.words().is_empty();
-        let app = Self::new(
-            context,
-            ServiceKind::App,
-            "app",
-            ServiceLaunch::Command(command),
-        );
+        let container = context.compose().and_then(|it| it.config.app.clone());
+        let launch = container.map_or(ServiceLaunch::Command(command), ServiceLaunch::Container);
+        let app = Self::new(context, ServiceKind::App, "app", launch);
         app.update(|state| {
             if is_supervised {
                 state.life = LifeCycle::stopped(true);
@@ -211,7 +209,7 @@ impl Service {
         match &self.launch {
             ServiceLaunch::Unit(unit) => Some(unit),
             _ if self.is_app() => self.context.surroundings.get()?.unit.as_deref(),
-            ServiceLaunch::Command(_) => None,
+            _ => None,
         }
     }
 
@@ -356,6 +354,9 @@ impl Service {
         options.lease = (self.context.lease.get().cloned()).filter(|_| self.is_on_writer());
         options.unit = self.launched_unit().await?;
         let words = match (&options.unit, &self.launch) {
+            (_, ServiceLaunch::Container(name)) => {
+                return self.prepare_container(name, options).await;
+            }
             (Some(unit), _) | (None, ServiceLaunch::Unit(unit)) => {
                 vec!["systemctl".to_owned(), "start".to_owned(), unit.clone()]
             }
@@ -485,6 +486,7 @@ impl Service {
             (None, ServiceLaunch::Command(command)) => {
                 command.words().first().map_or("", String::as_str)
             }
+            (_, ServiceLaunch::Container(name)) => name,
             (unit, _) => unit.unwrap_or_default(),
         }
     }

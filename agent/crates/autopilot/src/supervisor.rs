@@ -94,6 +94,8 @@ impl Supervisor {
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),
             is_migrating: watch::Sender::new(false),
+            are_relays_reachable: watch::Sender::new(false),
+            services: OnceLock::new(),
             changed: watch::Sender::new(()),
         });
         let mut services = vec![Arc::new(Service::app(context.clone()))];
@@ -109,6 +111,7 @@ impl Supervisor {
                 settings,
             )));
         }
+        let _ = (context.services).set(services.iter().map(Arc::downgrade).collect());
         let this = Arc::new(Self {
             context,
             services,
@@ -219,6 +222,11 @@ impl Supervisor {
     /// Whether the agent launches the app, and only on the writer.
     pub(crate) fn follows_writer(&self) -> bool {
         self.app().is_supervised() && self.app().is_on_writer()
+    }
+
+    /// The app and the services that are containers, with their names in the project.
+    pub(crate) fn containers(&self) -> impl Iterator<Item = (&str, &Service)> {
+        (self.services.iter()).filter_map(|it| Some((it.container()?, &**it)))
     }
 
     /// The timers whose schedules the writer follows.

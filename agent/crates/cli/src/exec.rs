@@ -64,7 +64,7 @@ impl Exec {
             let shared = shared_variables(&settings, &client)
                 .await?
                 .map_err(failed)?;
-            Ok(AppCommand::prepare(&settings, self.command, shared)
+            Ok(AppCommand::prepare(&settings, self.command, shared, None)
                 .await
                 .map_err(failed)?)
         })?;

@@ -1,10 +1,13 @@
 //! What the commands that start processes share, and the internal commands `reap` and `run-as`.
 
+use std::future::ready;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_agent_autopilot::process::{is_executable, reaper};
+use basic_agent_compose::engine::Engine;
+use basic_agent_compose::leased::Containers;
 use clap::Args;
 
 use crate::{CliError, block_on};
@@ -44,6 +47,8 @@ pub(super) struct Reap {
     leased: bool,
     #[arg(long)]
     unit: Option<String>,
+    #[arg(long)]
+    engine: Option<PathBuf>,
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
@@ -54,6 +59,13 @@ impl Reap {
         let limit = Duration::from_millis(self.stop_timeout_ms);
         if let Some(unit) = &self.unit {
             return exit_with(unit, reaper::run_unit(unit, limit, self.leased));
+        } else if let Some(socket) = &self.engine {
+            let containers = ready(Containers::new(Engine::at(socket), self.command.clone()));
+            let name = "the container";
+            return exit_with(
+                name,
+                reaper::run_managed(name, containers, limit, self.leased),
+            );
         }
         exit_with(
             program,

@@ -12,6 +12,7 @@ mod autopilot;
 mod backup;
 mod completions;
 mod config;
+mod containers;
 mod credentials;
 mod data;
 mod database;
@@ -105,6 +106,12 @@ enum Command {
     /// Become a command of the app, with its user and variables.
     #[command(hide = true)]
     RunAs(launch::RunAs),
+    /// Become a program of a server's image.
+    #[command(hide = true)]
+    RunInImage(containers::RunInImage),
+    /// Kill the containers that only the writer may run.
+    #[command(hide = true)]
+    KillContainers(containers::KillContainers),
     /// Become a script of a deployment.
     #[command(hide = true)]
     RunScript(exec::RunScript),
@@ -263,6 +270,8 @@ impl Cli {
             Command::Dev(dev) => block_on(dev.execute(output)),
             Command::Reap(reap) => reap.execute(),
             Command::RunAs(run_as) => run_as.execute(),
+            Command::RunInImage(run) => run.execute(),
+            Command::KillContainers(kill) => kill.execute(),
             Command::RunScript(script) => script.execute(),
             Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
             Command::Exec(exec) => exec.execute(&environment, output),

@@ -61,6 +61,7 @@ impl Run {
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
         Takeover::finish(&settings, &mut Output::stdio())?;
+        basic_agent_setup::containers::prepare(&settings)?;
         let reduced = standby::prepare(&loaded, &mut Output::stdio())?;
         let is_standby_site = reduced.is_some();
         // The promoted node would take a raised limit for the original one, which its app gets.

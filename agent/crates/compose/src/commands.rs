@@ -46,7 +46,11 @@ impl Compose {
             engine: Engine::at(&config.engine),
             config,
             data_dir: settings.node.data_dir.clone(),
-            managed: settings.containers().into_keys().map(str::to_owned).collect(),
+            managed: settings
+                .containers()
+                .into_keys()
+                .map(str::to_owned)
+                .collect(),
             placed: Mutex::default(),
             known: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
@@ -60,8 +64,16 @@ impl Compose {
         let text = |path: &Path| config.directory.join(path).display().to_string();
         let mut words = config.command.clone();
         words.extend(OWN_OPTION.map(str::to_owned));
-        words.extend(["--project-directory".to_owned(), config.directory.display().to_string()]);
-        words.extend(config.name.iter().flat_map(|name| ["--project-name".to_owned(), name.clone()]));
+        words.extend([
+            "--project-directory".to_owned(),
+            config.directory.display().to_string(),
+        ]);
+        words.extend(
+            config
+                .name
+                .iter()
+                .flat_map(|name| ["--project-name".to_owned(), name.clone()]),
+        );
         let own = is_overridden.then_some(config.override_file.as_path());
         let files = config.files.iter().map(Path::new).chain(own);
         words.extend(files.flat_map(|file| ["--file".to_owned(), text(file)]));
@@ -77,12 +89,22 @@ impl Compose {
     /// Reads the project again if one of its files has changed.
     pub async fn project(&self) -> io::Result<Arc<Project>> {
         let files = self.config.files.iter().map(String::as_str).chain([".env"]);
-        let changed = |file| self.config.directory.join(file).metadata().ok()?.modified().ok();
+        let changed = |file| {
+            self.config
+                .directory
+                .join(file)
+                .metadata()
+                .ok()?
+                .modified()
+                .ok()
+        };
         let stamps = Vec::from_iter(files.map(changed));
         if let Some((_, project)) = self.known.lock().as_ref().filter(|(old, _)| *old == stamps) {
             return Ok(project.clone());
         }
-        let text = self.run(false, &["--profile", "*", "config", "--format", "json"]).await?;
+        let text = self
+            .run(false, &["--profile", "*", "config", "--format", "json"])
+            .await?;
         let project = Arc::new(Project::parse(&text)?);
         *self.known.lock() = Some((stamps, project.clone()));
         Ok(project)
@@ -98,7 +120,10 @@ impl Compose {
         let scale = format!("{service}={}", project.service(service)?.replicas());
         self.up(&["--no-start", "--scale", &scale, service]).await?;
         let containers = self.containers().await?.into_iter();
-        Ok(containers.filter(|it| it.service() == service).map(|it| it.id).collect())
+        Ok(containers
+            .filter(|it| it.service() == service)
+            .map(|it| it.id)
+            .collect())
     }
 
     /// Runs `compose up` for the services among the arguments alone.
@@ -133,13 +158,16 @@ impl Compose {
             Err(_) => "it did not exit in time".to_owned(),
         };
         let directory = self.config.directory.display();
-        Err(io::Error::other(format!("Compose has failed in {directory}: {cause}")))
+        Err(io::Error::other(format!(
+            "Compose has failed in {directory}: {cause}"
+        )))
     }
 }
 
 fn is_being_changed(directory: &Path) -> bool {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut here = processes.filter(|it| fs::read_link(it.path().join("cwd")).is_ok_and(|it| it == directory));
+    let mut here =
+        processes.filter(|it| fs::read_link(it.path().join("cwd")).is_ok_and(|it| it == directory));
     here.any(|it| is_change(&fs::read_to_string(it.path().join("cmdline")).unwrap_or_default()))
 }
 
@@ -150,7 +178,8 @@ fn is_change(command_line: &str) -> bool {
     words.iter().take(2).any(|word| word.ends_with("compose"))
         && !words.windows(2).any(|pair| pair == OWN_OPTION)
         && !has(&["exec", "run"])
-        && (has(&["down", "restart", "stop", "start", "create", "rm"]) || has(&["up"]) && has(&["-d", "--detach"]))
+        && (has(&["down", "restart", "stop", "start", "create", "rm"])
+            || has(&["up"]) && has(&["-d", "--detach"]))
 }
 
 #[cfg(test)]
@@ -168,7 +197,11 @@ mod tests {
             ("docker compose --ansi never up --detach db", false),
             ("rm compose.old", false),
         ] {
-            assert_eq!(is_change(&command.replace(' ', "\0")), expected, "{command}");
+            assert_eq!(
+                is_change(&command.replace(' ', "\0")),
+                expected,
+                "{command}"
+            );
         }
     }
 }

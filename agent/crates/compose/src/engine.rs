@@ -154,7 +154,9 @@ impl Engine {
         const DELETED: u64 = 2;
         let changes: Option<Vec<Value>> = self.get(&format!("/containers/{id}/changes")).await?;
         let kept = changes.iter().flatten().filter(|it| it["Kind"] != DELETED);
-        Ok(kept.filter_map(|it| it["Path"].as_str().map(PathBuf::from)).collect())
+        Ok(kept
+            .filter_map(|it| it["Path"].as_str().map(PathBuf::from))
+            .collect())
     }
 
     /// `None` if this host lacks it.
@@ -168,13 +170,25 @@ impl Engine {
     }
 
     pub async fn start(&self, id: &str) -> io::Result<()> {
-        self.change(Method::POST, &format!("/containers/{id}/start"), RESPONSE_TIMEOUT).await
+        self.change(
+            Method::POST,
+            &format!("/containers/{id}/start"),
+            RESPONSE_TIMEOUT,
+        )
+        .await
     }
 
     /// Sends the container's own stop signal, and SIGKILL after `limit`.
     pub async fn stop(&self, id: &str, limit: Duration) -> io::Result<()> {
-        let path = format!("/containers/{id}/stop?t={}", limit.as_millis().div_ceil(1000));
-        optional(self.change(Method::POST, &path, limit + RESPONSE_TIMEOUT).await).map(drop)
+        let path = format!(
+            "/containers/{id}/stop?t={}",
+            limit.as_millis().div_ceil(1000)
+        );
+        optional(
+            self.change(Method::POST, &path, limit + RESPONSE_TIMEOUT)
+                .await,
+        )
+        .map(drop)
     }
 
     /// Its volumes stay.
@@ -189,42 +203,64 @@ impl Engine {
     }
 
     async fn change(&self, method: Method, path: &str, limit: Duration) -> io::Result<()> {
-        timeout(limit, self.send(method, path)).await.map_err(|_| self.silent())?.map(drop)
+        timeout(limit, self.send(method, path))
+            .await
+            .map_err(|_| self.silent())?
+            .map(drop)
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> io::Result<T> {
         let reading = async { read(self.stream(path).await?).await };
-        let body = timeout(RESPONSE_TIMEOUT, reading).await.map_err(|_| self.silent())??;
+        let body = timeout(RESPONSE_TIMEOUT, reading)
+            .await
+            .map_err(|_| self.silent())??;
         Ok(serde_json::from_slice(&body)?)
     }
 
     async fn send(&self, method: Method, path: &str) -> io::Result<Incoming> {
         let unreachable = |error: io::Error| {
             let socket = self.0.display();
-            io::Error::other(format!("cannot reach the container engine at {socket}: {error}"))
+            io::Error::other(format!(
+                "cannot reach the container engine at {socket}: {error}"
+            ))
         };
         let stream = UnixStream::connect(&self.0).await.map_err(unreachable)?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
         tokio::spawn(connection);
-        let request = Request::builder().method(method).uri(path).header("host", "localhost");
-        let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "localhost");
+        let request = request
+            .body(Empty::<Bytes>::new())
+            .map_err(io::Error::other)?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(io::Error::other)?;
         let status = response.status();
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             return Ok(response.into_body());
         }
-        let body: Value = serde_json::from_slice(&read(response.into_body()).await?).unwrap_or_default();
+        let body: Value =
+            serde_json::from_slice(&read(response.into_body()).await?).unwrap_or_default();
         let kind = match status {
             StatusCode::NOT_FOUND => io::ErrorKind::NotFound,
             _ => io::ErrorKind::Other,
         };
         let cause = body["message"].as_str().unwrap_or(status.as_str());
-        Err(io::Error::new(kind, format!("the container engine reports: {cause}")))
+        Err(io::Error::new(
+            kind,
+            format!("the container engine reports: {cause}"),
+        ))
     }
 
     fn silent(&self) -> io::Error {
-        let message = format!("the container engine at {} does not respond", self.0.display());
+        let message = format!(
+            "the container engine at {} does not respond",
+            self.0.display()
+        );
         io::Error::new(io::ErrorKind::TimedOut, message)
     }
 }
@@ -249,12 +285,17 @@ impl Container {
     pub fn addresses(&self) -> Vec<std::net::IpAddr> {
         let networks = self.network_settings["Networks"].as_object();
         let networks = networks.into_iter().flat_map(|it| it.values());
-        networks.filter_map(|it| it["IPAddress"].as_str()?.parse().ok()).collect()
+        networks
+            .filter_map(|it| it["IPAddress"].as_str()?.parse().ok())
+            .collect()
     }
 
     /// The innermost mount that holds a path of the container.
     pub fn mount_of(&self, path: &Path) -> Option<&MountPoint> {
-        let holding = self.mounts.iter().filter(|it| path.starts_with(&it.destination));
+        let holding = self
+            .mounts
+            .iter()
+            .filter(|it| path.starts_with(&it.destination));
         holding.max_by_key(|it| &it.destination)
     }
 
@@ -272,7 +313,9 @@ impl RunConfig {
     }
 
     pub fn variable(&self, name: &str) -> Option<&str> {
-        self.variables().find(|(own, _)| *own == name).map(|(_, value)| value)
+        self.variables()
+            .find(|(own, _)| *own == name)
+            .map(|(_, value)| value)
     }
 }
 

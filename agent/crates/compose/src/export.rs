@@ -32,13 +32,56 @@ pub enum Staleness {
 }
 
 impl Compose {
+    /// Starts the servers' idle containers, and updates their copies. A server that has a copy needs no engine.
+    pub async fn prepare(&self, servers: &[Server]) -> io::Result<()> {
+        let names = Vec::from_iter(servers.iter().map(|it| it.service.as_str()));
+        let started = self.start_idle(&names).await;
+        for server in servers {
+            let updated = match &started {
+                Ok(()) => self.update_image(server).await,
+                Err(error) => Err(io::Error::other(error.to_string())),
+            };
+            let image = updated.or_else(|error| {
+                warn!(%error, service = server.service, "cannot update the copy of a server's image");
+                let directory = ComposeConfig::image_directory(&self.data_dir, &server.service);
+                Image::open(&directory).map_err(|_| error)
+            })?;
+            if !server.data_dir.exists() {
+                server.receive_data(&image, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the containers of these servers run, as the override file describes them.
+    pub async fn start_idle(&self, services: &[&str]) -> io::Result<()> {
+        if services.is_empty() {
+            return self.write_override().await;
+        }
+        // The override calls the servers' volumes external, so Compose would not create one that has been deleted.
+        let project = self.project().await?;
+        let used = services
+            .iter()
+            .filter_map(|it| project.services.get(*it))
+            .flat_map(|it| &it.volumes);
+        for volume in used.filter_map(|it| project.volumes.get(&it.source)) {
+            if self.engine.volume(&volume.name).await?.is_none() {
+                let create = [&["up", "--no-start", "--no-deps", "--no-build"], services].concat();
+                self.run(false, &create).await?;
+            }
+        }
+        self.up(&[&["--detach"], services].concat()).await
+    }
+
     /// Makes the copy match the service's container, which must exist, unless the new image cannot read the data. No
     /// server may be running from the copy.
     pub async fn update_image(&self, server: &Server) -> io::Result<Image> {
         let container = self.container_of(&server.service).await?;
         let directory = ComposeConfig::image_directory(&self.data_dir, &server.service);
         let old = Image::open(&directory).ok();
-        let refused = old.as_ref().filter(|it| it.refused.as_ref() == Some(&container.image));
+        let refused = old
+            .as_ref()
+            .filter(|it| it.refused.as_ref() == Some(&container.image));
         if let Some(old) = refused {
             return Ok(old.clone());
         } else if old.as_ref().is_some_and(|it| it.id == container.image) {
@@ -51,7 +94,10 @@ impl Compose {
         if let Some(mut old) = old.filter(|_| server.kind != Kind::Redis)
             && series(&old, server.kind).await? != series(&new, server.kind).await?
         {
-            warn!(service = server.service, "keeping a server's old image, because the new one has another major version");
+            warn!(
+                service = server.service,
+                "keeping a server's old image, because the new one has another major version"
+            );
             fs::remove_dir_all(&staging)?;
             old.refused = Some(container.image);
             return old.save().map(|()| old);
@@ -68,20 +114,31 @@ impl Compose {
     }
 
     /// `None` if the server runs as its container and the project say.
-    pub async fn staleness(&self, server: &Server, container: &Container) -> io::Result<Option<Staleness>> {
-        let image = Image::open(&ComposeConfig::image_directory(&self.data_dir, &server.service))?;
+    pub async fn staleness(
+        &self,
+        server: &Server,
+        container: &Container,
+    ) -> io::Result<Option<Staleness>> {
+        let image = Image::open(&ComposeConfig::image_directory(
+            &self.data_dir,
+            &server.service,
+        ))?;
         let project = self.project().await?;
         if image.refused.as_ref() == Some(&container.image) {
             return Ok(Some(Staleness::Incompatible));
         }
-        let is_same = image.id == container.image && image.definition == definition(project.service(&server.service)?);
+        let is_same = image.id == container.image
+            && image.definition == definition(project.service(&server.service)?);
         Ok((!is_same).then_some(Staleness::Changed))
     }
 
     pub async fn container_of(&self, service: &str) -> io::Result<Container> {
         let containers = self.containers().await?;
         let missing = || io::Error::other(format!("the service {service} has no container"));
-        let found = containers.iter().find(|it| it.service() == service).ok_or_else(missing)?;
+        let found = containers
+            .iter()
+            .find(|it| it.service() == service)
+            .ok_or_else(missing)?;
         self.engine.container(&found.id).await
     }
 
@@ -91,14 +148,30 @@ impl Compose {
         basic_os::paths::create_dir_all(directory, 0o700)?;
         let root = directory.join("root");
         fs::create_dir(&root)?;
-        let mut archive = self.engine.stream(&format!("/containers/{id}/export")).await?;
+        let mut archive = self
+            .engine
+            .stream(&format!("/containers/{id}/export"))
+            .await?;
         let mut tar = Program::new("tar");
-        tar.args(["--extract", "--numeric-owner", "--preserve-permissions", "--anchored", "--exclude=dev/*"]);
+        tar.args([
+            "--extract",
+            "--numeric-owner",
+            "--preserve-permissions",
+            "--anchored",
+            "--exclude=dev/*",
+        ]);
         let mut running = tar.directory(&root).spawn(Stdio::piped(), Stdio::null())?;
-        let mut input = running.child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let mut input = running
+            .child
+            .stdin
+            .take()
+            .ok_or(io::ErrorKind::BrokenPipe)?;
         let copying = async move {
             while let Some(frame) = archive.frame().await {
-                let bytes = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+                let bytes = frame
+                    .map_err(io::Error::other)?
+                    .into_data()
+                    .unwrap_or_default();
                 // A failure of `tar` has the better message.
                 if input.write_all(&bytes).await.is_err() {
                     break;
@@ -107,12 +180,22 @@ impl Compose {
             io::Result::Ok(())
         };
         let (copied, unpacked) = tokio::join!(copying, running.finish());
-        unpacked.map_err(|error| io::Error::other(format!("cannot unpack the image in {}: {error}", root.display())))?;
+        unpacked.map_err(|error| {
+            io::Error::other(format!(
+                "cannot unpack the image in {}: {error}",
+                root.display()
+            ))
+        })?;
         fs::set_permissions(&root, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
         copied
     }
 
-    async fn describe(&self, server: &Server, container: &Container, directory: &Path) -> io::Result<Image> {
+    async fn describe(
+        &self,
+        server: &Server,
+        container: &Container,
+        directory: &Path,
+    ) -> io::Result<Image> {
         let project = self.project().await?;
         let service = project.service(&server.service)?;
         let mut image = Image::default();
@@ -121,27 +204,52 @@ impl Compose {
         image.definition = definition(service);
         image.mounts = mounts(server, container);
         let variables = container.config.variables();
-        let variables = variables.filter(|(name, _)| !OWN_VARIABLES.iter().any(|it| name.starts_with(it)));
-        image.variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let variables =
+            variables.filter(|(name, _)| !OWN_VARIABLES.iter().any(|it| name.starts_with(it)));
+        image.variables = variables
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
         // The old command stays if the new one cannot be read.
-        image.command = Image::open(directory).map(|it| it.command).unwrap_or_default();
+        image.command = Image::open(directory)
+            .map(|it| it.command)
+            .unwrap_or_default();
         image.save()?;
 
-        let details = self.engine.image(&container.image).await?.unwrap_or_default();
+        let details = self
+            .engine
+            .image(&container.image)
+            .await?
+            .unwrap_or_default();
         let mut start = server.kind.start(service, &details.config.cmd);
         if let Some(Start::Shell(script)) = &start {
             let mut shell = launcher(&image, &["sh", "-c", &format!("printf '%s\\0' {script}")]);
-            shell.envs((container.config.variables()).map(|(name, value)| (format!("{}{name}", Image::PREFIX), value)));
+            shell.envs(
+                (container.config.variables())
+                    .map(|(name, value)| (format!("{}{name}", Image::PREFIX), value)),
+            );
             let words = shell.spawn(Stdio::null(), Stdio::piped())?.finish().await?;
-            start = server.kind.read(&Vec::from_iter(words.split_terminator('\0').map(str::to_owned)));
+            start = server.kind.read(&Vec::from_iter(
+                words.split_terminator('\0').map(str::to_owned),
+            ));
         }
-        let unknown = || io::Error::other(format!("the command of the service {} does not start its server directly", server.service));
+        let unknown = || {
+            io::Error::other(format!(
+                "the command of the service {} does not start its server directly",
+                server.service
+            ))
+        };
         let Some(Start::Words(name, arguments)) = start else {
             return Err(unknown());
         };
         // MariaDB 11 warns about its old name.
-        let usual = server.kind.programs().iter().find(|it| image.find(it).is_some());
-        let name = name.filter(|_| server.kind != Kind::Mysql).or(usual.map(|it| (*it).to_owned()));
+        let usual = server
+            .kind
+            .programs()
+            .iter()
+            .find(|it| image.find(it).is_some());
+        let name = name
+            .filter(|_| server.kind != Kind::Mysql)
+            .or(usual.map(|it| (*it).to_owned()));
         image.command = [vec![name.ok_or_else(unknown)?], arguments].concat();
         if server.kind == Kind::Redis && service.entrypoint.is_none() {
             image.command.extend(redis_options(&image, container));
@@ -152,19 +260,28 @@ impl Compose {
 
 /// The container's mounts, and the one with the data also under the host's path, which the agent gives the programs.
 fn mounts(server: &Server, container: &Container) -> Vec<Mount> {
-    let own = container.mounts.iter().filter(|it| matches!(&*it.r#type, "bind" | "volume"));
+    let own = container
+        .mounts
+        .iter()
+        .filter(|it| matches!(&*it.r#type, "bind" | "volume"));
     let mut mounts = Vec::from_iter(own.map(|it| Mount {
         target: it.destination.clone(),
         source: it.source.clone(),
         is_read_only: !it.is_writable,
     }));
-    let mut sources = mounts.iter().map(|it| it.source.canonicalize().unwrap_or(it.source.clone()));
+    let mut sources = mounts
+        .iter()
+        .map(|it| it.source.canonicalize().unwrap_or(it.source.clone()));
     let data_dir = server.data_dir.ancestors().find_map(|above| {
         let rest = server.data_dir.strip_prefix(above).ok()?;
-        Some(PathBuf::from_iter(above.canonicalize().ok()?.iter().chain(rest)))
+        Some(PathBuf::from_iter(
+            above.canonicalize().ok()?.iter().chain(rest),
+        ))
     });
     let data_dir = data_dir.unwrap_or(server.data_dir.clone());
-    let data = sources.find(|it| data_dir.starts_with(it)).unwrap_or(data_dir);
+    let data = sources
+        .find(|it| data_dir.starts_with(it))
+        .unwrap_or(data_dir);
     mounts.push(Mount {
         target: data.clone(),
         source: data,
@@ -176,13 +293,26 @@ fn mounts(server: &Server, container: &Container) -> Vec<Mount> {
 
 /// What the entry scripts of Redis and Valkey add to the command.
 fn redis_options(image: &Image, container: &Container) -> Vec<String> {
-    let modules = fs::read_dir(image.root().join(REDIS_MODULES)).into_iter().flatten().flatten();
+    let modules = fs::read_dir(image.root().join(REDIS_MODULES))
+        .into_iter()
+        .flatten()
+        .flatten();
     let mut modules = Vec::from_iter(modules.map(|it| it.file_name().display().to_string()));
     modules.retain(|name| name.ends_with(".so"));
     modules.sort();
-    let loading = modules.iter().flat_map(|name| ["--loadmodule".to_owned(), format!("/{REDIS_MODULES}/{name}")]);
-    let flags = container.config.variable("VALKEY_EXTRA_FLAGS").unwrap_or_default();
-    loading.chain(flags.split_whitespace().map(str::to_owned)).collect()
+    let loading = modules.iter().flat_map(|name| {
+        [
+            "--loadmodule".to_owned(),
+            format!("/{REDIS_MODULES}/{name}"),
+        ]
+    });
+    let flags = container
+        .config
+        .variable("VALKEY_EXTRA_FLAGS")
+        .unwrap_or_default();
+    loading
+        .chain(flags.split_whitespace().map(str::to_owned))
+        .collect()
 }
 
 fn definition(service: &Service) -> String {
@@ -195,8 +325,13 @@ fn definition(service: &Service) -> String {
 async fn series(image: &Image, kind: Kind) -> io::Result<String> {
     let program = image.command.first().map_or("", String::as_str);
     let version = launcher(image, &[program, "--version"]);
-    let text = version.spawn(Stdio::null(), Stdio::piped())?.finish().await?;
-    let number = text.split(' ').find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+    let text = version
+        .spawn(Stdio::null(), Stdio::piped())?
+        .finish()
+        .await?;
+    let number = text
+        .split(' ')
+        .find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
     let parts = if kind == Kind::Postgres { 1 } else { 2 };
     Ok(Vec::from_iter(number.unwrap_or_default().trim().split('.').take(parts)).join("."))
 }

@@ -67,7 +67,8 @@ impl Managed for Containers {
             let since = SystemTime::now();
             self.engine.start(id).await?;
             let container = self.engine.container(id).await?;
-            let following = follow_output(self.engine.clone(), id.clone(), container.config.tty, since);
+            let following =
+                follow_output(self.engine.clone(), id.clone(), container.config.tty, since);
             self.output.lock().spawn(following);
             let process = Process::open(container.state.pid);
             let Ok(process) = process else {
@@ -145,12 +146,17 @@ async fn follow_output(engine: Engine, id: String, is_raw: bool, mut since: Syst
     loop {
         let time = since.duration_since(UNIX_EPOCH).unwrap_or_default();
         let time = format!("{}.{:09}", time.as_secs(), time.subsec_nanos());
-        let path = format!("/containers/{id}/logs?follow=true&stdout=true&stderr=true&since={time}");
+        let path =
+            format!("/containers/{id}/logs?follow=true&stdout=true&stderr=true&since={time}");
         if let Ok(mut body) = engine.stream(&path).await {
             let mut frames = Frames::default();
             while let Some(Ok(frame)) = body.frame().await {
                 let bytes = frame.into_data().unwrap_or_default();
-                let text = if is_raw { bytes.to_vec() } else { frames.push(&bytes) };
+                let text = if is_raw {
+                    bytes.to_vec()
+                } else {
+                    frames.push(&bytes)
+                };
                 // A frozen agent reads nothing, which must not block the thread that keeps the lease.
                 let _ = tokio::task::spawn_blocking(move || io::stdout().write_all(&text)).await;
                 since = SystemTime::now();
@@ -175,7 +181,9 @@ impl Frames {
             }
             self.header.push(*first);
             bytes = rest;
-            if let Ok([_, _, _, _, length @ ..]) = <[u8; Self::HEADER_BYTES]>::try_from(&self.header[..]) {
+            if let Ok([_, _, _, _, length @ ..]) =
+                <[u8; Self::HEADER_BYTES]>::try_from(&self.header[..])
+            {
                 self.left = u32::from_be_bytes(length) as usize;
                 self.header.clear();
             }

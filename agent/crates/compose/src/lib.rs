@@ -9,7 +9,10 @@
 //! - [`leased`]: the containers of one service under the reaper.
 //! - [`server`]: a server's command, and the place of its data. `export` copies its image, and [`sandbox`] enters that.
 
-#![allow(missing_docs, reason = "the fields are those of the engine's and Compose's own formats")]
+#![allow(
+    missing_docs,
+    reason = "the fields are those of the engine's and Compose's own formats"
+)]
 
 mod commands;
 pub mod engine;

@@ -63,13 +63,18 @@ impl Compose {
         match paths::read_to_string(&path) {
             Ok(old) if old == text => return Ok(()),
             Ok(old) if !is_own(&old) => {
-                let message = format!("{} is no longer the agent's file; rename it", path.display());
+                let message = format!(
+                    "{} is no longer the agent's file; rename it",
+                    path.display()
+                );
                 return Err(io::Error::other(message));
             }
             _ => {}
         }
         let draft = Draft::new_in(atomic::directory_of(&path), ".basic-agent")?;
-        draft.as_file().set_permissions(Permissions::from_mode(0o644))?;
+        draft
+            .as_file()
+            .set_permissions(Permissions::from_mode(0o644))?;
         draft.as_file().write_all(text.as_bytes())?;
         draft.persist(path.file_name().unwrap_or_default())
     }
@@ -95,16 +100,29 @@ impl Compose {
         if text.lines().rfind(|it| it.contains("COMPOSE_FILE=")) == Some(&line) {
             return Ok(());
         }
-        let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+        let separator = if text.is_empty() || text.ends_with('\n') {
+            ""
+        } else {
+            "\n"
+        };
         writeln!(paths::append(&path, 0o644)?, "{separator}{line}")
     }
 
     /// The image that a service runs with. A change of the project's own image ends a deployment's choice.
     pub fn image_of(&self, project: &Project, service: &Service) -> String {
-        let code = self.config.code_service().and_then(|it| project.services.get(it));
+        let code = self
+            .config
+            .code_service()
+            .and_then(|it| project.services.get(it));
         let stored = paths::read(self.deployed_path()).unwrap_or_default();
         match serde_json::from_slice::<Deployed>(&stored) {
-            Ok(deployed) if code.is_some_and(|it| it.image == service.image && it.image == deployed.replaced) => deployed.image,
+            Ok(deployed)
+                if code.is_some_and(|it| {
+                    it.image == service.image && it.image == deployed.replaced
+                }) =>
+            {
+                deployed.image
+            }
             _ => service.image.clone(),
         }
     }
@@ -113,7 +131,9 @@ impl Compose {
     pub async fn install(&self, tag: &str) -> io::Result<()> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if tag.is_empty() || !tag.chars().all(is_allowed) {
-            return Err(io::Error::other(format!("{tag:?} is not the tag of an image")));
+            return Err(io::Error::other(format!(
+                "{tag:?} is not the tag of an image"
+            )));
         }
         let project = self.project().await?;
         let name = self.config.code_service().unwrap_or_default();
@@ -127,10 +147,14 @@ impl Compose {
             let document = json!({ "services": { name: { "image": deployed.image } } });
             atomic::replace(&pull, document.to_string().as_bytes())?;
             let file = std::path::absolute(&pull)?.display().to_string();
-            self.run(false, &["--file", &file, "pull", "--quiet", name]).await?;
+            self.run(false, &["--file", &file, "pull", "--quiet", name])
+                .await?;
         }
         if self.engine.image(&deployed.image).await?.is_none() {
-            return Err(io::Error::other(format!("this host lacks the image {}, and cannot pull it", deployed.image)));
+            return Err(io::Error::other(format!(
+                "this host lacks the image {}, and cannot pull it",
+                deployed.image
+            )));
         }
         atomic::replace(&self.deployed_path(), &serde_json::to_vec(&deployed)?)?;
         self.write_override().await
@@ -170,17 +194,27 @@ fn render(
     }
     // `down --volumes` spares these, from under a server that it would not stop.
     let volumes = project.volumes.iter().filter(|(key, volume)| {
-        let mut servers = config.database.iter().chain(&config.redis).filter_map(|it| project.services.get(it));
+        let mut servers = config
+            .database
+            .iter()
+            .chain(&config.redis)
+            .filter_map(|it| project.services.get(it));
         volume.others.is_empty() && servers.any(|it| it.volumes.iter().any(|it| it.source == **key))
     });
-    let volumes = volumes.map(|(key, it)| (key.clone(), json!({ "name": it.name, "external": true })));
+    let volumes =
+        volumes.map(|(key, it)| (key.clone(), json!({ "name": it.name, "external": true })));
     json!({ "services": services, "volumes": Map::from_iter(volumes) })
 }
 
 fn idle(service: &Service, is_database: bool) -> Value {
-    let has_password = is_database && service.environment.keys().any(|it| it.starts_with("POSTGRES_PASSWORD"));
+    let has_password = is_database
+        && service
+            .environment
+            .keys()
+            .any(|it| it.starts_with("POSTGRES_PASSWORD"));
     let script = [if has_password { PASSWORD_SCRIPT } else { "" }, IDLE_SCRIPT].concat();
-    let mut own = json!({ "entrypoint": ["sh", "-c", script, "sh"], "labels": { IDLE_LABEL: "true" } });
+    let mut own =
+        json!({ "entrypoint": ["sh", "-c", script, "sh"], "labels": { IDLE_LABEL: "true" } });
     if has_password {
         own["environment"] = json!({ "PGPASSFILE": "/tmp/.pgpass" });
     }
@@ -222,7 +256,10 @@ mod tests {
         );
         let file = directory.join("agent.toml");
         fs::write(&file, settings).unwrap();
-        let sources = Sources { file: Some(file), ..Sources::default() };
+        let sources = Sources {
+            file: Some(file),
+            ..Sources::default()
+        };
         Compose::of(&Config::load(&sources).unwrap().settings()).unwrap()
     }
 
@@ -242,7 +279,10 @@ mod tests {
             assert_eq!(standby["services"][name]["deploy"]["replicas"], 0, "{name}");
         }
         assert_eq!(standby["services"]["db"]["labels"][IDLE_LABEL], "true");
-        assert_eq!(standby["volumes"], json!({ "db": { "name": "shop_db", "external": true } }));
+        assert_eq!(
+            standby["volumes"],
+            json!({ "db": { "name": "shop_db", "external": true } })
+        );
 
         compose.place(["web", "worker"].map(str::to_owned).into());
         let writer = written(&compose).await;
@@ -264,7 +304,10 @@ mod tests {
 
         fs::write(compose.override_path(), "services: {}").unwrap();
         assert!(compose.write_override().await.is_err());
-        assert_eq!(fs::read_to_string(compose.override_path()).unwrap(), "services: {}");
+        assert_eq!(
+            fs::read_to_string(compose.override_path()).unwrap(),
+            "services: {}"
+        );
     }
 
     #[tokio::test]
@@ -275,9 +318,19 @@ mod tests {
             let deployed = json!({ "replaced": replaced, "image": "shop:2" });
             fs::write(compose.deployed_path(), deployed.to_string()).unwrap();
             let services = &written(&compose).await["services"];
-            assert_eq!([&services["web"]["image"], &services["worker"]["image"]], [&expected; 2]);
+            assert_eq!(
+                [&services["web"]["image"], &services["worker"]["image"]],
+                [&expected; 2]
+            );
             assert_eq!(services["db"]["image"], Value::Null);
         }
-        assert!(compose.install("1; reboot").await.unwrap_err().to_string().contains("not the tag"));
+        assert!(
+            compose
+                .install("1; reboot")
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("not the tag")
+        );
     }
 }

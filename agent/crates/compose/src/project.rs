@@ -64,10 +64,13 @@ impl Project {
     pub fn parse(text: &str) -> io::Result<Self> {
         // The output can be read as a Compose file again, so each dollar sign is doubled. The parser's message could
         // quote a secret.
-        let mut project: Self = serde_json::from_str(&text.replace("$$", "$")).map_err(|error| {
-            let line = error.line();
-            io::Error::other(format!("line {line} of `compose config` is not understood; use Compose 2.20 or later"))
-        })?;
+        let mut project: Self =
+            serde_json::from_str(&text.replace("$$", "$")).map_err(|error| {
+                let line = error.line();
+                io::Error::other(format!(
+                    "line {line} of `compose config` is not understood; use Compose 2.20 or later"
+                ))
+            })?;
         for (name, service) in &mut project.services {
             if service.image.is_empty() {
                 service.image = format!("{}-{name}", project.name);
@@ -86,7 +89,11 @@ impl Project {
         let mut found = BTreeSet::new();
         let mut pending = vec![name];
         while let Some(next) = pending.pop() {
-            let direct = self.services.get(next).into_iter().flat_map(|it| it.depends_on.keys());
+            let direct = self
+                .services
+                .get(next)
+                .into_iter()
+                .flat_map(|it| it.depends_on.keys());
             for dependency in direct {
                 if found.insert(dependency.as_str()) {
                     pending.push(dependency);
@@ -99,14 +106,18 @@ impl Project {
 
 impl Service {
     pub fn replicas(&self) -> u64 {
-        let replicas = self.scale.map(u64::from).or(self.deploy["replicas"].as_u64());
+        let replicas = self
+            .scale
+            .map(u64::from)
+            .or(self.deploy["replicas"].as_u64());
         replicas.unwrap_or(1).max(1)
     }
 
     /// The time between its stop signal and SIGKILL.
     pub fn stop_timeout(&self) -> Duration {
         let own = self.stop_grace_period.as_deref();
-        own.and_then(|text| humantime::parse_duration(text).ok()).unwrap_or(STOP_GRACE_PERIOD)
+        own.and_then(|text| humantime::parse_duration(text).ok())
+            .unwrap_or(STOP_GRACE_PERIOD)
     }
 
     /// Its image's name without a tag or a digest.
@@ -138,11 +149,22 @@ mod tests {
             "db": {"image": "postgres:17@sha256:00"}}}"#;
         let project = Project::parse(text).unwrap();
         let [front, web, db] = ["front", "web", "db"].map(|it| project.service(it).unwrap());
-        assert_eq!([front, web, db].map(Service::repository), ["localhost:5000/a/nginx", "shop-web", "postgres"]);
+        assert_eq!(
+            [front, web, db].map(Service::repository),
+            ["localhost:5000/a/nginx", "shop-web", "postgres"]
+        );
         assert_eq!(web.environment["A"].as_deref(), Some("x$y"));
         assert_eq!((web.replicas(), db.replicas()), (3, 1));
-        assert_eq!((web.stop_timeout().as_secs(), db.stop_timeout().as_secs()), (90, 10));
+        assert_eq!(
+            (web.stop_timeout().as_secs(), db.stop_timeout().as_secs()),
+            (90, 10)
+        );
         assert_eq!(Vec::from_iter(project.dependencies("front")), ["db", "web"]);
-        assert!(!Project::parse(r#"{"services": "secret"}"#).unwrap_err().to_string().contains("secret"));
+        assert!(
+            !Project::parse(r#"{"services": "secret"}"#)
+                .unwrap_err()
+                .to_string()
+                .contains("secret")
+        );
     }
 }

@@ -12,10 +12,18 @@ use basic_os::program::Program;
 use basic_primary::Image;
 
 /// It returns only if it has failed. The process must have one thread.
-pub fn execute(image: &Path, owner: Owner, directory: &Path, dies_with_parent: bool, words: &[String]) -> io::Error {
+pub fn execute(
+    image: &Path,
+    owner: Owner,
+    directory: &Path,
+    dies_with_parent: bool,
+    words: &[String],
+) -> io::Error {
     let enter = || {
         if owner.user == 0 {
-            return Err(io::Error::other("an image's program does not run as root; give its data to another user"));
+            return Err(io::Error::other(
+                "an image's program does not run as root; give its data to another user",
+            ));
         }
         let image = Image::open(image)?;
         system::enter(&image)?;
@@ -29,10 +37,17 @@ pub fn execute(image: &Path, owner: Owner, directory: &Path, dies_with_parent: b
         Ok(image) => image,
         Err(error) => return error,
     };
-    let own = env::vars_os().filter_map(|(name, value)| Some((name.to_str()?.strip_prefix(Image::PREFIX)?.to_owned(), value)));
+    let own = env::vars_os().filter_map(|(name, value)| {
+        Some((
+            name.to_str()?.strip_prefix(Image::PREFIX)?.to_owned(),
+            value,
+        ))
+    });
     let mut program = Program::new(name);
     program.args(arguments).inherit(|_| false);
-    program.env("HOME", "/nonexistent").env("PATH", image.search_path());
+    program
+        .env("HOME", "/nonexistent")
+        .env("PATH", image.search_path());
     program.envs(image.variables.iter().cloned()).envs(own);
     program.command().exec()
 }
@@ -48,10 +63,14 @@ mod system {
     use basic_primary::{Image, Mount};
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
     use nix::sched::{CloneFlags, unshare};
-    use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat, openat2, symlinkat};
+    use rustix::fs::{
+        Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat, openat2, symlinkat,
+    };
     use rustix::io::Errno;
     use rustix::process::{Gid, Signal, Uid, getppid, set_parent_process_death_signal};
-    use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+    use rustix::thread::{
+        set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+    };
 
     /// What an engine gives every container.
     const SHARED: [&str; 9] = [
@@ -79,7 +98,12 @@ mod system {
             source: path.into(),
             is_read_only: false,
         });
-        let mounts = Vec::from_iter(shared.iter().chain(&image.mounts).filter(|it| it.source.exists()));
+        let mounts = Vec::from_iter(
+            shared
+                .iter()
+                .chain(&image.mounts)
+                .filter(|it| it.source.exists()),
+        );
         let path = image.root();
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
@@ -130,7 +154,13 @@ mod system {
             }
             path.push(name);
             let created = if path == target && !is_directory {
-                openat(&parent, name, OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty()).map(drop)
+                openat(
+                    &parent,
+                    name,
+                    OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC,
+                    Mode::empty(),
+                )
+                .map(drop)
             } else {
                 mkdirat(&parent, name, Mode::from_raw_mode(0o755))
             };
@@ -142,20 +172,28 @@ mod system {
     }
 
     fn attach(root: &File, it: &Mount) -> io::Result<()> {
-        let pinned = |target: &OwnedFd| PathBuf::from(format!("/proc/self/fd/{}", target.as_raw_fd()));
+        let pinned =
+            |target: &OwnedFd| PathBuf::from(format!("/proc/self/fd/{}", target.as_raw_fd()));
         let target = open(root, &it.target, OFlags::PATH)?;
         bind(&it.source, &pinned(&target))?;
         if it.is_read_only {
             // The first descriptor is of what lies below the new mount.
             let target = open(root, &it.target, OFlags::PATH)?;
-            let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | MsFlags::MS_NOSUID;
+            let flags =
+                MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | MsFlags::MS_NOSUID;
             mount(NONE, &pinned(&target), NONE, flags, NONE)?;
         }
         Ok(())
     }
 
     fn bind(source: &Path, target: &Path) -> io::Result<()> {
-        Ok(mount(Some(source), target, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?)
+        Ok(mount(
+            Some(source),
+            target,
+            NONE,
+            MsFlags::MS_BIND | MsFlags::MS_REC,
+            NONE,
+        )?)
     }
 
     /// No link of the image's leads out of it.
@@ -171,7 +209,12 @@ mod system {
     }
 
     fn failed(it: &Mount) -> impl FnOnce(io::Error) -> io::Error {
-        move |error| io::Error::other(format!("cannot mount {} in the image: {error}", it.target.display()))
+        move |error| {
+            io::Error::other(format!(
+                "cannot mount {} in the image: {error}",
+                it.target.display()
+            ))
+        }
     }
 }
 

@@ -19,7 +19,10 @@ pub const SUBDIRECTORY: &str = "basic-agent/data";
 /// The content of the files that make an image's own start fail.
 const NOTICE: &str = "basic-agent runs this server, with the data in basic-agent/data. This file keeps another from starting here.\n";
 /// The usual images' account.
-const USUAL_OWNER: Owner = Owner { user: 999, group: 999 };
+const USUAL_OWNER: Owner = Owner {
+    user: 999,
+    group: 999,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -81,8 +84,12 @@ impl Kind {
         };
         let command = service.command.clone().unwrap_or_default().join(" ");
         let words = Vec::from_iter(command.split([' ', '=']));
-        let named = words.windows(2).rfind(|pair| matches!(pair[0], "--port" | "port" | "-p"));
-        let given = named.map(|pair| pair[1]).or_else(|| service.environment.get(variable)?.as_deref());
+        let named = words
+            .windows(2)
+            .rfind(|pair| matches!(pair[0], "--port" | "port" | "-p"));
+        let given = named
+            .map(|pair| pair[1])
+            .or_else(|| service.environment.get(variable)?.as_deref());
         given.and_then(|port| port.parse().ok()).unwrap_or(usual)
     }
 
@@ -90,7 +97,10 @@ impl Kind {
     pub fn start(self, service: &Service, image_command: &[String]) -> Option<Start> {
         // An entrypoint of the project's own takes the place of the image's command too.
         let own = service.entrypoint.as_deref();
-        let command = service.command.as_deref().or(own.is_none().then_some(image_command));
+        let command = service
+            .command
+            .as_deref()
+            .or(own.is_none().then_some(image_command));
         self.read(&[own.unwrap_or_default(), command.unwrap_or_default()].concat())
     }
 
@@ -98,13 +108,18 @@ impl Kind {
         let (first, rest) = words.split_first()?;
         let name = first.rsplit('/').next()?;
         match rest {
-            _ if first.starts_with('-') || first.ends_with(".conf") => Some(Start::Words(None, words.to_vec())),
-            _ if self.programs().contains(&name) => Some(Start::Words(Some(name.to_owned()), rest.to_vec())),
+            _ if first.starts_with('-') || first.ends_with(".conf") => {
+                Some(Start::Words(None, words.to_vec()))
+            }
+            _ if self.programs().contains(&name) => {
+                Some(Start::Words(Some(name.to_owned()), rest.to_vec()))
+            }
             [option, script] if matches!(name, "sh" | "bash") && option == "-c" => {
                 let script = script.trim().trim_start_matches("exec ");
                 let program = script.split_whitespace().next()?.rsplit('/').next()?;
                 let is_simple = !script.contains([';', '&', '|', '<', '>', '\n']);
-                (is_simple && self.programs().contains(&program)).then(|| Start::Shell(script.to_owned()))
+                (is_simple && self.programs().contains(&program))
+                    .then(|| Start::Shell(script.to_owned()))
             }
             _ => None,
         }
@@ -116,31 +131,61 @@ impl Server {
         let Some(compose) = &settings.compose else {
             return Vec::new();
         };
-        let is_postgres = settings.database.url().and_then(|it| it.endpoint()).is_some_and(|it| it.is_postgres);
-        let kind = if is_postgres { Kind::Postgres } else { Kind::Mysql };
-        let server = |kind, service: &Option<String>, data_dir: Option<&PathBuf>| {
-            Some(Self { kind, service: service.clone()?, data_dir: data_dir?.clone() })
+        let is_postgres = settings
+            .database
+            .url()
+            .and_then(|it| it.endpoint())
+            .is_some_and(|it| it.is_postgres);
+        let kind = if is_postgres {
+            Kind::Postgres
+        } else {
+            Kind::Mysql
         };
-        let database = server(kind, &compose.database, settings.database.server().map(|it| &it.data_dir));
-        let redis = server(Kind::Redis, &compose.redis, settings.redis.as_ref().map(|it| &it.data_dir));
+        let server = |kind, service: &Option<String>, data_dir: Option<&PathBuf>| {
+            Some(Self {
+                kind,
+                service: service.clone()?,
+                data_dir: data_dir?.clone(),
+            })
+        };
+        let database = server(
+            kind,
+            &compose.database,
+            settings.database.server().map(|it| &it.data_dir),
+        );
+        let redis = server(
+            Kind::Redis,
+            &compose.redis,
+            settings.redis.as_ref().map(|it| &it.data_dir),
+        );
         database.into_iter().chain(redis).collect()
     }
 
     /// The directory in which the container had the data, unless the agent keeps it elsewhere.
     pub fn former_directory(&self) -> Option<&Path> {
-        self.data_dir.ancestors().nth(2).filter(|_| self.data_dir.ends_with(SUBDIRECTORY))
+        self.data_dir
+            .ancestors()
+            .nth(2)
+            .filter(|_| self.data_dir.ends_with(SUBDIRECTORY))
     }
 
     /// Creates the data directory, and moves the content of `from` there. An interrupted attempt can be repeated. No
     /// server may be running. It blocks.
     pub fn receive_data(&self, image: &Image, from: Option<&Path>) -> io::Result<()> {
         // The server must not be root, because only its files are confined.
-        let found = from.and_then(|it| paths::metadata(it).ok()).map(|it| Owner::of(&it));
-        let owner = found.filter(|it| it.user != 0).unwrap_or_else(|| account_in(image));
+        let found = from
+            .and_then(|it| paths::metadata(it).ok())
+            .map(|it| Owner::of(&it));
+        let owner = found
+            .filter(|it| it.user != 0)
+            .unwrap_or_else(|| account_in(image));
         if !self.data_dir.exists() {
             paths::create_dir_all_for(&self.data_dir, Some(owner))?;
             let target = paths::directory(&self.data_dir, Intent::Write)?;
-            std::fs::set_permissions(target.pinned(), std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+            std::fs::set_permissions(
+                target.pinned(),
+                std::os::unix::fs::PermissionsExt::from_mode(0o700),
+            )?;
         }
         if let Some(from) = from.filter(|it| it.is_dir()) {
             self.move_data(from, owner, found.is_some_and(|it| it.user == 0))?;
@@ -151,7 +196,8 @@ impl Server {
         let former = paths::directory(former, Intent::Write)?;
         // The server's user must be able to pass through it.
         lchown(former.join("."), Some(owner.user), Some(owner.group))?;
-        (self.kind.obstacles().iter()).try_for_each(|name| paths::write(former.join(name), NOTICE, 0o644))
+        (self.kind.obstacles().iter())
+            .try_for_each(|name| paths::write(former.join(name), NOTICE, 0o644))
     }
 
     fn move_data(&self, from: &Path, owner: Owner, was_roots: bool) -> io::Result<()> {
@@ -160,18 +206,26 @@ impl Server {
         let mut names = paths::names(source.pinned())?;
         let is_notice = |name| {
             let path = source.join(name);
-            path.symlink_metadata().is_ok_and(|it| it.len() == NOTICE.len() as u64)
+            path.symlink_metadata()
+                .is_ok_and(|it| it.len() == NOTICE.len() as u64)
                 && paths::read(path).is_ok_and(|it| it == NOTICE.as_bytes())
         };
-        names.retain(|name| name != "basic-agent" && name != "lost+found" && !is_notice(name.clone()));
+        names.retain(|name| {
+            name != "basic-agent" && name != "lost+found" && !is_notice(name.clone())
+        });
         if names.is_empty() {
             return Ok(());
         } else if self.data_dir.join("basic-agent.json").exists() {
-            let message = format!("{} has new files beside the agent's data; move them away", from.display());
+            let message = format!(
+                "{} has new files beside the agent's data; move them away",
+                from.display()
+            );
             return Err(io::Error::other(message));
         }
         let mut mv = Program::new("mv");
-        mv.args(["--no-clobber", "--"]).args(names).arg(target.path());
+        mv.args(["--no-clobber", "--"])
+            .args(names)
+            .arg(target.path());
         mv.directory(source.pinned()).run()?;
         if was_roots {
             let mut chown = Program::new("chown");
@@ -186,13 +240,21 @@ impl Server {
 /// The account that an image has for its server.
 fn account_in(image: &Image) -> Owner {
     let accounts = std::fs::read_to_string(image.root().join("etc/passwd")).unwrap_or_default();
-    let found = accounts.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
-        ["postgres" | "mysql" | "redis" | "valkey", _, user, group, ..] => Some(Owner {
-            user: user.parse().ok()?,
-            group: group.parse().ok()?,
-        }),
-        _ => None,
-    });
+    let found = accounts
+        .lines()
+        .find_map(|line| match Vec::from_iter(line.split(':'))[..] {
+            [
+                "postgres" | "mysql" | "redis" | "valkey",
+                _,
+                user,
+                group,
+                ..,
+            ] => Some(Owner {
+                user: user.parse().ok()?,
+                group: group.parse().ok()?,
+            }),
+            _ => None,
+        });
     found.filter(|it| it.user != 0).unwrap_or(USUAL_OWNER)
 }
 
@@ -210,19 +272,43 @@ mod tests {
     fn a_command_is_read_as_the_entry_scripts_do() {
         let start = |kind: Kind, command: &[&str]| kind.start(&service(command), &[]);
         let words = |name: Option<&str>, rest: &[&str]| {
-            Some(Start::Words(name.map(str::to_owned), rest.iter().map(|it| (*it).to_owned()).collect()))
+            Some(Start::Words(
+                name.map(str::to_owned),
+                rest.iter().map(|it| (*it).to_owned()).collect(),
+            ))
         };
-        assert_eq!(start(Kind::Postgres, &["-c", "a=b"]), words(None, &["-c", "a=b"]));
-        assert_eq!(start(Kind::Mysql, &["/usr/sbin/mysqld", "-v"]), words(Some("mysqld"), &["-v"]));
-        assert_eq!(start(Kind::Redis, &["/etc/redis.conf"]), words(None, &["/etc/redis.conf"]));
+        assert_eq!(
+            start(Kind::Postgres, &["-c", "a=b"]),
+            words(None, &["-c", "a=b"])
+        );
+        assert_eq!(
+            start(Kind::Mysql, &["/usr/sbin/mysqld", "-v"]),
+            words(Some("mysqld"), &["-v"])
+        );
+        assert_eq!(
+            start(Kind::Redis, &["/etc/redis.conf"]),
+            words(None, &["/etc/redis.conf"])
+        );
         let script = "redis-server --requirepass \"$A\"";
-        assert_eq!(start(Kind::Redis, &["sh", "-c", &format!("exec {script}")]), Some(Start::Shell(script.into())));
-        assert_eq!(start(Kind::Redis, &["sh", "-c", "redis-server; rm x"]), None);
+        assert_eq!(
+            start(Kind::Redis, &["sh", "-c", &format!("exec {script}")]),
+            Some(Start::Shell(script.into()))
+        );
+        assert_eq!(
+            start(Kind::Redis, &["sh", "-c", "redis-server; rm x"]),
+            None
+        );
         assert_eq!(start(Kind::Redis, &["/opt/run.sh"]), None);
-        assert_eq!(Kind::Postgres.start(&Service::default(), &["postgres".into()]), words(Some("postgres"), &[]));
+        assert_eq!(
+            Kind::Postgres.start(&Service::default(), &["postgres".into()]),
+            words(Some("postgres"), &[])
+        );
 
         assert_eq!(Kind::Postgres.port(&service(&["-c", "port=5433"])), 5433);
-        assert_eq!(Kind::Redis.port(&service(&["redis-server", "--port", "7000"])), 7000);
+        assert_eq!(
+            Kind::Redis.port(&service(&["redis-server", "--port", "7000"])),
+            7000
+        );
         assert_eq!(Kind::Mysql.port(&service(&[])), 3306);
     }
 
@@ -237,9 +323,17 @@ mod tests {
             data_dir: volume.path().join(SUBDIRECTORY),
         };
         for _ in 0..2 {
-            server.receive_data(&Image::default(), server.former_directory()).unwrap();
-            assert_eq!(fs::read_to_string(server.data_dir.join("mysql/db.frm")).unwrap(), "tables");
-            assert_eq!(fs::read_to_string(volume.path().join("mysql")).unwrap(), NOTICE);
+            server
+                .receive_data(&Image::default(), server.former_directory())
+                .unwrap();
+            assert_eq!(
+                fs::read_to_string(server.data_dir.join("mysql/db.frm")).unwrap(),
+                "tables"
+            );
+            assert_eq!(
+                fs::read_to_string(volume.path().join("mysql")).unwrap(),
+                NOTICE
+            );
             assert_ne!(Owner::of(&server.data_dir.metadata().unwrap()).user, 0);
         }
     }

@@ -72,6 +72,8 @@ pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::{read_backup_key, read_backup_secret};
 pub use buffers::BufferConfig;
 pub use collection::CollectionFault;
+#[doc(hidden)]
+pub use compose::ComposeConfig;
 pub use config::{
     AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,
     GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
@@ -93,8 +95,6 @@ pub use https::HttpsConfig;
 #[doc(hidden)]
 pub use installation::Installation;
 pub use key::Initial;
-#[doc(hidden)]
-pub use compose::ComposeConfig;
 pub use label::labels;
 pub use load::Loaded;
 pub use log_filter::LogFilter;

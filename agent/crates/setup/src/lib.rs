@@ -8,11 +8,14 @@
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`: the new configuration file, and its checks against this host.
 //! - `apply`: shows the plan, asks, and hands the app to the agent, through `systemd` or at its first start (`takeover`).
+//! - `containers`: does that for a Compose project.
 //! - `recover`, `loader`: fill the node from a backup. `standby` does that for a standby site, once it is promoted.
 //! - `undo`: reverts a set-up that fails or is interrupted.
 
 #[doc(hidden)]
 pub mod apply;
+#[doc(hidden)]
+pub mod containers;
 mod error;
 #[doc(hidden)]
 pub mod fetch;

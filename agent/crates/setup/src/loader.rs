@@ -18,7 +18,15 @@ use toml_edit::{DocumentMut, InlineTable, table, value};
 use crate::error::{Error, Result, about};
 use crate::{block_on, fetch};
 
-const KEPT_TABLES: [&str; 6] = ["node", "peer", "app", "database", "redis", "collections"];
+const KEPT_TABLES: [&str; 7] = [
+    "node",
+    "peer",
+    "app",
+    "database",
+    "redis",
+    "compose",
+    "collections",
+];
 const KEPT_APP_KEYS: [&str; 3] = ["directories", "ignore", "run_on"];
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

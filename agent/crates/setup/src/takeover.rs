@@ -1,10 +1,11 @@
 //! What `--detect` leaves for the agent's first start: to stop the app that was started by hand, and on a joining node
 //! to set that app's own files aside. Replication would otherwise merge them with the cluster's, and newer ones would win.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread::sleep;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 use wildmatch::WildMatch;
 
+use crate::containers::ProjectTakeover;
 use crate::node::quoted;
 use crate::systemd::service;
 use crate::{Error, Operator, preflight};
@@ -35,6 +37,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Takeover {
     /// The app's processes, in the order in which they stop.
     pub(crate) processes: Vec<Process>,
+    pub(crate) project: Option<ProjectTakeover>,
     pub(crate) sets_aside: bool,
 }
 
@@ -102,6 +105,9 @@ impl Takeover {
         let finish = || {
             let this: Self = serde_json::from_slice(&fs::read(&path)?)?;
             this.processes.iter().try_for_each(stop)?;
+            if let Some(project) = &this.project {
+                project.run(settings).map_err(io::Error::other)?;
+            }
             if this.sets_aside {
                 set_aside(settings)?;
             }
@@ -162,6 +168,7 @@ fn set_aside(settings: &Settings) -> io::Result<()> {
     if let Some(unit) = &settings.process.unit {
         service::run(&["systemctl", "stop", "--", unit]).map_err(io::Error::other)?;
     }
+    refuse_open_files(settings)?;
     for (name, directory) in settings
         .directories
         .paths
@@ -181,6 +188,36 @@ fn set_aside(settings: &Settings) -> io::Result<()> {
     }
     if saved.exists() {
         info!(saved = %saved.display(), "set this host's own files aside, to copy the cluster's");
+    }
+    Ok(())
+}
+
+/// A process would go on writing to a file that has been moved. A container has it open under another path.
+fn refuse_open_files(settings: &Settings) -> io::Result<()> {
+    let directories = settings
+        .directories
+        .paths
+        .values()
+        .filter_map(|it| it.canonicalize().ok());
+    let mut files = Vec::from_iter(sqlite_files(settings));
+    for directory in directories {
+        files.extend(crate::inspect::volumes::files_in(&directory, &|path| {
+            is_ignored(settings, path)
+        }));
+    }
+    let identity = |path: &PathBuf| path.symlink_metadata().ok().map(|it| (it.dev(), it.ino()));
+    let files = HashMap::<_, _>::from_iter(
+        files
+            .iter()
+            .filter_map(|path| Some((identity(path)?, path))),
+    );
+    for process in Process::all() {
+        if let Some(path) = process.written_files().iter().find_map(|it| files.get(it)) {
+            let path = path.display();
+            return Err(io::Error::other(format!(
+                "{process} has {path} open; stop it, and start the agent again"
+            )));
+        }
     }
     Ok(())
 }

@@ -56,7 +56,10 @@ mod tests {
                 "self run-as -- /usr/bin/docker compose -f a.yaml up -t 5 --no-deps web worker",
                 Some("self run-as -- /usr/bin/docker compose -f a.yaml kill web worker"),
             ),
-            ("podman run --rm --name shop image", Some("podman kill shop")),
+            (
+                "podman run --rm --name shop image",
+                Some("podman kill shop"),
+            ),
             ("docker run --name=shop image", Some("docker kill shop")),
             ("docker run image", None),
             ("./server up", None),

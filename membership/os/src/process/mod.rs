@@ -133,7 +133,11 @@ impl Process {
             .args(interrupt.then_some("--interrupt"))
             .args(lease.as_ref().map(|_| "--leased"))
             .args(unit.iter().flat_map(|unit| ["--unit", unit]))
-            .args(engine.iter().flat_map(|it| ["--engine".as_ref(), it.as_os_str()]))
+            .args(
+                engine
+                    .iter()
+                    .flat_map(|it| ["--engine".as_ref(), it.as_os_str()]),
+            )
             .arg("--")
             .inherit(|name| name != "NOTIFY_SOCKET" && !is_setting(name));
         if unit.is_some() || engine.is_some() {

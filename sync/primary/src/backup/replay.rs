@@ -336,7 +336,8 @@ async fn copy_settings(live: &Directory, data: &Directory, config: &Config) -> R
         });
         Result::<_>::Ok(names)
     };
-    let remove = Tool::new(&tool::utility("rm", &config.command)?, data.owner).in_directory(&data.path);
+    let remove =
+        Tool::new(&tool::utility("rm", &config.command)?, data.owner).in_directory(&data.path);
     remove
         .args(["-rf", "--"])
         .args(settings(data)?)
@@ -344,7 +345,8 @@ async fn copy_settings(live: &Directory, data: &Directory, config: &Config) -> R
         .await?;
     let own = settings(live)?;
     if !own.is_empty() {
-        let copy = Tool::new(&tool::utility("cp", &config.command)?, data.owner).in_directory(&live.path);
+        let copy =
+            Tool::new(&tool::utility("cp", &config.command)?, data.owner).in_directory(&live.path);
         let copy = copy.args(["-a", "--"]).args(own);
         copy.args([data.path.display().to_string()]).run().await?;
     }
@@ -353,7 +355,8 @@ async fn copy_settings(live: &Directory, data: &Directory, config: &Config) -> R
 
 /// The scratch server has not waited for the disk. One call for each file would take minutes with thousands of tables.
 async fn sync(data: &Directory, config: &Config) -> Result<()> {
-    let sync = Tool::new(&tool::utility("sync", &config.command)?, data.owner).in_directory(&data.path);
+    let sync =
+        Tool::new(&tool::utility("sync", &config.command)?, data.owner).in_directory(&data.path);
     sync.args(["-f", "."]).run().await.map(drop)
 }
 

@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn the_hosts_accounts_gain_nothing_from_a_containers_trust_in_loopback() {
-        let image = "local all all trust\nhost all all 127.0.0.1/32 trust\nhost all all all scram-sha-256";
+        let image =
+            "local all all trust\nhost all all 127.0.0.1/32 trust\nhost all all all scram-sha-256";
         let lines = OutsideRules::parse(image).render_loopback(Some("agent"));
         let expected = [
             "host all,replication agent 127.0.0.0/8 md5",

@@ -78,7 +78,10 @@ impl Image {
     /// The directories in which a program is looked up.
     pub fn search_path(&self) -> &str {
         let own = self.variables.iter().rfind(|(name, _)| name == "PATH");
-        own.map_or("/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", |(_, path)| path)
+        own.map_or(
+            "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            |(_, path)| path,
+        )
     }
 
     /// The path of a program, if the image has it.
@@ -112,7 +115,8 @@ impl Image {
         let [program] = command else {
             return None;
         };
-        let image = Self::of(program).filter(|it| it.directory.join(SERVER) == Path::new(program))?;
+        let image =
+            Self::of(program).filter(|it| it.directory.join(SERVER) == Path::new(program))?;
         let (name, arguments) = image.command.split_first()?;
         let program = image.directory.join(name).display().to_string();
         Some([&[program], arguments].concat())
@@ -158,14 +162,18 @@ mod tests {
         std::os::unix::fs::symlink("/bin/no-busybox", image.root().join("bin/cat")).unwrap();
         image.save().unwrap();
 
-        let command = Image::expand(&[directory.path().join(SERVER).display().to_string()]).unwrap();
+        let command =
+            Image::expand(&[directory.path().join(SERVER).display().to_string()]).unwrap();
         assert_eq!(command[1..], ["-N", "9"]);
         let server = tool::find(&[&command[0]], None).unwrap();
         assert!(tool::find(&["sh"], Some(&server)).is_err());
         assert!(tool::utility("sh", &command).is_err());
 
         let cat = tool::utility("cat", &command).unwrap();
-        let owner = Owner { user: 70, group: 71 };
+        let owner = Owner {
+            user: 70,
+            group: 71,
+        };
         let program = (Tool::new(&cat, owner).args(["x"]))
             .variable("PGPASSWORD", Some("secret".into()))
             .as_owner();

@@ -34,10 +34,13 @@ pub(crate) struct Running {
 pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
     if let Some(image) = beside.or(names.first().map(Path::new)).and_then(Image::of) {
         let names = Vec::from_iter(names.iter().filter_map(|it| it.rsplit('/').next()));
-        return names.iter().find_map(|name| image.find(name)).ok_or_else(|| {
-            let message = format!("the server's image lacks {}", names.join(" or "));
-            Error::new(Code::Server, message).next("use an image that has that program")
-        });
+        return names
+            .iter()
+            .find_map(|name| image.find(name))
+            .ok_or_else(|| {
+                let message = format!("the server's image lacks {}", names.join(" or "));
+                Error::new(Code::Server, message).next("use an image that has that program")
+            });
     }
     let path = env::var_os("PATH").unwrap_or_default();
     let beside = beside.and_then(|program| Some(program.canonicalize().ok()?.parent()?.to_owned()));

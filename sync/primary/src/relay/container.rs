@@ -10,7 +10,9 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 
 use super::clients;
-use super::transport::{Client, Listeners, accept_on_socket, accept_tcp, bind_further, open_to_all};
+use super::transport::{
+    Client, Listeners, accept_on_socket, accept_tcp, bind_further, open_to_all,
+};
 use crate::Primary;
 use crate::redis::Redis;
 
@@ -28,7 +30,10 @@ pub struct Entrance {
 impl Primary {
     /// Listens there, and returns the task that serves the clients, as those of another host.
     #[doc(hidden)]
-    pub fn serve_container(&self, entrance: &Entrance) -> io::Result<impl Future<Output = ()> + use<>> {
+    pub fn serve_container(
+        &self,
+        entrance: &Entrance,
+    ) -> io::Result<impl Future<Output = ()> + use<>> {
         let listeners = entrance.listen()?;
         let relay = self.clone();
         Ok(async move { clients::accept(&relay, listeners).await })
@@ -39,8 +44,16 @@ impl Redis {
     /// Listens there, and returns the task that serves the clients. They count as local, because the images' entry
     /// scripts turn the protected mode off.
     #[doc(hidden)]
-    pub fn serve_container(&self, entrance: &Entrance) -> io::Result<impl Future<Output = ()> + use<>> {
-        let as_local = |client: io::Result<Client>| client.map(|it| Client { outside: None, ..it });
+    pub fn serve_container(
+        &self,
+        entrance: &Entrance,
+    ) -> io::Result<impl Future<Output = ()> + use<>> {
+        let as_local = |client: io::Result<Client>| {
+            client.map(|it| Client {
+                outside: None,
+                ..it
+            })
+        };
         let listeners = Listeners::from_iter([entrance.listen()?.map(as_local).boxed()]);
         let relay = self.clone();
         Ok(async move { clients::accept(&relay, listeners).await })
@@ -62,10 +75,11 @@ impl Entrance {
         let bound = bound.map_err(|_| io::Error::other("the listening thread has panicked"))??;
         let mut listeners = Listeners::from_iter(bound.into_iter().map(accept_tcp));
         for path in self.sockets.iter().map(Path::new) {
-            let directory = match system::open_directory(self.process, path.parent().unwrap_or(path)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                directory => directory?,
-            };
+            let directory =
+                match system::open_directory(self.process, path.parent().unwrap_or(path)) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    directory => directory?,
+                };
             listeners.push(accept_on_socket(bind_socket(&directory, path)?));
         }
         Ok(listeners)

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::deploy::{Deployment, DeploymentList, DeploymentState};
 use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_compose::Compose;
 use basic_agent_config::{DeployConfig, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
@@ -84,6 +85,15 @@ pub enum DeployError {
 }
 
 impl Deployments {
+    pub(crate) fn compose(&self) -> Option<&Compose> {
+        self.parts
+            .apps
+            .supervisor()
+            .context
+            .compose()
+            .map(Arc::as_ref)
+    }
+
     /// Also begins to serve other agents' calls.
     pub fn new(parts: Parts) -> Arc<Self> {
         let this = Arc::new(Self {

@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use super::{Deployments, POLL_INTERVAL, TABLE, current, script};
 use crate::CALL_TIMEOUT;
 use crate::command::AppCommand;
+use crate::context::Variables;
 
 pub(super) const CHECK: &str = "deploy.check.1";
 pub(super) const PROGRESS: &str = "deploy.progress.1";
@@ -318,20 +319,23 @@ impl Deployments {
     }
 
     async fn install(&self, deployment: &Deployment) -> Result<(), String> {
-        let mut command = self.update_command().await?;
-        command.words.push(deployment.version.clone());
         info!(
             version = deployment.version,
             "installing a version of the app"
         );
         self.note_installed(deployment, false).await?;
-        script::run(
-            command,
-            &self.parts.settings.node.data_dir,
-            self.config()?.timeout,
-            pending(),
-        )
-        .await?;
+        match (self.update_command().await?, self.compose()) {
+            (Some(mut command), _) => {
+                command.words.push(deployment.version.clone());
+                let data_dir = &self.parts.settings.node.data_dir;
+                script::run(command, data_dir, self.config()?.timeout, pending()).await?;
+            }
+            (None, Some(compose)) => {
+                let installed = compose.install(&deployment.version).await;
+                installed.map_err(|error| error.to_string())?;
+            }
+            (None, None) => return Err("it has no [deploy] update".to_owned()),
+        }
         self.note_installed(deployment, true).await?;
         *self.problem.lock() = None;
         Ok(())
@@ -339,7 +343,7 @@ impl Deployments {
 
     async fn migrate(&self) -> Result<(), String> {
         let config = self.config()?;
-        let command = self.app_command(config.migrate.words()).await?;
+        let command = self.migrate_command().await?;
         // A standby's SQLite files are overwritten by the writer's.
         let deposed = async {
             while !self.migrates_on_writer() || self.is_named_writer() {
@@ -381,14 +385,15 @@ impl Deployments {
         if self.parts.settings.database.is_per_node() && !config.migrate.words().is_empty() {
             return Err("with topology per-node, each database needs the migration; run it in [deploy] update instead of migrate".to_owned());
         }
-        let mut commands = vec![self.update_command().await?];
+        let update = self.update_command().await?;
+        let mut migration = None;
         if !config.migrate.words().is_empty() {
-            commands.push(self.app_command(config.migrate.words()).await?);
+            migration = Some(self.migrate_command().await?);
         }
         let checking = spawn_blocking(move || {
-            script::check(&commands[0])?;
+            update.iter().try_for_each(script::check)?;
             // The update may bring the migration's program, so only a danger counts here.
-            let migration = commands.get(1).and_then(|it| script::check(it).err());
+            let migration = migration.and_then(|it| script::check(&it).err());
             migration
                 .filter(|cause| cause.contains("as root"))
                 .map_or(Ok(()), Err)
@@ -396,32 +401,42 @@ impl Deployments {
         checking.await.map_err(|error| error.to_string())?
     }
 
-    /// Another account does not get the app's variables, which the app may be able to change.
-    async fn update_command(&self) -> Result<AppCommand, String> {
+    /// `None` if a version is the tag of an image. Another account does not get the app's variables, which the app may
+    /// be able to change.
+    async fn update_command(&self) -> Result<Option<AppCommand>, String> {
         let config = self.config()?;
-        let mut command = self.app_command(config.update.words()).await?;
+        let words = config.update.words().to_vec();
+        if words.is_empty() {
+            return Ok(None);
+        }
+        let command =
+            AppCommand::on_host(&self.parts.settings, words, self.shared_variables()).await;
+        let mut command = command.map_err(|error| error.to_string())?;
         if config.user.is_some() && config.user != command.user {
             command.user.clone_from(&config.user);
             command.variables.clear();
         }
-        Ok(command)
+        Ok(Some(command))
     }
 
-    async fn app_command(&self, words: &[String]) -> Result<AppCommand, String> {
-        let shared = self
-            .parts
-            .apps
-            .supervisor()
-            .context
-            .shared_variables
-            .borrow()
-            .clone();
+    async fn migrate_command(&self) -> Result<AppCommand, String> {
+        let words = self.config()?.migrate.words().to_vec();
         let command = AppCommand::prepare(
             &self.parts.settings,
-            words.to_vec(),
-            shared.unwrap_or_default(),
+            words,
+            self.shared_variables(),
+            Some("migrate"),
         );
         command.await.map_err(|error| error.to_string())
+    }
+
+    fn shared_variables(&self) -> Variables {
+        let context = &self.parts.apps.supervisor().context;
+        context
+            .shared_variables
+            .borrow()
+            .clone()
+            .unwrap_or_default()
     }
 
     pub(super) fn config(&self) -> Result<&DeployConfig, String> {

@@ -48,6 +48,12 @@ pub(super) fn check(command: &AppCommand) -> Result<(), String> {
     };
     // An argument may be the script of an interpreter.
     let arguments = command.words[1..].iter().map(|word| directory.join(word));
+    // Root runs the project's files anyway, and the rest of a command of Compose names files in its container.
+    let is_compose = command
+        .words
+        .iter()
+        .any(|word| word == "--project-directory");
+    let arguments = arguments.filter(|_| !is_compose);
     let mut files = [program]
         .into_iter()
         .chain(arguments.filter(|path| path.is_file()));

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use basic_agent_compose::server::Server;
 use basic_agent_config::{Installation, Settings};
 use basic_agent_setup::inspect::names;
 use basic_os::paths;
@@ -55,8 +56,13 @@ impl Places {
     /// `own_file` is the agent's configuration file. It blocks.
     pub(super) fn new(settings: &Settings, own_file: Option<&Path>, unit: UnitFacts) -> Self {
         let installation = Installation::read(&settings.node.data_dir).unwrap_or_default();
+        let compose = settings.compose.as_ref();
         let directory = settings.process.working_dir.clone().or(unit.directory);
-        let words = if settings.process.unit.is_some() {
+        let directory = directory.or(compose.map(|it| it.directory.clone()));
+        let override_file = compose.map(|it| it.directory.join(&it.override_file));
+        let servers = Server::all(settings);
+        let words = if settings.process.unit.is_some() || compose.is_some_and(|it| it.app.is_some())
+        {
             &unit.words
         } else {
             settings.launch.command.words()
@@ -83,6 +89,8 @@ impl Places {
         let excluded = excluded
             .chain([settings.node.data_dir.as_path()])
             .chain(settings.backup.dir.as_deref())
+            .chain(override_file.as_deref())
+            .chain(servers.iter().filter_map(Server::former_directory))
             .chain(own_file);
         Self {
             directory,

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_compose::Compose;
 use basic_agent_config::Loaded;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
@@ -37,6 +38,8 @@ const REUSE_MAX: Duration = Duration::from_secs(600);
 const IDLE_RATIO: u32 = 100;
 /// How long a unit's settings are reused.
 const PLACES_REUSE: Duration = Duration::from_secs(300);
+/// The images count as files in this directory, each with the name of its service. A host may lack one that it never runs.
+const IMAGES: &str = "/image";
 /// The files that a finding names.
 const NAMED_MAX: usize = 3;
 
@@ -258,6 +261,10 @@ impl Fingerprints {
                 None => Some(UnitFacts::default()),
             };
         }
+        let images = match self.parts.deployments.compose() {
+            Some(compose) => images(compose).await.unwrap_or_default(),
+            None => Hashes::new(),
+        };
         // The scan keeps the lock, so that a caller's timeout does not start a second one.
         let scanning = spawn_blocking(move || {
             let scan = &mut *scan;
@@ -265,12 +272,31 @@ impl Fingerprints {
                 scan.places = Places::new(&loaded.settings(), loaded.file.as_deref(), unit);
                 scan.placed_at = Some(Instant::now());
             }
-            scan.hashes = Arc::new(scan.scanner.scan(&scan.places));
+            let mut hashes = scan.scanner.scan(&scan.places);
+            hashes.extend(images);
+            scan.hashes = Arc::new(hashes);
             scan.scanned_at = Some(Instant::now());
             scan.hashes.clone()
         });
         scanning.await.unwrap_or_default()
     }
+}
+
+/// The layers of each image. Those that each host builds for itself always differ, so their sources stand for them.
+async fn images(compose: &Compose) -> std::io::Result<Hashes> {
+    let project = compose.project().await?;
+    let mut hashes = Hashes::new();
+    for (name, service) in project.services.iter().filter(|(_, it)| it.build.is_none()) {
+        if let Some(image) = compose
+            .engine
+            .image(&compose.image_of(&project, service))
+            .await?
+        {
+            let layers = image.root_fs["Layers"].to_string();
+            hashes.insert(format!("{IMAGES}/{name}"), blake3::hash(layers.as_bytes()));
+        }
+    }
+    Ok(hashes)
 }
 
 /// The writer, or else the first node of the most common fingerprint.

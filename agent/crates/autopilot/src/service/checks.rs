@@ -101,7 +101,8 @@ impl Service {
         let mut checking = pin!(check_once(probe, &options));
         if let Ok(result) = timeout(probe.timeout, &mut checking).await {
             result?;
-            let is_behind_gateway = !life.has_been_ready() && self.unit().is_some();
+            let is_behind_gateway =
+                !life.has_been_ready() && self.unit().or(self.container()).is_some();
             if is_behind_gateway {
                 return check_gateway(probe, &options).await;
             }

@@ -152,7 +152,8 @@ impl Service {
 
     /// A boot, a package upgrade or an operator may start it where it must not run. Only a unit can be stopped again.
     pub(super) async fn guard(&self) {
-        if !self.is_supervised() || self.unit().is_none() && !self.is_app() {
+        let is_guarded = self.unit().is_some() || self.is_app() && self.container().is_none();
+        if !self.is_supervised() || !is_guarded {
             return;
         }
         loop {

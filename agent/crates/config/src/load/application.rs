@@ -104,7 +104,8 @@ impl Reader {
             || process.environment_file.is_some();
         if let Some(container) = settings.container() {
             if has_unit || has_command || is_for_command {
-                let expected = "possible together with unit, command, user, working_dir or environment_file";
+                let expected =
+                    "possible together with unit, command, user, working_dir or environment_file";
                 self.refuse_in_table(service::CONTAINER.id(), container, expected);
             }
             return settings;

@@ -55,13 +55,21 @@ impl Reader {
             }
             return None;
         }
-        names.extend([&compose.app, &compose.database, &compose.redis].into_iter().flatten().cloned());
+        names.extend(
+            [&compose.app, &compose.database, &compose.redis]
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
         names.sort();
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             let expected = "a service that only one container key names";
             self.refuse(app::CONTAINER.id(), pair[0].clone(), expected);
         }
-        for (key, words) in [(&keys::FILES, &compose.files), (&keys::COMMAND, &compose.command)] {
+        for (key, words) in [
+            (&keys::FILES, &compose.files),
+            (&keys::COMMAND, &compose.command),
+        ] {
             if words.is_empty() {
                 self.refuse(key.id(), String::new(), "a list of at least one word");
             }
@@ -93,7 +101,11 @@ impl Reader {
         if let Some((service, own)) = compose.redis.as_ref().zip(self.application.redis.as_mut()) {
             own.command = server(service);
         }
-        let primary = config.database.url.as_mut().and_then(|url| url.primary.as_mut());
+        let primary = config
+            .database
+            .url
+            .as_mut()
+            .and_then(|url| url.primary.as_mut());
         if let Some((service, own)) = compose.database.as_ref().zip(primary) {
             Arc::make_mut(own).command = server(service);
         }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 
-use crate::database::{DatabaseUrl, Migrations, TablePatterns, TopologyName, Writes};
 use crate::compose::ServiceName;
+use crate::database::{DatabaseUrl, Migrations, TablePatterns, TopologyName, Writes};
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::listen::ListenAddresses;

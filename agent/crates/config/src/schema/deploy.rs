@@ -7,7 +7,8 @@ use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::sink::Text;
 
-pub(super) static KEYS: &[&dyn AnyKey] = &[&UPDATE, &MIGRATE, &CONTAINER, &USER, &TIMEOUT, &OBSERVE];
+pub(super) static KEYS: &[&dyn AnyKey] =
+    &[&UPDATE, &MIGRATE, &CONTAINER, &USER, &TIMEOUT, &OBSERVE];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {

@@ -8,8 +8,15 @@ use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::listen::ListenAddresses;
 use crate::redis::RedisUrl;
 
-pub(super) static KEYS: &[&dyn AnyKey] =
-    &[&URL, &PASSWORD_FILE, &DATA_DIR, &COMMAND, &CONTAINER, &SOCKET, &LISTEN];
+pub(super) static KEYS: &[&dyn AnyKey] = &[
+    &URL,
+    &PASSWORD_FILE,
+    &DATA_DIR,
+    &COMMAND,
+    &CONTAINER,
+    &SOCKET,
+    &LISTEN,
+];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {

@@ -2,8 +2,8 @@
 
 use super::process::ProcessKeys;
 use crate::application::RunOn;
-use crate::family::Family;
 use crate::compose::ServiceName;
+use crate::family::Family;
 use crate::hook::{CommandLine, WebhookUrl};
 use crate::key::{Initial, Key, KeyId};
 use crate::service::ServiceUnit;

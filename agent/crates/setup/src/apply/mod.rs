@@ -14,6 +14,7 @@ use crate::inspect::process::Process;
 use crate::inspect::roots::{Account, entries};
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Purpose, Recovery};
+use basic_agent_compose::server::Server;
 use basic_agent_config::Installation;
 use basic_agent_config::{DatabaseSettings, Settings};
 use basic_membership::replace::replace;
@@ -26,7 +27,7 @@ use crate::systemd::service::{self, Service};
 use crate::systemd::units;
 use crate::takeover::Takeover;
 use crate::undo::{Undo, line};
-use crate::{Operator, block_on, preflight, recover, shown};
+use crate::{Operator, block_on, containers, preflight, recover, shown};
 
 /// A confirmed plan that is being carried out.
 pub struct Chores {
@@ -85,6 +86,7 @@ impl Chores {
             !settings.directories.paths.is_empty() || settings.database.sqlite_file().is_some();
         let takeover = Takeover {
             processes: plan.processes.clone(),
+            project: plan.project.clone(),
             sets_aside: !is_first
                 && has_data
                 && !request
@@ -127,7 +129,15 @@ impl Chores {
         }
         if request.checks {
             preflight::check_paths(&node.settings, output)?;
-            verify::database(&node.settings, is_first, output)?;
+            // A project's server has been asked in its container, and has no copy of its image yet.
+            if node
+                .settings
+                .compose
+                .as_ref()
+                .is_none_or(|it| it.database.is_none())
+            {
+                verify::database(&node.settings, is_first, output)?;
+            }
         }
         if let Origin::Backup(recovery) = request.origin {
             this.recovery = Some(recovery);
@@ -171,6 +181,18 @@ impl Chores {
             .extend(processes.map(|process| {
                 format!("stop {process}{when}; the agent launches it from then on")
             }));
+        if let Some(compose) = &node.settings.compose {
+            let file = compose.directory.join(&compose.override_file);
+            steps.push(format!("write {}, and create the project's containers anew{when}; the agent decides where they run", file.display()));
+            let servers = Server::all(&node.settings).into_iter();
+            steps.extend(servers.map(|it| {
+                format!(
+                    "move the data of {} to {}{when}; the agent runs the server from its image",
+                    it.service,
+                    it.data_dir.display()
+                )
+            }));
+        }
         let saved = Takeover::saved_in(&self.plan.data_dir);
         if self.takeover.sets_aside {
             steps.push(format!(
@@ -250,6 +272,9 @@ impl Chores {
             self.undo.preserve(path)?;
             replace(path, content.as_bytes()).map_err(about(path))?;
         }
+        if !self.is_first {
+            containers::create(&node.settings)?;
+        }
         self.create_directories(&node.settings)
     }
 
@@ -302,6 +327,7 @@ impl Chores {
                 stop(&process, &mut self.undo)?;
             }
         }
+        self.take_project(node)?;
         if let Some(redis) = &self.plan.redis {
             redis.save(&mut self.undo)?;
         }
@@ -350,6 +376,7 @@ impl Chores {
         let Some(recovery) = self.recovery.take() else {
             return Ok(());
         };
+        self.take_project(node)?;
         let mut takeover = std::mem::take(&mut self.takeover);
         for process in std::mem::take(&mut takeover.processes) {
             stop(&process, &mut self.undo)?;
@@ -361,6 +388,14 @@ impl Chores {
             block_on(recovery.release())??;
         }
         Ok(())
+    }
+
+    fn take_project(&mut self, node: &NewNode) -> Result<()> {
+        let Some(project) = self.takeover.project.take() else {
+            return Ok(());
+        };
+        self.undo.push(project.reversal(&node.settings))?;
+        project.run(&node.settings)
     }
 
     fn leave_to_operator(self, output: &mut dyn Operator) -> Result<()> {

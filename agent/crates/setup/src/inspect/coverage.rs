@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::exact::{self, Kind};
 use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
 use http::header::HOST;
 
@@ -18,7 +19,7 @@ use super::roots::{Account, Roots};
 use super::service::{Connection, Server, Service};
 use super::sockets::{self, Address};
 use super::units::Catalog;
-use super::{crontab, names, unmanaged};
+use super::{containers, crontab, names, unmanaged};
 use crate::systemd::units::unit_of;
 use basic_agent_config::Installation;
 
@@ -38,6 +39,7 @@ const LOCKS: &str = "locks";
 #[derive(Debug)]
 pub struct Inspector {
     settings: Settings,
+    compose: Option<Compose>,
     known: Option<Known>,
     /// The other programs whose state is the app's.
     siblings: Vec<Known>,
@@ -97,6 +99,7 @@ impl Inspector {
     #[doc(hidden)]
     pub fn of(settings: Settings) -> Self {
         Self {
+            compose: Compose::of(&settings),
             settings,
             known: None,
             siblings: Vec::new(),
@@ -111,6 +114,19 @@ impl Inspector {
     /// # Errors
     /// Why the app cannot be inspected.
     pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
+        if let Some(compose) = self.compose.as_ref().filter(|it| it.config.app.is_some()) {
+            // A thread of its own, because the caller may be within a runtime.
+            let finding = || crate::block_on(containers::findings(compose, &self.settings));
+            let found = std::thread::scope(|scope| scope.spawn(finding).join());
+            let Ok(Ok(Ok(findings))) = found else {
+                return Err(Hidden::Container);
+            };
+            return Ok(findings
+                .into_iter()
+                .take(TASKS_MAX)
+                .map(with_dismissal)
+                .collect());
+        }
         let refreshed = self.known.take().and_then(Known::refreshed);
         let mut known = refreshed.map_or_else(|| self.find(), Ok)?;
         let servers = Server::all(&sockets::streams());
@@ -164,6 +180,12 @@ impl Inspector {
             .take(TASKS_MAX)
             .map(with_dismissal)
             .collect()
+    }
+
+    /// What an app may have beside it if it is in a container that the agent does not run.
+    pub(crate) fn beside_container(&self) -> Vec<Finding> {
+        let found = containers::unknown_servers(&self.settings).into_iter();
+        found.take(FINDINGS_MAX).map(with_dismissal).collect()
     }
 
     /// The services' processes, and the servers that the app calls or that share its database.
@@ -394,7 +416,7 @@ fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
         })
 }
 
-fn unreplicated(what: String) -> Finding {
+pub(super) fn unreplicated(what: String) -> Finding {
     Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
         .cause("no setting covers it, so other nodes and a failover do not have it")
 }

@@ -13,6 +13,7 @@
 //! - [`periodic`]: repeats that comparison while the agent runs.
 
 pub mod app;
+pub(crate) mod containers;
 pub mod coverage;
 pub(crate) mod crontab;
 pub mod files;
@@ -27,3 +28,4 @@ pub mod service;
 pub mod sockets;
 pub(crate) mod units;
 pub(crate) mod unmanaged;
+pub(crate) mod volumes;

@@ -110,6 +110,9 @@ fn inspect(inspector: &mut Inspector) -> Inspection {
     match inspector.inspect() {
         Ok(findings) => inspection.findings = findings,
         Err(hidden) => {
+            if hidden == Hidden::Container {
+                inspection.findings = inspector.beside_container();
+            }
             inspection.skipped = Some(hidden.to_string());
             inspection.next = hidden.remedy().map(str::to_owned);
         }

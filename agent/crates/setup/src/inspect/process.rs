@@ -189,6 +189,26 @@ impl Process {
         fs::symlink_metadata(link).is_ok_and(|link| link.mode() & 0o200 != 0)
     }
 
+    /// The device and inode of each file that it has open for writing.
+    pub(crate) fn written_files(&self) -> Vec<(u64, u64)> {
+        let descriptors = self.descriptors().unwrap_or_default().into_iter();
+        let written = descriptors.filter(|it| it.target.is_absolute() && self.writes_to(it));
+        let files =
+            written.filter_map(|it| self.path(&format!("fd/{}", it.number)).metadata().ok());
+        files.map(|it| (it.dev(), it.ino())).collect()
+    }
+
+    /// This process and its descendants among `all`.
+    pub(crate) fn family(pid: u32, all: &[Self]) -> Vec<&Self> {
+        let mut family: Vec<&Self> = Vec::new();
+        for process in all {
+            if process.pid == pid || family.iter().any(|it| it.pid == process.parent) {
+                family.push(process);
+            }
+        }
+        family
+    }
+
     pub(crate) fn locks(&self, descriptor: &Descriptor) -> bool {
         let details = self.read(&format!("fdinfo/{}", descriptor.number));
         details.contains("\nlock:")

@@ -78,7 +78,7 @@ impl Service {
         known.map(|(service, ..)| *service)
     }
 
-    fn usually_at(address: &Address) -> Option<Self> {
+    pub(crate) fn usually_at(address: &Address) -> Option<Self> {
         let known = KNOWN.iter().find(|(_, _, port, name)| match address {
             Address::Ip(address) => address.port() == *port,
             Address::Unix(path) => {

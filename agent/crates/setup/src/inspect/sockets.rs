@@ -86,6 +86,14 @@ pub fn tcp() -> Vec<Socket> {
     tables(["/proc/net/tcp", "/proc/net/tcp6"])
 }
 
+/// The TCP sockets in a process's network namespace, with those that were closed in the last minute.
+pub(crate) fn tcp_of(process: i32) -> Vec<Socket> {
+    let texts =
+        ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{process}/net/{name}")));
+    let lines = texts.iter().flatten().flat_map(|text| text.lines());
+    lines.filter_map(parse_any).collect()
+}
+
 /// All UDP sockets.
 pub fn udp() -> Vec<Socket> {
     tables(["/proc/net/udp", "/proc/net/udp6"])
@@ -97,8 +105,12 @@ fn tables(paths: [&str; 2]) -> Vec<Socket> {
     lines.filter_map(parse_line).collect()
 }
 
-/// The tables of TCP and UDP have the same columns.
 fn parse_line(line: &str) -> Option<Socket> {
+    parse_any(line).filter(|socket| socket.inode != 0)
+}
+
+/// The tables of TCP and UDP have the same columns.
+fn parse_any(line: &str) -> Option<Socket> {
     // The parser uses only the byte order.
     let system = ExplicitSystemInfo {
         boot_time_secs: 0,
@@ -109,7 +121,7 @@ fn parse_line(line: &str) -> Option<Socket> {
     // The parser skips a header, and one bad line fails a whole table. So each line is a table of its own.
     let table = format!("\n{line}");
     let mut entries = TcpNetEntries::from_read(table.as_bytes(), &system).ok()?;
-    let entry = entries.0.pop().filter(|entry| entry.inode != 0)?;
+    let entry = entries.0.pop()?;
     let address = |it: SocketAddr| Address::Ip(SocketAddr::new(it.ip().to_canonical(), it.port()));
     Some(Socket {
         inode: entry.inode,

@@ -79,6 +79,6 @@ pub(super) fn findings(
     findings
 }
 
-fn outside(what: String) -> Finding {
+pub(super) fn outside(what: String) -> Finding {
     Finding::warning(Code::DataDiffers, format!("{what} runs outside the agent")).cause(CAUSE)
 }

@@ -190,7 +190,12 @@ fn decide_given(
     decide_server(plan, request, &used, Some(endpoint), observed)
 }
 
-fn decide_sqlite(plan: &mut Plan, request: &Request, path: &str, why: &str) -> Result<()> {
+pub(super) fn decide_sqlite(
+    plan: &mut Plan,
+    request: &Request,
+    path: &str,
+    why: &str,
+) -> Result<()> {
     // By pages, only one node can have the database open.
     let usual = if plan.get("app", "run_on") == Some("all") {
         "per-node"

@@ -14,6 +14,7 @@ use super::account::NewAccount;
 use super::observe::Observed;
 use super::redis::LocalRedis;
 use super::{Request, Result, about, refuse};
+use crate::containers::ProjectTakeover;
 use crate::node::DATA_DIR_DEFAULT;
 use crate::{Operator, shown};
 
@@ -37,6 +38,8 @@ pub(crate) struct Plan {
     pub(crate) crontab: Vec<Line>,
     /// Processes without a unit that the agent launches from now on, in the order in which they stop.
     pub(crate) processes: Vec<Process>,
+    /// The Compose project, whose containers the agent runs from now on.
+    pub(crate) project: Option<ProjectTakeover>,
     /// The app's main process, if stopping its unit should end that.
     pub(crate) in_unit: Option<Process>,
     /// The front page works now, so it must still work after the takeover.
@@ -76,6 +79,7 @@ impl Plan {
             service_units: Vec::new(),
             crontab: Vec::new(),
             processes: Vec::new(),
+            project: None,
             in_unit: None,
             front_page_works: false,
             found: Vec::new(),

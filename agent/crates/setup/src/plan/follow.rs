@@ -25,7 +25,7 @@ use super::group::Group;
 use super::launch::{self, ENVIRONMENT_FILE};
 use super::observe::Observed;
 use super::server::{LocalServer, PASSWORD_FILE};
-use super::{Error, Request, Result, not_inspected, redis, refuse, units};
+use super::{Error, Request, Result, compose, not_inspected, redis, refuse, units};
 
 /// A joining node takes every other table.
 const OWN_TABLES: [&str; 3] = ["node", "peer", "api"];
@@ -58,6 +58,30 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
             table.remove("listen");
         }
     }
+    let paths = match plan.get("compose", "directory") {
+        Some(_) => follow_project(&mut plan, request, choices)?,
+        None => follow_app(&mut plan, request, choices)?,
+    };
+    check_data_is_own(&plan, request, choices)?;
+    plan.found_placement(AS_CLUSTER);
+    // The units and the crontab lines are known by now, so they are still disabled.
+    if is_rehearsal {
+        rehearse(&mut plan);
+    }
+    for (file, digest) in &choices.digests {
+        let own = paths.translate(file);
+        if choices::digest(&own).as_ref() != Some(digest) {
+            plan.note(format!(
+                "{} is missing here, or differs from the cluster's. The app needs the same database password and secret keys on every host, or it fails here after a failover",
+                own.display()
+            ));
+        }
+    }
+    Ok(plan)
+}
+
+/// Fits the launch and the data of an app that runs on the host itself.
+fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<Paths> {
     let mut client = request.client(plan.get("app", "url"))?;
     client.set_host(
         request
@@ -83,31 +107,37 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     observed.iter().for_each(|observed| plan.describe(observed));
     let code = choices.installation.code.iter();
     plan.installation.code = code.map(|path| paths.translate(path)).collect();
-    follow_launch(&mut plan, request, observed.as_ref(), unit)?;
+    follow_launch(plan, request, observed.as_ref(), unit)?;
     let group = match &observed {
-        Some(observed) => Group::around(&plan, observed, &client),
-        None => Group::recorded(&plan),
+        Some(observed) => Group::around(plan, observed, &client),
+        None => Group::recorded(plan),
     };
-    group.follow(&mut plan, request)?;
-    follow_directories(&mut plan, &paths)?;
-    follow_database(&mut plan, request, observed.as_ref(), &paths)?;
-    redis::follow(&mut plan, request, AS_CLUSTER)?;
-    check_data_is_own(&plan, request, choices)?;
-    plan.found_placement(AS_CLUSTER);
-    // The units and the crontab lines are known by now, so they are still disabled.
-    if is_rehearsal {
-        rehearse(&mut plan);
-    }
-    for (file, digest) in &choices.digests {
-        let own = paths.translate(file);
-        if choices::digest(&own).as_ref() != Some(digest) {
-            plan.note(format!(
-                "{} is missing here, or differs from the cluster's. The app needs the same database password and secret keys on every host, or it fails here after a failover",
-                own.display()
-            ));
+    group.follow(plan, request)?;
+    follow_directories(plan, &paths)?;
+    follow_database(plan, request, observed.as_ref(), &paths)?;
+    redis::follow(plan, request, AS_CLUSTER)?;
+    Ok(paths)
+}
+
+fn follow_project(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<Paths> {
+    let here = compose::follow::plan(plan, request)?;
+    let paths = Paths::new(&choices.installation.paths, &here);
+    follow_directories(plan, &paths)?;
+    for table in ["database", "redis"] {
+        let theirs = plan
+            .get(table, "data_dir")
+            .filter(|_| plan.get(table, "container").is_some());
+        if let Some(own) = theirs.map(|it| paths.translate(it.as_ref())) {
+            plan.found(table, own.display(), AS_CLUSTER);
+            plan.set_path(table, "data_dir", &own)?;
         }
     }
-    Ok(plan)
+    if plan.get("database", "container").is_some() {
+        plan.set("database", "auto_adopt", request.recovery().is_none());
+    } else {
+        follow_database(plan, request, None, &paths)?;
+    }
+    Ok(paths)
 }
 
 fn is_rehearsal(choices: &Choices) -> bool {

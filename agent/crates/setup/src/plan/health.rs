@@ -23,6 +23,7 @@ const PATHS: [&str; 12] = [
     "/ping",
     "/api/ping",
 ];
+const NAMES_MAX: usize = 8;
 const MISSING: &str = "/basic-agent-no-such-page";
 
 /// Chooses the `Host` header of the probes, if the app does not accept its own address there. Returns whether it has.
@@ -32,13 +33,6 @@ pub(super) fn decide_host(
     client: &mut Client,
     observed: Option<&Observed>,
 ) -> bool {
-    const NAMES_MAX: usize = 8;
-    // Django responds to an unknown name with 400, Rails with 403, and nginx may close the connection.
-    let is_accepted = |client: &Client| {
-        client
-            .get("/")
-            .is_ok_and(|it| !matches!(it.status.as_u16(), 400 | 403 | 421))
-    };
     let Some(observed) = observed.filter(|_| !request.has("app.probe_host")) else {
         return false;
     };
@@ -57,6 +51,29 @@ pub(super) fn decide_host(
                 .chain(crate::id::host_name()),
         );
     }
+    try_names(plan, client, &names)
+}
+
+/// Like [`decide_host`], with the names to try.
+pub(super) fn decide_host_by(
+    plan: &mut Plan,
+    request: &Request,
+    client: &mut Client,
+    names: Vec<String>,
+) {
+    if !request.has("app.probe_host") && !is_accepted(client) {
+        try_names(plan, client, &names);
+    }
+}
+
+/// Django responds to an unknown name with 400, Rails with 403, and nginx may close the connection.
+fn is_accepted(client: &Client) -> bool {
+    client
+        .get("/")
+        .is_ok_and(|it| !matches!(it.status.as_u16(), 400 | 403 | 421))
+}
+
+fn try_names(plan: &mut Plan, client: &mut Client, names: &[String]) -> bool {
     for name in names.iter().take(2 * NAMES_MAX) {
         client.set_host(Some(name));
         if is_accepted(client) {

@@ -3,11 +3,13 @@
 //! - `observe`, `client`, `configuration`: look at the app.
 //! - `health`, `launch`, `database`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
 //! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines. `tracked` tells code from data for `directories`.
+//! - `compose`: all of that for a Compose project.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `decisions`: what was decided, and why.
 
 mod account;
 mod client;
+mod compose;
 mod configuration;
 mod crontab;
 mod database;
@@ -27,6 +29,10 @@ mod tracked;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::app::Hidden;
+use crate::inspect::containers;
+use crate::inspect::coverage::{Inspector, is_dismissed};
+use crate::inspect::service::Service;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
 use basic_agent_wiring::choices::Choices;
@@ -89,7 +95,28 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
         Some(&plan.settings.to_string()),
         flags,
     )?;
+    if node.settings.compose.is_some() && matches!(request.origin, Origin::App) {
+        check_project(&node)?;
+    }
     Ok((plan, node))
+}
+
+/// Refuses data that the takeover would lose, because it creates the containers anew, or that a failover would.
+fn check_project(node: &NewNode) -> Result<()> {
+    let findings = Inspector::of(node.settings.clone())
+        .inspect()
+        .unwrap_or_default();
+    let is_in_mount = |it: &&Finding| it.subject.as_ref().is_some_and(|it| it.starts_with('/'));
+    match findings
+        .iter()
+        .find(|it| !is_in_mount(it) && !is_dismissed(it, &node.settings.dismiss))
+    {
+        Some(finding) => Err(refuse(
+            format!("{}: {}", finding.fact, finding.evidence),
+            &finding.next,
+        )),
+        None => Ok(()),
+    }
 }
 
 fn first_node(request: &Request) -> Result<Plan> {
@@ -97,6 +124,17 @@ fn first_node(request: &Request) -> Result<Plan> {
     let mut client = request.client(None)?;
     let unit = request.unit(None);
     let mut observed = Observed::of(&client, unit.as_deref());
+    // Without its proxy, Docker publishes a port on which no process listens.
+    let is_contained = match &observed {
+        Err(Hidden::NotRunning) => unit.is_none() && client.get("/").is_ok(),
+        other => matches!(other, Err(Hidden::Container)),
+    };
+    if is_contained {
+        if compose::decide(&mut plan, request, &mut client)? {
+            return Ok(plan);
+        }
+        check_container(request)?;
+    }
     if health::decide_host(&mut plan, request, &mut client, observed.as_ref().ok()) {
         observed = Observed::of(&client, unit.as_deref());
     }
@@ -149,6 +187,41 @@ fn first_node(request: &Request) -> Result<Plan> {
     Ok(plan)
 }
 
+/// Refuses an app in a container of no Compose project, where the flags could leave its data out.
+fn check_container(request: &Request) -> Result<()> {
+    const NEXT: &str = "describe the app and its servers in a Compose project, start that with root's engine, and give a published port with --app";
+    let is_covered = |service: Service| match service.is_sql() {
+        true => request.value("database.topology") == Some("shared"),
+        false => service == Service::Redis && request.has("redis.url"),
+    };
+    let mut servers = containers::servers().into_iter();
+    if let Some((service, process)) = servers
+        .find(|(service, process)| !is_covered(*service) && !request.dismisses(&process.name))
+    {
+        let what = format!(
+            "the app runs in a container, and may keep its data in the {service} server of another, {process}"
+        );
+        return Err(refuse(
+            what,
+            format!(
+                "{NEXT}. If the app does not use that server, give --set app.dismiss={}",
+                process.name
+            ),
+        ));
+    }
+    let has_sqlite = request
+        .value("database.url")
+        .is_some_and(|url| url.starts_with("sqlite:"));
+    let can_stop = request.has("app.unit") || request.has("app.command");
+    if has_sqlite && !can_stop && request.value("database.topology") != Some("per-node") {
+        return Err(refuse(
+            "only the writer may have the SQLite file open, and the agent cannot stop the app's container",
+            NEXT,
+        ));
+    }
+    Ok(())
+}
+
 /// What an app holds in memory cannot be seen, so only a recipe or the operator can say that it may run twice.
 fn decide_placement(
     plan: &mut Plan,
@@ -183,6 +256,9 @@ fn not_inspected(url: &str, hidden: &Hidden) -> Error {
         Hidden::Permission => format!("use sudo, or {FLAGS}"),
         Hidden::Behind(_) => format!(
             "give the systemd unit of the app or of PHP-FPM with --app-unit UNIT, or the app's own address with --app URL, or {FLAGS}"
+        ),
+        Hidden::Container => format!(
+            "run it in a Compose project with root's engine, and give a published port with --app. Or, if all its data is in files or on another host, {FLAGS}, by this host's paths"
         ),
         _ => format!("{FLAGS}, by this host's paths"),
     };

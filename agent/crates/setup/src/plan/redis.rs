@@ -22,8 +22,8 @@ use crate::undo::Undo;
 
 /// The value of `--set redis.url` that leaves the app's Redis alone.
 pub(crate) const NO_REDIS: &str = "none";
-const PASSWORD_FILE: &str = "redis.password";
-const VERSION_MIN: u32 = 7;
+pub(super) const PASSWORD_FILE: &str = "redis.password";
+pub(super) const VERSION_MIN: u32 = 7;
 
 /// A running server that the agent can take over.
 pub(crate) struct LocalRedis {

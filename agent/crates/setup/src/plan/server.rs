@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::names::file_name;
+use crate::inspect::process::Process;
 use crate::inspect::roots::Account;
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::Address;
@@ -57,6 +58,24 @@ impl LocalServer {
             used: used.address.clone(),
             client: None,
         })
+    }
+
+    /// A server in a container, whose relay will be at this port of the host.
+    pub(super) fn in_container(
+        service: Service,
+        process: Process,
+        port: u16,
+        client: Vec<String>,
+    ) -> Self {
+        Self {
+            server: Server {
+                service,
+                process,
+                addresses: Vec::new(),
+            },
+            used: Address::Ip(([127, 0, 0, 1], port).into()),
+            client: Some(client),
+        }
     }
 
     /// Whether it is the host's usual server, and is not known to be empty.

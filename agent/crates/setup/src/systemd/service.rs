@@ -33,6 +33,20 @@ pub(crate) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-s
 /// What root needs to keep the owners of files, and to run, inspect and stop the app as another user.
 const ROOT_CAPABILITIES: &str =
     "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID CAP_SYS_PTRACE";
+/// The engine's socket gives all of root's rights anyway. The servers' images need mounts, and the relays the
+/// containers' networks. If the agent is killed, so are the processes that hold the containers' leases.
+const COMPOSE_DROP_IN: &str = "
+[Unit]
+After=docker.service podman.socket podman.service
+
+[Service]
+CapabilityBoundingSet=CAP_SYS_ADMIN
+RestrictNamespaces=mnt net
+SystemCallFilter=@mount
+ProtectSystem=yes
+ProtectHome=no
+ExecStopPost=-basic-agent kill-containers /etc/basic-agent/basic-agent.toml
+";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How the unit must run.
@@ -142,7 +156,14 @@ impl Service {
         let backups = settings.backup.dir.as_deref();
         let backups = backups.map(nearest).transpose()?;
         writable.extend(backups.clone());
+        let compose = settings.compose.as_ref();
+        if let Some(compose) = compose {
+            nearest(&compose.directory)?;
+            // A volume may be created anew, which a mount point of the unit's would not follow.
+            writable.clear();
+        }
         let needs_root = server.is_some()
+            || compose.is_some()
             || settings.redis.is_some()
             || settings.process.user.is_some()
             || !settings.units().is_empty()
@@ -195,6 +216,9 @@ impl Service {
         if server.is_some() {
             drop_in += &format!("\n{}", shipped("primary.conf")?);
         }
+        if compose.is_some() {
+            drop_in += COMPOSE_DROP_IN;
+        }
         Ok(Self {
             account,
             group,
@@ -217,7 +241,13 @@ impl Service {
             backups,
         } = self;
         let user = &account.name;
-        run(&["chown", "-R", &format!("{user}:{group}"), STATE_DIR])?;
+        // The copies of images keep their own owners, and root can use any file.
+        let depth = if self.is_root() {
+            "--no-dereference"
+        } else {
+            "-R"
+        };
+        run(&["chown", depth, &format!("{user}:{group}"), STATE_DIR])?;
         run(&["chown", &format!("root:{group}"), CONFIG_DIR, CONFIG])?;
         for (path, mode) in [(CONFIG_DIR, 0o750), (CONFIG, 0o640)] {
             fs::set_permissions(path, Permissions::from_mode(mode))

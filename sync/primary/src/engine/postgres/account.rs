@@ -105,7 +105,10 @@ impl Postgres {
         .into_bytes();
         let changed = last_change(theirs).unwrap_or_default();
         // `cat` runs as the server's user, who could otherwise link to a file that only the agent may read.
-        let cat = Tool::new(&tool::utility("cat", &self.config.command)?, self.directory.owner);
+        let cat = Tool::new(
+            &tool::utility("cat", &self.config.command)?,
+            self.directory.owner,
+        );
         let (cat, mut copy) = (
             cat.args([theirs.display().to_string()]),
             tempfile::tempfile()?,
@@ -120,7 +123,11 @@ impl Postgres {
         let directory = theirs.parent().unwrap_or(theirs);
         rules.extend(relocate(outside.render().as_bytes(), directory));
         if self.config.has_image() {
-            let administrator = self.config.url.password()?.map(|_| identifier(self.config.endpoint().user));
+            let administrator = self
+                .config
+                .url
+                .password()?
+                .map(|_| identifier(self.config.endpoint().user));
             let loopback = outside.render_loopback(administrator.as_deref());
             rules.extend(relocate(loopback.as_bytes(), directory));
         }

@@ -131,7 +131,10 @@ impl Postgres {
         if messages.symlink_metadata().is_ok_and(|it| it.is_dir()) {
             paths::rename(messages, saved.join("log"))?;
         }
-        let copy = Tool::new(&tool::utility("cp", &self.config.command)?, self.directory.owner);
+        let copy = Tool::new(
+            &tool::utility("cp", &self.config.command)?,
+            self.directory.owner,
+        );
         let copy = copy.in_directory(&log.path).args(names);
         copy.args([saved.path.display().to_string()])
             .run()

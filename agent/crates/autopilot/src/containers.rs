@@ -1,0 +1,324 @@
+//! Keeps this node's Compose project in order, whatever an operator, a boot or the engine does to it.
+//!
+//! It updates the override file, keeps the servers' idle containers running with the relays' listeners in them, removes
+//! containers that only the writer may run, and reports what it cannot repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_compose::engine::Summary;
+use basic_agent_compose::leased::Process;
+use basic_agent_compose::overrides::IDLE_LABEL;
+use basic_agent_compose::server::{self, Server};
+use basic_agent_compose::{Compose, Staleness};
+use basic_agent_config::Settings;
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_primary::redis::Redis;
+use basic_primary::{Entrance, Primary};
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::supervisor::Supervisor;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How often the images are looked at.
+const IMAGE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a repair is reported.
+const REPAIR_NOTICE: Duration = Duration::from_secs(60);
+
+/// The guard of one node's project.
+pub struct Containers {
+    compose: Arc<Compose>,
+    supervisor: Arc<Supervisor>,
+    servers: Vec<Server>,
+    primary: Option<Primary>,
+    redis: Option<Redis>,
+    report: Mutex<Report>,
+}
+
+#[derive(Default)]
+struct Report {
+    failure: Option<String>,
+    images: Vec<Finding>,
+    /// The last repair of each service.
+    repairs: BTreeMap<String, Repair>,
+    repair_count: u64,
+}
+
+struct Repair {
+    at: Instant,
+    cause: &'static str,
+}
+
+/// The tasks that serve the clients in the servers' containers. Each ends with its container.
+#[derive(Default)]
+struct Relays {
+    tasks: JoinSet<String>,
+    open: BTreeSet<String>,
+}
+
+impl Containers {
+    /// `None` without `[compose]`.
+    pub fn new(
+        settings: &Settings,
+        supervisor: Arc<Supervisor>,
+        primary: Option<Primary>,
+        redis: Option<Redis>,
+    ) -> Option<Arc<Self>> {
+        Some(Arc::new(Self {
+            compose: supervisor.context.compose()?.clone(),
+            supervisor,
+            servers: Server::all(settings),
+            primary,
+            redis,
+            report: Mutex::default(),
+        }))
+    }
+
+    /// Never returns.
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.keep_override(), self.keep_containers());
+    }
+
+    /// The file follows a change of the writer at once, so that no `compose up` starts a second worker.
+    async fn keep_override(&self) {
+        let mut changed = self.supervisor.context.changed.subscribe();
+        let mut written = None;
+        loop {
+            let kept = self
+                .supervisor
+                .containers()
+                .filter(|(_, it)| it.is_kept_running());
+            let placed = BTreeSet::from_iter(kept.map(|(name, _)| name.to_owned()));
+            if written.as_ref() != Some(&placed) {
+                self.compose.place(placed.clone());
+                // The next round reports a failure.
+                let _ = self.compose.write_override().await;
+                written = Some(placed);
+            }
+            let _ = changed.changed().await;
+        }
+    }
+
+    async fn keep_containers(&self) {
+        let mut relays = Relays::default();
+        let mut images_due = Instant::now();
+        loop {
+            let mut outcome = self.put_in_order(&mut relays).await;
+            let is_due = Instant::now() >= images_due || self.report.lock().failure.is_some();
+            if outcome.is_ok() && is_due {
+                outcome = self.look_at_images().await;
+                images_due = Instant::now() + IMAGE_INTERVAL;
+            }
+            self.note_failure(outcome.err().map(|error| error.to_string()));
+            match timeout(INTERVAL, relays.tasks.join_next()).await {
+                Ok(Some(ended)) => {
+                    // Without the name, all relays are opened again.
+                    relays
+                        .open
+                        .retain(|name| ended.as_ref().is_ok_and(|it| it != name));
+                    self.supervisor
+                        .context
+                        .are_relays_reachable
+                        .send_replace(false);
+                }
+                Ok(None) => sleep(INTERVAL).await,
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn put_in_order(&self, relays: &mut Relays) -> io::Result<()> {
+        let overriding = async {
+            self.compose.write_override().await?;
+            self.compose.announce_override()
+        };
+        let overridden = overriding.await;
+        let containers = self.compose.containers().await?;
+        self.remove_strays(&containers).await?;
+        for server in &self.servers {
+            if !relays.open.contains(&server.service) {
+                self.open_relay(server, relays).await?;
+            }
+        }
+        let context = &self.supervisor.context;
+        context.are_relays_reachable.send_replace(true);
+        overridden
+    }
+
+    /// A stopped container is removed too, because `compose start` and `restart` ignore the number of replicas.
+    async fn remove_strays(&self, containers: &[Summary]) -> io::Result<()> {
+        for (name, service) in self.supervisor.containers() {
+            let Some(_stopped) = service.hold_stopped() else {
+                continue;
+            };
+            for listed in containers.iter().filter(|it| it.service() == name) {
+                // The list may be older than the end of its last run.
+                let container = self.compose.engine.container(&listed.id).await;
+                if let Ok(process) = container.and_then(|it| Process::open(it.state.pid)) {
+                    process.kill();
+                    self.note_repair(
+                        name,
+                        "it ran although this node is not the writer, so it was removed",
+                    );
+                }
+                self.compose.engine.remove(&listed.id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn open_relay(&self, server: &Server, relays: &mut Relays) -> io::Result<()> {
+        let name = server.service.clone();
+        self.compose.await_operator().await;
+        let is_idle = |it: &Summary| {
+            it.service() == name && it.is_running() && !it.label(IDLE_LABEL).is_empty()
+        };
+        if !self.compose.containers().await?.iter().any(is_idle) {
+            self.compose.start_idle(&[&name]).await?;
+            self.note_repair(&name, "it was stopped, or started without the agent's override file, so it was started again");
+        }
+        let pid = self.compose.container_of(&name).await?.state.pid;
+        let process = Process::open(pid)?;
+        let entrance = Entrance {
+            process: pid,
+            port: server
+                .kind
+                .port(self.compose.project().await?.service(&name)?),
+            sockets: server.kind.sockets(),
+        };
+        let serving = match (server.kind, &self.redis, &self.primary) {
+            (server::Kind::Redis, Some(redis), _) => {
+                redis.serve_container(&entrance).map(|it| it.boxed())
+            }
+            (_, _, Some(primary)) => primary.serve_container(&entrance).map(|it| it.boxed()),
+            _ => Err(io::Error::other("this node runs no such server")),
+        };
+        let serving = serving.map_err(|error| {
+            io::Error::other(format!("cannot listen in the container of {name}: {error}"))
+        })?;
+        relays.open.insert(name.clone());
+        relays.tasks.spawn(async move {
+            tokio::select! {
+                () = serving => {}
+                () = process.exit() => {}
+            }
+            name
+        });
+        Ok(())
+    }
+
+    async fn look_at_images(&self) -> io::Result<()> {
+        let node = &self.supervisor.context.node;
+        let project = self.compose.project().await?;
+        let mut findings = Vec::new();
+        let mut first_cause = None;
+        for (name, _) in self.supervisor.containers() {
+            let image = self.compose.image_of(&project, project.service(name)?);
+            if self.compose.engine.image(&image).await?.is_none() {
+                let cause = format!("its host lacks the image {image}");
+                let finding = Finding::warning(
+                    Kind::ContainerUnavailable,
+                    format!("{node} cannot run the container {name}"),
+                );
+                let next = "pull or build that image there";
+                findings.push(finding.subject(name).cause(&cause).next(next));
+                first_cause.get_or_insert(cause);
+            }
+        }
+        self.set_unavailable(first_cause);
+        for server in &self.servers {
+            let name = &server.service;
+            let container = self.compose.container_of(name).await?;
+            let fact =
+                format!("the server {name} on {node} does not run as the Compose project now says");
+            let finding = Finding::warning(Kind::RestartRequired, fact).subject(name);
+            findings.extend(match self.compose.staleness(server, &container).await? {
+                Some(Staleness::Changed) => Some(
+                    (finding.cause("its image, command or mounts have changed"))
+                        .next("restart the agents one at a time, the writer's last"),
+                ),
+                Some(Staleness::Incompatible) => Some(
+                    (finding.cause("the new image has another major version, which cannot take over the data, so the old one stays in use"))
+                        .next("name the old image again, or upgrade the server as compose.md in the manual says"),
+                ),
+                None => None,
+            });
+        }
+        self.report.lock().images = findings;
+        Ok(())
+    }
+
+    fn note_failure(&self, failure: Option<String>) {
+        let mut report = self.report.lock();
+        if let Some(cause) = failure.as_ref().filter(|_| report.failure != failure) {
+            warn!(cause, "cannot keep the Compose project in order");
+            self.set_unavailable(failure.clone());
+        }
+        report.failure = failure;
+    }
+
+    fn set_unavailable(&self, cause: Option<String>) {
+        let app = self.supervisor.app();
+        if app.container().is_some() {
+            app.set_unavailable(cause);
+        }
+    }
+
+    fn note_repair(&self, service: &str, cause: &'static str) {
+        warn!(service, cause, "repaired a container");
+        let mut report = self.report.lock();
+        report.repair_count += 1;
+        let at = Instant::now();
+        report
+            .repairs
+            .insert(service.to_owned(), Repair { at, cause });
+    }
+}
+
+impl Monitored for Containers {
+    fn exact_findings(&self) -> Vec<Finding> {
+        let node = &self.supervisor.context.node;
+        let report = self.report.lock();
+        let mut findings = report.images.clone();
+        findings.extend(report.failure.iter().map(|cause| {
+            let fact = format!("{node} cannot keep its Compose project in order");
+            let next =
+                "start the container engine there, and check the project with `compose config`";
+            Finding::warning(Kind::ContainerUnavailable, fact)
+                .cause(cause)
+                .next(next)
+        }));
+        let recent = report
+            .repairs
+            .iter()
+            .filter(|(_, it)| it.at.elapsed() < REPAIR_NOTICE);
+        findings.extend(recent.map(|(name, repair)| {
+            let fact = format!("the agent has put the container {name} on {node} right");
+            let next = "to stop a node's containers, stop its agent; run Compose without -f. This clears after a minute";
+            Finding::warning(Kind::ContainerRepaired, fact).subject(name).cause(repair.cause).next(next)
+        }));
+        let evidence = "`compose ps --all` in the project's directory on that host";
+        findings
+            .into_iter()
+            .map(|it| it.about(node).evidence(evidence))
+            .collect()
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let help = "Containers that the agent has started or removed against an outside change.";
+        encoder.counter("container_repairs", help, self.report.lock().repair_count)
+    }
+}
+
+impl fmt::Debug for Containers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Containers").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,183 @@
+//! Takes a Compose project over: stops its containers, moves the servers' data, and writes the override file.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use basic_agent_compose::Compose;
+use basic_agent_compose::server::{Kind, Server};
+use basic_agent_config::Settings;
+use basic_agent_wiring::redis;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use crate::block_on;
+use crate::error::{Error, Result};
+use crate::node::quoted;
+use crate::undo::line;
+
+/// What the takeover of a project needs besides the settings.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ProjectTakeover {
+    /// The services that ran before it.
+    pub(crate) running: Vec<String>,
+    /// Where a server has its data, if the settings do not tell.
+    pub(crate) origins: BTreeMap<String, PathBuf>,
+}
+
+/// Gets the servers of a node's project ready to run, if it has one.
+pub fn prepare(settings: &Settings) -> Result<()> {
+    let Some(compose) = Compose::of(settings) else {
+        return Ok(());
+    };
+    block_on(compose.prepare(&Server::all(settings)))?.map_err(failed)
+}
+
+/// Creates the containers and the volumes that a new host lacks, and starts nothing.
+pub(crate) fn create(settings: &Settings) -> Result<()> {
+    let Some(compose) = Compose::of(settings) else {
+        return Ok(());
+    };
+    let servers = Server::all(settings);
+    let mut arguments = vec![
+        "up",
+        "--no-start",
+        "--no-deps",
+        "--no-recreate",
+        "--no-build",
+    ];
+    arguments.extend(settings.containers().into_keys());
+    arguments.extend(servers.iter().map(|it| it.service.as_str()));
+    block_on(compose.run(false, &arguments))?
+        .map(drop)
+        .map_err(failed)
+}
+
+fn failed(error: io::Error) -> Error {
+    Error::Failed(error.to_string())
+}
+
+impl ProjectTakeover {
+    /// An interrupted attempt can be repeated.
+    pub(crate) fn run(&self, settings: &Settings) -> Result<()> {
+        let Some(compose) = Compose::of(settings) else {
+            return Ok(());
+        };
+        let servers = Server::all(settings);
+        let taking = async {
+            // The copies take seconds, during which the project still serves.
+            let mut images = Vec::new();
+            for server in &servers {
+                images.push(compose.update_image(server).await?);
+            }
+            info!("stopping the containers that the agent runs from now on");
+            stop(&compose, &Vec::from_iter(settings.containers().into_keys())).await?;
+            for (server, image) in servers.iter().zip(images) {
+                if server.kind == Kind::Redis {
+                    save_redis(&compose, server, settings).await;
+                }
+                stop(&compose, &[&server.service]).await?;
+                server.receive_data(&image, self.origin_of(server))?;
+            }
+            compose.write_override().await?;
+            compose.announce_override()?;
+            compose.prepare(&servers).await
+        };
+        block_on(taking)?.map_err(failed)
+    }
+
+    /// The shell commands that put the project back, however far [`Self::run`] has got. No agent may be running.
+    pub(crate) fn reversal(&self, settings: &Settings) -> String {
+        let Some(compose) = Compose::of(settings) else {
+            return String::new();
+        };
+        let servers = Server::all(settings);
+        let mut commands = Vec::new();
+        for server in &servers {
+            let Some(origin) = self.origin_of(server).map(quoted) else {
+                continue;
+            };
+            let data = quoted(&server.data_dir);
+            let obstacles = line(server.kind.obstacles());
+            commands.push(format!(
+                "if [ -d {data} ]; then (cd {origin} && grep -ls '^basic-agent runs this server' {obstacles} | xargs rm -f)
+                find {data} -mindepth 1 -maxdepth 1 -exec mv -n -t {origin} {{}} +; rmdir {data} {origin}/basic-agent 2>/dev/null; fi"
+            ));
+        }
+        commands.push(format!("rm -f {}", quoted(&compose.override_path())));
+        if let Some(added) = compose.variable_line() {
+            let file = quoted(&compose.config.directory.join(".env"));
+            let added = quoted(added.as_ref());
+            commands.push(format!(
+                "if [ \"$(tail -n 1 {file} 2>/dev/null)\" = {added} ]; then sed -i --follow-symlinks '$d' {file}; [ -s {file} ] || rm {file}; fi"
+            ));
+        }
+        let idle = Vec::from_iter(servers.iter().map(|it| it.service.as_str()));
+        let running = Vec::from_iter(self.running.iter().map(String::as_str));
+        for (options, services) in [("--no-start", idle), ("--detach", running)] {
+            if !services.is_empty() {
+                let arguments =
+                    [&["up", "--no-deps", "--no-build", options], &services[..]].concat();
+                commands.push(line(&command_line(&compose, &arguments)));
+            }
+        }
+        commands.join("\n")
+    }
+
+    fn origin_of<'a>(&'a self, server: &'a Server) -> Option<&'a Path> {
+        let given = self.origins.get(&server.service).map(PathBuf::as_path);
+        given.or(server.former_directory())
+    }
+}
+
+/// A command of Compose with the user's own files, that runs in any directory and with any variables.
+pub(crate) fn command_line(compose: &Compose, arguments: &[&str]) -> Vec<String> {
+    let mut words = vec!["env".to_owned(), "--ignore-environment".to_owned()];
+    words.push(format!("--chdir={}", compose.config.directory.display()));
+    let inherited = ["PATH", "HOME"].map(|name| Some((name.to_owned(), std::env::var(name).ok()?)));
+    let variables = inherited.into_iter().flatten().chain(compose.variables());
+    words.extend(variables.map(|(name, value)| format!("{name}={value}")));
+    words.extend(compose.words(false, arguments));
+    words
+}
+
+async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
+    let project = compose.project().await?;
+    let mut stopping = Vec::new();
+    let containers = compose.containers().await?;
+    for container in containers
+        .iter()
+        .filter(|it| it.is_running() && services.contains(&it.service()))
+    {
+        let limit = project.service(container.service())?.stop_timeout();
+        stopping.push(compose.engine.stop(&container.id, limit));
+    }
+    try_join_all(stopping).await.map(drop)
+}
+
+/// A server without persistence does not save when it stops.
+async fn save_redis(compose: &Compose, server: &Server, settings: &Settings) {
+    let saving = async {
+        let container = compose.container_of(&server.service).await.ok()?;
+        let mut access = redis::settings(settings.redis.as_ref()?, "");
+        access.host = container
+            .addresses()
+            .first()
+            .filter(|_| container.state.running)?
+            .to_string();
+        access.port = server.kind.port(
+            compose
+                .project()
+                .await
+                .ok()?
+                .service(&server.service)
+                .ok()?,
+        );
+        access.call(&["SAVE"]).await.err()
+    };
+    if let Some(error) = saving.await {
+        warn!(%error, "cannot save the data in Redis, so only what it saves when it stops is kept");
+    }
+}

@@ -1,0 +1,204 @@
+//! Names the state of containers that no setting covers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use basic_agent_api_types::finding::Finding;
+use basic_agent_compose::Compose;
+use basic_agent_compose::engine::Container;
+use basic_agent_compose::server::Server;
+use basic_agent_config::Settings;
+
+use super::coverage::unreplicated;
+use super::process::Process;
+use super::service::Service;
+use super::sockets::{self, Address};
+use super::{names, unmanaged, volumes};
+
+/// The trees of a container that hold no data, besides the system's.
+const TEMPORARY_TREES: [&str; 2] = ["/tmp", "/var/tmp"];
+
+/// The database servers in the containers of this host.
+pub(crate) fn servers() -> Vec<(Service, Process)> {
+    let server = |process: Process| {
+        let service = Service::of_program(&process.name)?;
+        let is_child = Process::of(process.parent).is_some_and(|it| it.name == process.name);
+        (!is_child && process.has_other_namespace("pid")).then_some((service, process))
+    };
+    Process::all().into_iter().filter_map(server).collect()
+}
+
+/// For an app in a container that the agent does not run. Any of those servers may be the app's.
+pub(super) fn unknown_servers(settings: &Settings) -> Vec<Finding> {
+    let is_covered = |service: Service| match service.is_sql() {
+        true => settings
+            .database
+            .url()
+            .is_some_and(|it| it.endpoint().is_some()),
+        false => service == Service::Redis && settings.redis.is_some(),
+    };
+    let uncovered = servers()
+        .into_iter()
+        .filter(|(service, _)| !is_covered(*service));
+    let finding = |(service, process): (Service, Process)| {
+        unreplicated(format!("the {service} server in a container, {process},"))
+            .subject(&process.name)
+            .evidence("the app runs in a container too, and may keep its data there")
+            .next("run both in one Compose project, and set the cluster up with `init --detect`")
+    };
+    uncovered.map(finding).collect()
+}
+
+/// The findings about a node's project. Each has the subject that dismisses it.
+pub(crate) async fn findings(compose: &Compose, settings: &Settings) -> io::Result<Vec<Finding>> {
+    let placed = settings.containers();
+    let servers = Server::all(settings);
+    let mut running = Vec::new();
+    for listed in compose
+        .containers()
+        .await?
+        .iter()
+        .filter(|it| it.is_running())
+    {
+        running.push((
+            listed.service().to_owned(),
+            compose.engine.container(&listed.id).await?,
+        ));
+    }
+    let own = BTreeSet::from_iter(running.iter().flat_map(|(_, it)| it.addresses()));
+    let mut findings = Vec::new();
+    for (name, container) in &running {
+        if placed.contains_key(name.as_str()) {
+            findings.extend(outside_servers(name, container, &own));
+            findings.extend(in_mounts(name, container, settings));
+            findings.extend(in_layer(
+                name,
+                container,
+                &compose.engine.changes(&container.id).await?,
+            ));
+        } else if !servers.iter().any(|it| it.service == *name) {
+            let next = format!("add [services.NAME] container = {name:?} on every node");
+            let finding = unmanaged::outside(format!("the container {name}")).subject(name);
+            findings.push(
+                finding
+                    .evidence("it belongs to the app's Compose project")
+                    .next(next),
+            );
+        }
+    }
+    let mut subjects = BTreeSet::new();
+    findings.retain(|it| subjects.insert(it.subject.clone()));
+    Ok(findings)
+}
+
+/// The servers of this host that a container uses, and that are not its project's, whose addresses are `own`.
+fn outside_servers(name: &str, container: &Container, own: &BTreeSet<IpAddr>) -> Vec<Finding> {
+    let is_on_host = |address: IpAddr| {
+        let is_neighbor = |it: &IpAddr| matches!((it, address), (IpAddr::V4(a), IpAddr::V4(b)) if a.octets()[..2] == b.octets()[..2]);
+        !own.contains(&address)
+            && (UdpSocket::bind((address, 0)).is_ok() || own.iter().any(is_neighbor))
+    };
+    let remotes = sockets::tcp_of(container.state.pid)
+        .into_iter()
+        .filter_map(|it| it.remote);
+    // In the host's own network, the sockets are not the container's alone.
+    let remotes = BTreeSet::from_iter(remotes.filter(|_| !container.addresses().is_empty()));
+    let finding = |remote: Address| {
+        let service = Service::usually_at(&remote)
+            .filter(|_| matches!(remote, Address::Ip(it) if is_on_host(it.ip())))?;
+        Some(
+            unreplicated(format!("the data of {name} in {service} at {remote}"))
+                .subject(&remote)
+                .evidence("the container has connected to it")
+                .next("make that server a service of the project, or move it to a host that all nodes use"),
+        )
+    };
+    remotes.into_iter().filter_map(finding).collect()
+}
+
+/// The directories in a container's mounts that have been written since its start.
+fn in_mounts(name: &str, container: &Container, settings: &Settings) -> Vec<Finding> {
+    let started = Process::of(container.state.pid.cast_unsigned()).and_then(|it| it.start_time());
+    let servers = Server::all(settings);
+    let covered = settings.directories.paths.values().map(PathBuf::as_path);
+    let covered = covered
+        .chain(settings.database.sqlite_file())
+        .chain([&*settings.node.data_dir]);
+    let covered =
+        Vec::from_iter(covered.chain(servers.iter().filter_map(Server::former_directory)));
+    let is_skipped =
+        |path: &Path| covered.iter().any(|it| path.starts_with(it)) || volumes::is_disposable(path);
+    let mut directories = BTreeMap::new();
+    for mount in container
+        .mounts
+        .iter()
+        .filter(|it| it.is_writable && it.source.is_absolute())
+    {
+        if is_skipped(&mount.source) || names::is_disposable_directory(&mount.destination) {
+            continue;
+        }
+        for file in volumes::files_in(&mount.source, &is_skipped) {
+            let is_new = file.metadata().and_then(|it| it.modified()).ok() > started;
+            // A release changes the code in a bind mount.
+            let is_released =
+                mount.r#type == "bind" && (names::is_code(&file) || names::is_edited(&file));
+            if is_new && !is_released {
+                let top = file
+                    .ancestors()
+                    .find(|it| it.parent() == Some(&mount.source));
+                let top = top
+                    .filter(|_| mount.r#type == "bind")
+                    .unwrap_or(&mount.source);
+                directories.entry(top.to_owned()).or_insert(file);
+            }
+        }
+    }
+    let finding = |(path, file): (PathBuf, PathBuf)| {
+        unreplicated(format!("{} of the container {name}", path.display()))
+            .subject(path.display())
+            .evidence(format!(
+                "{} has been written since the container started",
+                file.display()
+            ))
+            .next("add its directory to [app] directories on every node")
+    };
+    directories.into_iter().map(finding).collect()
+}
+
+/// A database or uploads outside a container's mounts. Other files there are often made by its entry script.
+fn in_layer(name: &str, container: &Container, changes: &[PathBuf]) -> Vec<Finding> {
+    let root = PathBuf::from(format!("/proc/{}/root", container.state.pid));
+    let state_of = |file: &PathBuf| {
+        let is_kept = container.mount_of(file).is_none()
+            && !names::is_system(file)
+            && !TEMPORARY_TREES.iter().any(|tree| file.starts_with(tree))
+            && !names::is_code(file)
+            && !file.ancestors().any(names::is_disposable_file)
+            && !file
+                .iter()
+                .any(|part| part.to_string_lossy().contains("cache"))
+            && root
+                .join(file.strip_prefix("/").ok()?)
+                .symlink_metadata()
+                .ok()?
+                .is_file();
+        let uploads = file
+            .ancestors()
+            .skip(1)
+            .find(|it| names::means_uploads(names::file_name(it)));
+        let state = uploads.or(names::is_database(file).then_some(file.as_path()));
+        state.filter(|_| is_kept).map(Path::to_owned)
+    };
+    let finding = |path: PathBuf| {
+        unreplicated(format!("{} in the container {name}", path.display()))
+            .subject(format!("{name}:{}", path.display()))
+            .evidence("it is in no volume, so it is also lost when the container is created anew")
+            .next("copy it out with `compose cp`, and mount a volume there")
+    };
+    BTreeSet::from_iter(changes.iter().filter_map(state_of))
+        .into_iter()
+        .map(finding)
+        .collect()
+}

@@ -1,0 +1,427 @@
+//! Finds the database and Redis among a project's containers, and refuses the state that cannot be replicated.
+
+use std::path::PathBuf;
+
+use basic_agent_compose::engine::Container;
+use basic_agent_compose::server::{Kind, SUBDIRECTORY};
+use basic_os::paths;
+use basic_primary::redis;
+use basic_sql::DatabaseUrl;
+use percent_encoding::percent_decode_str;
+
+use super::{Found, Plan, Request, Result, refusal, refuse};
+use crate::block_on;
+use crate::containers::{ProjectTakeover, command_line};
+use crate::inspect::process::Process;
+use crate::inspect::service::Service;
+use crate::inspect::sockets::{self, Address};
+use crate::plan::redis::{NO_REDIS, PASSWORD_FILE, VERSION_MIN};
+use crate::plan::server::LocalServer;
+use crate::plan::{NO_DATABASE, account};
+
+/// The relays' ports on the host, where the project may publish the usual ones.
+const DATABASE_PORT: u16 = 9403;
+const REDIS_PORT: u16 = 9404;
+/// Parts of the names of images and programs that keep data which the agent cannot replicate.
+const STATEFUL: [&str; 22] = [
+    "cassandra",
+    "clickhouse",
+    "cockroach",
+    "couchdb",
+    "dragonfly",
+    "elasticsearch",
+    "etcd",
+    "influxd",
+    "kafka",
+    "keydb",
+    "meilisearch",
+    "minio",
+    "mongod",
+    "mssql",
+    "nats",
+    "neo4j",
+    "opensearch",
+    "qdrant",
+    "rabbitmq",
+    "scylla",
+    "solr",
+    "typesense",
+];
+/// These log in with the container's own variables, as the images' entry scripts do.
+const POSTGRES_CLIENT: &str = r#"export PGPASSWORD="${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")}"
+user=${POSTGRES_USER:-$(cat "${POSTGRES_USER_FILE:-/dev/null}")}
+exec psql -XqAtw -vON_ERROR_STOP=1 -vVERBOSITY=terse --port="$0" --username="${user:-postgres}" --dbname=postgres"#;
+const MYSQL_CLIENT: &str = r#"file=${MARIADB_ROOT_PASSWORD_FILE:-${MYSQL_ROOT_PASSWORD_FILE:-/dev/null}}
+export MYSQL_PWD="${MARIADB_ROOT_PASSWORD:-${MYSQL_ROOT_PASSWORD:-$(cat "$file")}}"
+exec "$(command -v mariadb || command -v mysql)" -NBr --user=root"#;
+
+struct Running<'a> {
+    name: &'a str,
+    container: &'a Container,
+    kind: Kind,
+    process: Process,
+    port: u16,
+}
+
+/// Returns the services whose servers the agent will run.
+pub(super) fn decide<'a>(
+    plan: &mut Plan,
+    request: &Request,
+    found: &'a Found,
+) -> Result<Vec<&'a str>> {
+    let all = Process::all();
+    let mut servers: Vec<Running<'a>> = Vec::new();
+    for (name, container) in &found.running {
+        let family = Process::family(container.state.pid.cast_unsigned(), &all);
+        let service = found.service(name);
+        let server = family
+            .iter()
+            .find_map(|process| Some((kind_of(process)?, *process)));
+        let is_stateful = |word: &&&str| {
+            service.product().contains(**word)
+                || family.iter().any(|it| it.name.starts_with(**word))
+        };
+        let obstacle = match (server, STATEFUL.iter().find(is_stateful)) {
+            (None, None) => continue,
+            _ if request.dismisses(name) => {
+                plan.note(format!("the data of {name} is not replicated, so it starts empty or outdated after a failover"));
+                continue;
+            }
+            (_, Some(product)) => format!("{product} keeps data that the agent cannot replicate"),
+            (Some((kind, process)), None) => {
+                let is_same_role =
+                    |it: &&Running<'_>| (it.kind == Kind::Redis) == (kind == Kind::Redis);
+                let Some(first) = servers.iter().find(is_same_role) else {
+                    let port = kind.port(service);
+                    servers.push(Running {
+                        name,
+                        container,
+                        kind,
+                        process: process.clone(),
+                        port,
+                    });
+                    continue;
+                };
+                format!(
+                    "the agent replicates one such server, and {} is another",
+                    first.name
+                )
+            }
+        };
+        let next = format!(
+            "move it to a host that all nodes use. If the app can lose all of its data at any time, give --set app.dismiss={name}"
+        );
+        return Err(refuse(
+            format!("the service {name} would lose its data in a failover: {obstacle}"),
+            next,
+        ));
+    }
+    for server in &servers {
+        check(server, request, found)?;
+        match server.kind {
+            Kind::Redis => decide_redis(plan, request, found, server)?,
+            _ => decide_database(plan, request, found, server)?,
+        }
+    }
+    Ok(servers.iter().map(|it| it.name).collect())
+}
+
+fn kind_of(process: &Process) -> Option<Kind> {
+    match Service::of_program(&process.name)? {
+        Service::Postgres => Some(Kind::Postgres),
+        Service::Mysql => Some(Kind::Mysql),
+        Service::Redis => Some(Kind::Redis),
+        Service::Mongo => None,
+    }
+}
+
+fn check(server: &Running<'_>, request: &Request, found: &Found) -> Result<()> {
+    let Running {
+        name,
+        container,
+        kind,
+        port,
+        ..
+    } = *server;
+    let service = found.service(name);
+    let image = block_on(found.compose.engine.image(&container.image))?.map_err(refusal)?;
+    let listens = |it: &sockets::Socket| {
+        it.is_listening && matches!(it.local, Some(Address::Ip(it)) if it.port() == port)
+    };
+    let is_left_out = match kind {
+        Kind::Redis => request.value("redis.url") == Some(NO_REDIS),
+        _ => {
+            request.value("database.url") == Some(NO_DATABASE)
+                || request
+                    .value("database.topology")
+                    .is_some_and(|it| it != "primary")
+        }
+    };
+    let (cause, next) = if is_left_out {
+        (
+            "the flags leave it out, and each host would have data of its own".to_owned(),
+            "remove those flags",
+        )
+    } else if kind
+        .start(service, &image.unwrap_or_default().config.cmd)
+        .is_none()
+    {
+        let next = "give it a service of its own, with an image like the official one, and only the server's options as its command";
+        (
+            "its container runs a script or another program before it".to_owned(),
+            next,
+        )
+    } else if service.network_mode.is_some() || service.replicas() > 1 {
+        (
+            "it has a network_mode, or replicas".to_owned(),
+            "remove those",
+        )
+    } else if !sockets::tcp_of(container.state.pid).iter().any(listens) {
+        (
+            format!("it does not listen on port {port}"),
+            "wait until it has started, or give its port in its command",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(refuse(
+        format!("the server in the container {name} cannot be taken over, because {cause}"),
+        next,
+    ))
+}
+
+/// The host's path of the data, and whether the project names its volume. Both engines and Redis work in that directory.
+fn place_of(server: &Running<'_>, found: &Found) -> Result<(Option<PathBuf>, bool)> {
+    let inside = server.process.directory().unwrap_or_default();
+    let mount = server.container.mount_of(&inside);
+    let volumes = &found.service(server.name).volumes;
+    let named = volumes.iter().find(|it| {
+        mount.is_some_and(|mount| mount.destination == it.target) && !it.source.is_empty()
+    });
+    let path = server.container.host_path(&inside);
+    let is_remote =
+        named.is_some_and(|it| it.r#type == "volume" && !found.volumes.contains_key(&it.source));
+    if is_remote
+        || path
+            .as_deref()
+            .is_some_and(crate::plan::directories::is_on_network)
+    {
+        let what = format!(
+            "the data of {} is in a volume with a driver or options, or on another host",
+            server.name
+        );
+        return Err(refuse(
+            what,
+            "move it to a plain volume or a directory of this host",
+        ));
+    }
+    let mut mounts = server.container.mounts.iter();
+    if let Some(inner) = mounts.find(|it| {
+        it.destination.starts_with(&inside) && it.destination != inside && it.source.is_dir()
+    }) {
+        let what = format!(
+            "{} has a second mount inside its data, {}",
+            server.name,
+            inner.destination.display()
+        );
+        return Err(refuse(what, "keep all of its data in one volume"));
+    }
+    Ok((path, named.is_some()))
+}
+
+fn decide_database(
+    plan: &mut Plan,
+    request: &Request,
+    found: &Found,
+    server: &Running<'_>,
+) -> Result<()> {
+    let name = server.name;
+    let (Some(place), true) = place_of(server, found)? else {
+        let inside = server.process.directory().unwrap_or_default();
+        let what = format!(
+            "the data of {name}, {}, is in an anonymous volume or in none, which `compose down` loses",
+            inside.display()
+        );
+        return Err(refuse(
+            what,
+            "dump the database, mount a named volume there, and load the dump",
+        ));
+    };
+    let is_postgres = server.kind == Kind::Postgres;
+    plan.set("database", "topology", "primary");
+    plan.set("database", "container", name);
+    plan.set_path("database", "data_dir", &place.join(SUBDIRECTORY))?;
+    let service = if is_postgres {
+        Service::Postgres
+    } else {
+        Service::Mysql
+    };
+    plan.found(
+        "database",
+        format!("{service} from the image of {name}, with topology primary"),
+        format!("its data is in {}", place.display()),
+    );
+    let given = request
+        .value("database.url")
+        .and_then(|url| DatabaseUrl::parse_location(url).ok());
+    let given = given.as_ref().and_then(DatabaseUrl::endpoint);
+    if given.is_some_and(|it| !it.user.is_empty()) {
+        return Ok(());
+    }
+    let script = if is_postgres {
+        POSTGRES_CLIENT
+    } else {
+        MYSQL_CLIENT
+    };
+    let client = command_line(
+        &found.compose,
+        &[
+            "exec",
+            "-T",
+            name,
+            "sh",
+            "-c",
+            script,
+            &server.port.to_string(),
+        ],
+    );
+    let mut local = LocalServer::in_container(
+        service,
+        server.process.clone(),
+        DATABASE_PORT,
+        client.clone(),
+    );
+    if let Err(cause) = account::run(&client, "SELECT 1") {
+        let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
+        let what = format!("the variables of {name} give no administrator's login: {cause}");
+        return Err(refuse(
+            what,
+            format!(
+                "give one with --database {url}. A random password is in the container's first log"
+            ),
+        ));
+    }
+    let variables = ["POSTGRES_DB", "MARIADB_DATABASE", "MYSQL_DATABASE"]
+        .map(|it| server.container.config.variable(it));
+    let database = match (given, variables.into_iter().flatten().next()) {
+        (Some(given), _) => given.name.to_owned(),
+        (None, Some(name)) if name != "postgres" => name.to_owned(),
+        _ => local.database_of(None)?,
+    };
+    local.plan_account(plan, &database)
+}
+
+fn decide_redis(
+    plan: &mut Plan,
+    request: &Request,
+    found: &Found,
+    server: &Running<'_>,
+) -> Result<()> {
+    let name = server.name;
+    let data_dir = match place_of(server, found)? {
+        (Some(place), true) => place.join(SUBDIRECTORY),
+        (place, _) => {
+            // Its container's own files can be reached only while that runs.
+            let origins = &mut plan
+                .project
+                .get_or_insert_with(ProjectTakeover::default)
+                .origins;
+            match place {
+                Some(place) => drop(origins.insert(name.to_owned(), place)),
+                None => plan.note(format!("{name} has no volume, so it starts empty, as when its container is created anew")),
+            }
+            plan.data_dir.join("redis")
+        }
+    };
+    plan.set("redis", "url", format!("redis://127.0.0.1:{REDIS_PORT}"));
+    plan.set("redis", "container", name);
+    plan.set_path("redis", "data_dir", &data_dir)?;
+    plan.found(
+        "redis",
+        format!("from the image of {name}"),
+        format!("its data will be in {}", data_dir.display()),
+    );
+
+    let mut access = redis::Config::default();
+    access.host = server
+        .container
+        .addresses()
+        .first()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    access.port = server.port;
+    access.password_file = request.value("redis.password_file").map(PathBuf::from);
+    let mut passwords = redis_passwords(found, server);
+    let info = loop {
+        match block_on(access.call(&["INFO"]))? {
+            Ok(info) => break info,
+            Err(_) if access.password_file.is_none() && !passwords.is_empty() => {
+                access.password = passwords.pop()
+            }
+            Err(error) => {
+                return Err(refuse(
+                    format!("cannot log in to {name}: {error}"),
+                    "give its password with --set redis.password_file=FILE",
+                ));
+            }
+        }
+    };
+    let field = |name: &str| {
+        info.lines()
+            .find_map(|it| it.strip_prefix(name))
+            .unwrap_or_default()
+    };
+    let version = field("redis_version:")
+        .split('.')
+        .next()
+        .and_then(|it| it.parse().ok());
+    if version < Some(VERSION_MIN) || field("cluster_enabled:") == "1" || field("role:") != "master"
+    {
+        let what =
+            format!("{name} is older than version {VERSION_MIN}, in cluster mode, or a replica");
+        return Err(refuse(what, "use one current server"));
+    }
+    match access.password {
+        Some(password) => plan.keep_secret("redis", "password_file", PASSWORD_FILE, password),
+        None => Ok(()),
+    }
+}
+
+/// The texts of the project that may be its password.
+fn redis_passwords(found: &Found, server: &Running<'_>) -> Vec<String> {
+    let command = found
+        .service(server.name)
+        .command
+        .clone()
+        .unwrap_or_default();
+    let file = command
+        .iter()
+        .find(|it| it.ends_with(".conf"))
+        .and_then(|it| server.container.host_path(it.as_ref()));
+    let text = file
+        .and_then(|it| paths::read_to_string(it).ok())
+        .unwrap_or_default();
+    let words = Vec::from_iter(
+        text.split_whitespace()
+            .chain(command.iter().flat_map(|it| it.split_whitespace())),
+    );
+    let named = words
+        .windows(2)
+        .filter(|pair| pair[0].ends_with("requirepass"));
+    let mut passwords =
+        Vec::from_iter(named.map(|pair| pair[1].trim_matches(['"', '\'']).to_owned()));
+    for (name, value) in found.running.values().flat_map(|it| it.config.variables()) {
+        let login = value
+            .strip_prefix("redis://")
+            .and_then(|it| it.rsplit_once('@')?.0.split_once(':'));
+        passwords
+            .extend(login.map(|(_, it)| percent_decode_str(it).decode_utf8_lossy().into_owned()));
+        passwords.extend(
+            (name.contains("PASS") && (name.contains("REDIS") || name.contains("VALKEY")))
+                .then(|| value.to_owned()),
+        );
+    }
+    passwords.sort();
+    passwords.dedup();
+    passwords
+}
