@@ -332,6 +332,12 @@ impl Column {
         (self.kind == Kind::Text && !is_exact).then_some((charset, collation))
     }
 
+    /// Whether it is a MySQL enum with the label `''`.
+    pub(crate) fn has_empty_label(&self) -> bool {
+        let labels = self.data_type.strip_prefix("enum(");
+        labels.is_some_and(|it| it.split([',', ')']).any(|label| label == "''"))
+    }
+
     /// The text and the hex digits of such a value.
     pub(crate) fn split_legacy<'v>(&self, value: &'v Value) -> Option<(&'v str, &'v str)> {
         self.legacy_charset()?;

@@ -158,6 +158,10 @@ impl Dialect {
             (_, Kind::Printed | Kind::Timestamp | Kind::Decimal | Kind::Json) => {
                 format!("CAST({name} AS CHAR CHARACTER SET utf8mb4)")
             }
+            // The error value prints as the empty label. A peer stores this text, which is no label, as that value.
+            (_, Kind::Enum) if column.has_empty_label() => {
+                format!("IF({name} + 0 = 0, '(basic-agent: no label)', {name})")
+            }
             (_, Kind::Bit) => format!("CAST({name} AS UNSIGNED)"),
             _ => name,
         }

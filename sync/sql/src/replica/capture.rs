@@ -8,13 +8,11 @@
 //! or on how the entries were divided into drains.
 //!
 //! A row's identity is a hash of its entry's time and the time of the installation, so both captures merge into
-//! one row. There are four limits:
+//! one row. There are three limits:
 //! - After eight inserts under one key, a later insert replaces an earlier one. So do concurrent inserts on two
 //!   clones of one database.
 //! - If the source changes a column back before it drains the first change, the dump's value wins.
 //! - A table that the dump has but the agent had not yet inspected is captured by both nodes independently.
-//! - With SQLite, if a key was deleted and inserted again more than eight times, and twice in the millisecond of
-//!   the dump, the dump's row can win.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,12 +76,15 @@ impl Change {
         if event == Event::DELETE {
             self.history.push(Presence::Deleted);
         } else if !matches!(self.history.last(), Some(Presence::Since(_))) {
-            // Further inserts share one origin, so the last one stands for them all.
+            // Further inserts share one origin, so the last one stands for them all. It must be later than each, whatever
+            // the clock has said.
+            let mut since = micros;
             if self.history.len() > 2 * (INSERT_ORIGINS_MAX + 1) {
                 self.history.truncate(2 * (INSERT_ORIGINS_MAX + 1));
                 self.history.push(Presence::Deleted);
+                since = self.micros;
             }
-            self.history.push(Presence::Since(micros));
+            self.history.push(Presence::Since(since));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Databases that come from a dump, or that a crash has set back.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::lab::{Node, Server, converge, pull};
 use crate::Code;
@@ -26,8 +26,6 @@ pub(super) fn entries_in_a_dump_are_captured_once(server: &Server) {
         reinserts.repeat(12)
     ));
     let dump = nodes[0].snapshot(&["orders"]);
-    // SQLite's clock cannot order inserts within one millisecond, once they share an origin.
-    std::thread::sleep(Duration::from_millis(2));
     // The source captures some later changes together with the dump's, and some after them.
     nodes[0].sql(&format!(
         "{} UPDATE orders SET state = 'done' WHERE id IN (1, 5); DELETE FROM orders WHERE id = 2",
@@ -38,6 +36,20 @@ pub(super) fn entries_in_a_dump_are_captured_once(server: &Server) {
     nodes[1].load(&dump);
     assert_orders(&mut nodes, "1,done 4,paid 5,done");
     assert!(nodes[0].withheld().is_empty());
+}
+
+pub(super) fn inserts_after_a_dump_win_whatever_the_clock_says(server: &Server) {
+    let mut nodes = server.cluster(ORDERS);
+    let outbox = server.dialect.own("outbox");
+    let reinsert = |state: &str| format!("DELETE FROM orders; INSERT INTO orders VALUES (1, '{state}');");
+    nodes[0].sql(&reinsert("old").repeat(12));
+    // The dump's last entries have the latest times.
+    nodes[0].sql(&format!("UPDATE {outbox} SET micros = micros + 60000000 WHERE id > (SELECT max(id) - 2 FROM {outbox})"));
+    let dump = nodes[0].snapshot(&["orders"]);
+    nodes[0].sql(&reinsert("new").repeat(3));
+    nodes[0].capture().unwrap();
+    nodes[1].load(&dump);
+    assert_orders(&mut nodes, "1,new");
 }
 
 pub(super) fn a_capture_that_a_crash_undid_is_repeated(server: &Server) {

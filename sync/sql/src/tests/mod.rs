@@ -39,6 +39,7 @@ scenarios! {
     conflicts::a_merged_row_that_fails_a_check_is_withheld: mysql, postgres, sqlite;
     conflicts::one_writer_never_conflicts: mysql, postgres, sqlite;
     copies::entries_in_a_dump_are_captured_once: mysql, postgres, sqlite;
+    copies::inserts_after_a_dump_win_whatever_the_clock_says: sqlite;
     copies::a_capture_that_a_crash_undid_is_repeated: mysql, postgres, sqlite;
     copies::a_postdated_row_loses_its_keys: mysql, postgres, sqlite;
     copies::a_restore_is_not_undone: mysql, postgres, sqlite;
@@ -110,5 +111,6 @@ scenarios! {
     values::large_values_and_transactions_arrive: mysql, postgres, sqlite;
     values::unsupported_tables_are_named: mysql, postgres, sqlite;
     values::an_open_transaction_is_neither_seen_nor_lost: mysql, postgres, sqlite;
+    values::an_enums_error_value_differs_from_its_empty_label: mysql;
     values::legacy_bytes_wait_for_older_agents: mysql;
 }

@@ -257,3 +257,14 @@ pub(super) fn legacy_bytes_wait_for_older_agents(server: &Server) {
     }
     converge(&mut nodes);
 }
+
+pub(super) fn an_enums_error_value_differs_from_its_empty_label(server: &Server) {
+    let mut nodes = server.cluster("CREATE TABLE t (id BIGINT PRIMARY KEY, e ENUM('a', ''))");
+    nodes[0].sql("INSERT IGNORE INTO t VALUES (1, ''), (2, 'invalid'), (3, 'a'), (4, NULL)");
+    let positions = "SELECT id, COALESCE(e + 0, 9) FROM t ORDER BY 1";
+    converge(&mut nodes);
+    assert_eq!(nodes[1].query(positions), "1,2 2,0 3,1 4,9");
+    nodes[0].sql("UPDATE IGNORE t SET e = 'invalid' WHERE id = 1; UPDATE t SET e = '' WHERE id = 2");
+    converge(&mut nodes);
+    assert_eq!(nodes[2].query(positions), "1,0 2,2 3,1 4,9");
+}
