@@ -44,5 +44,5 @@ def test_a_drill_of_per_node_says_what_it_has_checked(cluster, engine, directory
     cluster.start(*ITEMS, nodes=1)
     expected = "integrity check passed" if engine == "sqlite" else "NOT LOADED"
     assert expected in "\n".join(drill(cluster[0])["checked"])
-    status = cluster[0].cli("status", code=None)
+    status = cluster[0].cli("status")
     assert ("without loading the database" in status) == (engine != "sqlite")
