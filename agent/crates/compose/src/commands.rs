@@ -22,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Only the agent's commands have this option and its value.
 const OWN_OPTION: [&str; 2] = ["--ansi", "never"];
 
+/// When each of a project's files has changed, if it exists.
+type Stamps = Vec<Option<SystemTime>>;
+
 #[derive(Debug)]
 pub struct Compose {
     pub config: ComposeConfig,
@@ -33,7 +36,7 @@ pub struct Compose {
     /// The services that may run here now.
     pub(crate) placed: Mutex<BTreeSet<String>>,
     /// The project, and when its files had changed before it was read.
-    known: Mutex<Option<(Vec<Option<SystemTime>>, Arc<Project>)>>,
+    known: Mutex<Option<(Stamps, Arc<Project>)>>,
     /// Two commands at once would both create the network.
     turn: tokio::sync::Mutex<()>,
 }

@@ -205,6 +205,10 @@ mod system {
     pub(super) struct Handle(AsyncFd<OwnedFd>);
 
     impl Handle {
+        #[allow(
+            deprecated,
+            reason = "its successor is unsafe for descriptors that can change, which an owned one cannot"
+        )]
         pub(super) fn open(pid: Pid) -> io::Result<Self> {
             let descriptor = pidfd_open(pid, PidfdFlags::empty())?;
             AsyncFd::with_interest(descriptor, Interest::READABLE).map(Self)

@@ -245,7 +245,7 @@ mod tests {
             app.container = "web"
             services.worker.container = "worker"
             [database]
-            url = "postgres://agent@127.0.0.1:9403/shop"
+            url = "postgres://agent@127.0.0.1:9432/shop"
             topology = "primary"
             data_dir = "/nonexistent"
             container = "db"

@@ -145,8 +145,8 @@ pub(crate) fn command_line(compose: &Compose, arguments: &[&str]) -> Vec<String>
 
 async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
     let project = compose.project().await?;
-    let mut stopping = Vec::new();
     let containers = compose.containers().await?;
+    let mut stopping = Vec::new();
     for container in containers
         .iter()
         .filter(|it| it.is_running() && services.contains(&it.service()))

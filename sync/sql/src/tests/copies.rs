@@ -41,7 +41,8 @@ pub(super) fn entries_in_a_dump_are_captured_once(server: &Server) {
 pub(super) fn inserts_after_a_dump_win_whatever_the_clock_says(server: &Server) {
     let mut nodes = server.cluster(ORDERS);
     let outbox = server.dialect.own("outbox");
-    let reinsert = |state: &str| format!("DELETE FROM orders; INSERT INTO orders VALUES (1, '{state}');");
+    let reinsert =
+        |state: &str| format!("DELETE FROM orders; INSERT INTO orders VALUES (1, '{state}');");
     nodes[0].sql(&reinsert("old").repeat(12));
     // The dump's last entries have the latest times.
     nodes[0].sql(&format!("UPDATE {outbox} SET micros = micros + 60000000 WHERE id > (SELECT max(id) - 2 FROM {outbox})"));

@@ -264,7 +264,8 @@ pub(super) fn an_enums_error_value_differs_from_its_empty_label(server: &Server)
     let positions = "SELECT id, COALESCE(e + 0, 9) FROM t ORDER BY 1";
     converge(&mut nodes);
     assert_eq!(nodes[1].query(positions), "1,2 2,0 3,1 4,9");
-    nodes[0].sql("UPDATE IGNORE t SET e = 'invalid' WHERE id = 1; UPDATE t SET e = '' WHERE id = 2");
+    nodes[0]
+        .sql("UPDATE IGNORE t SET e = 'invalid' WHERE id = 1; UPDATE t SET e = '' WHERE id = 2");
     converge(&mut nodes);
     assert_eq!(nodes[2].query(positions), "1,0 2,2 3,1 4,9");
 }

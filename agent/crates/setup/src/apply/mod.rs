@@ -309,8 +309,9 @@ impl Chores {
             return self.leave_to_operator(output);
         };
         let servers = self.plan.server_units.iter();
-        let servers =
-            Vec::from_iter(servers.map(|unit| (unit, units::is_required(unit, &self.app_units))));
+        let servers = Vec::from_iter(
+            servers.map(|unit| (unit.clone(), units::is_required(unit, &self.app_units))),
+        );
         for line in &self.plan.crontab {
             crontab::disable(line, &mut self.undo)?;
         }
@@ -332,7 +333,7 @@ impl Chores {
             redis.save(&mut self.undo)?;
         }
         for (unit, is_required) in servers {
-            units::mask(unit, is_required, &mut self.undo)?;
+            units::mask(&unit, is_required, &mut self.undo)?;
         }
         self.takeover
             .write(&self.plan.data_dir)

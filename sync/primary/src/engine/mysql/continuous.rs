@@ -119,7 +119,11 @@ impl Mysql {
         let data = copy.0.child("data");
         let path = literal(&data.path.display().to_string());
         (session.run(&format!("CLONE LOCAL DATA DIRECTORY = {path}"))).await?;
-        write_base(&tar(&data)?.args(["-cf", "-", "."]), to).await
+        write_base(
+            &tar(&data, &self.config.command)?.args(["-cf", "-", "."]),
+            to,
+        )
+        .await
     }
 }
 

@@ -20,8 +20,8 @@ use crate::plan::server::LocalServer;
 use crate::plan::{NO_DATABASE, account};
 
 /// The relays' ports on the host, where the project may publish the usual ones.
-const DATABASE_PORT: u16 = 9403;
-const REDIS_PORT: u16 = 9404;
+const DATABASE_PORT: u16 = 9432;
+const REDIS_PORT: u16 = 9479;
 /// Parts of the names of images and programs that keep data which the agent cannot replicate.
 const STATEFUL: [&str; 22] = [
     "cassandra",
@@ -356,7 +356,7 @@ fn decide_redis(
         match block_on(access.call(&["INFO"]))? {
             Ok(info) => break info,
             Err(_) if access.password_file.is_none() && !passwords.is_empty() => {
-                access.password = passwords.pop()
+                access.password = passwords.pop();
             }
             Err(error) => {
                 return Err(refuse(
