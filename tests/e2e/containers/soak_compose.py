@@ -1,0 +1,265 @@
+"""Unchanged Compose projects on three hosts. Run by `scripts/soak containers`, as root."""
+
+import itertools
+import re
+import statistics
+import time
+from contextlib import suppress
+
+import pytest
+
+from containers.hosts import API, APP, PROXY, engine_hosts, make_images
+from containers.projects import PROJECTS
+from harness.support import parallel, repeating, wait
+
+INIT = "basic-agent init --detect --yes --app http://127.0.0.1:8080"
+
+
+@pytest.fixture
+def boot(directory):
+    with engine_hosts(directory) as boot:
+        yield boot
+
+
+class Visitors:
+    """Stores names through the proxy of any host that is up, and remembers those that got 200."""
+
+    def __init__(self, hosts):
+        self.hosts, self.stored, self.failures = hosts, {"old"}, 0
+        self.numbers = itertools.count()
+
+    def visit(self):
+        name = f"order{next(self.numbers)}"
+        host = next(it for it in self.hosts if it.power.running)
+        time.sleep(0.1)
+        with suppress(Exception):
+            host.request(PROXY, f"/{name}", "").expect(200)
+            return self.stored.add(name)
+        self.failures += 1
+        return False
+
+    def assert_nothing_lost(self, host):
+        stored = set(self.stored)
+        for kind, names in wait(lambda: host.request(PROXY, "/all").json()).items():
+            assert stored - set(names) == set(), kind
+
+
+def start_alone(host, project):
+    make_images(*project.images)
+    project.install(host)
+    host.compose("up -d")
+    wait(lambda: host.request(APP, "/health").expect(200))
+    host.request(APP, "/old", "").expect(200)
+
+
+def set_up(hosts, project):
+    """The second host has run the project by itself, and the third never has."""
+    first, second, third = hosts
+    start_alone(first, project)
+    start_alone(second, project)
+    project.install(third)
+    token = first.sh(f"{INIT} --advertise {first.address}:9400").strip()
+    first.start_agent()
+    for host in (second, third):
+        host.sh(f"basic-agent join {token} --detect --yes")
+        host.start_agent()
+    wait_settled(hosts, project)
+    for host, (name, text) in itertools.product(hosts, project.files.items()):
+        assert (host.disk / "shop" / name).read_text() == text
+
+
+def writer_of(hosts):
+    [writer] = [it for it in hosts if it.request(API, "/v1/writer").json()["is_writer"]]
+    return writer
+
+
+def wait_settled(hosts, project):
+    """Returns the writer, once it alone runs the app, and `status` reports nothing but repairs."""
+
+    def settled():
+        writer = writer_of(hosts)
+        assert [it for it in writer.findings() if it["kind"] != "container-repaired"] == []
+        assert writer.sh("basic-agent status", None).startswith("data: 1 host may fail without")
+        for host in hosts:
+            services = project.services if host is writer else set()
+            assert host.running() == project.servers | services
+        return writer
+
+    return wait(settled)
+
+
+def assert_one_worker(hosts):
+    """The hosts' workers have taken turns."""
+    ticks = sorted(
+        (float(line), host.name)
+        for host in hosts
+        for line in (host.disk / "ticks/ticks").read_text().split()
+    )
+    turns = [list(own) for _, own in itertools.groupby(ticks, lambda tick: tick[1])]
+    assert all(len(turn) > 3 for turn in turns), [(it[0], len(it)) for it in turns]
+
+
+def page_time(host, port):
+    def once():
+        began = time.perf_counter()
+        host.request(port, "/all").expect(200)
+        return time.perf_counter() - began
+
+    return statistics.median(once() for _ in range(100))
+
+
+@pytest.mark.parametrize("name", PROJECTS)
+def test_a_project_lives_on_three_hosts(boot, directory, name):
+    project = PROJECTS[name]
+    hosts = boot(3)
+    set_up(hosts, project)
+    for host in hosts:
+        host.write("ticks/ticks", "")
+    visitors = Visitors(hosts)
+
+    with repeating(visitors.visit) as progress:
+        lost = writer_of(hosts)
+        lost.destroy()
+        progress()
+        lost.boot()
+        lost.start_agent()
+        writer = wait_settled(hosts, project)
+        assert writer is not lost
+        visitors.assert_nothing_lost(lost)
+
+        for words in ("up -d", "pull --ignore-pull-failures", "logs", "restart", "down", "up -d"):
+            for host in (lost, writer):
+                host.compose(words)
+                progress()
+                writer = wait_settled(hosts, project)
+        assert "serving" in writer.sh("basic-agent logs --source app") or name == "wordpress"
+        for host in (lost, writer):
+            host.stop_engine()
+            progress()
+            wait(lambda host=host: "container-unavailable" in str(host.findings()))
+            host.start_engine()
+            writer = wait_settled(hosts, project)
+        if project.query:
+            assert all(int(it.compose(f"exec -T db {project.query}")) > 10 for it in hosts)
+            refusal = writer.compose(f"exec -T web {project.wrong_login}", code=None)
+            assert re.search("password authentication failed|Access denied", refusal), refusal
+
+        failures = visitors.failures
+        writer.sh("basic-agent deploy 2")
+        writer = wait_settled(hosts, project)
+        assert visitors.failures == failures
+        assert writer.request(PROXY, "/version").json() == "2"
+        assert writer.sh("basic-agent exec -- printenv VERSION") == "2\n"
+        assert "localhost/shop:3" in writer.sh("basic-agent deploy 3", code=1)
+        wait_settled(hosts, project)
+    visitors.assert_nothing_lost(writer)
+    assert_one_worker(hosts)
+
+    # The hosts see each other's disks under the test's directory.
+    backup = directory / "backup"
+    writer.sh(f"basic-agent backup -o {backup}")
+    parallel(lambda host: host.destroy(), hosts)
+    [new] = boot(1)
+    project.install(new)
+    new.sh(f"basic-agent init --recover {backup} --yes --advertise {new.address}:9400")
+    new.start_agent()
+    visitors.assert_nothing_lost(new)
+
+
+def test_a_page_takes_about_as_long_as_before(boot):
+    """Prints the figure, and checks that the servers have kept the project's options."""
+    [host] = boot(1)
+    start_alone(host, PROJECTS["shop"])
+    before = page_time(host, APP)
+    host.sh(INIT)
+    host.start_agent()
+    wait(lambda: host.request(PROXY, "/all").expect(200))
+    after = page_time(host, PROXY)
+    print(f"a page took {before * 1000:.1f} ms, and takes {after * 1000:.1f} ms")
+    assert host.compose("exec -T db psql -U shop -Atc 'show max_connections'") == "77\n"
+    assert "NOAUTH" in host.compose("exec -T redis redis-cli ping", code=None)
+    # The image trusts its own loopback address, which is now the host's.
+    client = (
+        "podman run --rm --network host localhost/postgres psql -w -h 127.0.0.1 -p 9432 -U shop"
+    )
+    assert "no password supplied" in host.sh(client, code=2)
+
+
+def test_a_start_without_the_override_runs_no_second_server(boot):
+    project = PROJECTS["shop"]
+    hosts = boot(3)
+    set_up(hosts, project)
+    visitors = Visitors(hosts)
+    with repeating(visitors.visit) as progress:
+        for words in ("-f compose.yaml up -d", "down --volumes"):
+            for host in hosts[:2]:
+                host.compose(words, code=None)
+                wait(lambda host=host: "container-repaired" in str(host.findings()))
+                progress()
+                wait_settled(hosts, project)
+    visitors.assert_nothing_lost(hosts[0])
+    hosts[0].sh("basic-agent database verify")
+
+
+def test_backups_drills_and_a_new_image_of_the_database(boot):
+    project = PROJECTS["shop"]
+    [host] = boot(1)
+    start_alone(host, project)
+    host.sh(INIT)
+    host.start_agent()
+    host.sh("mkdir backups; basic-agent backup setup /srv/backups")
+    host.request(PROXY, "/kept", "").expect(200)
+    time.sleep(1)
+    moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    time.sleep(1)
+    host.request(PROXY, "/undone", "").expect(200)
+    wait(host.sh, f"basic-agent restore --at {moment} --yes")
+    assert sorted(wait(lambda: host.request(PROXY, "/all").json())["rows"]) == ["kept", "old"]
+
+    def use_image(version):
+        script = f"printf '#!/bin/sh\\necho postgres {version}' >/usr/local/bin/postgres"
+        lines = f"RUN {script}; chmod +x /usr/local/bin/postgres" if version else "RUN touch /new"
+        host.write("image/Containerfile", f"FROM localhost/postgres\n{lines}\n")
+        host.sh("podman build --quiet --tag localhost/newer image")
+        text = project.files["compose.yaml"].replace("localhost/postgres", "localhost/newer")
+        host.write("shop/compose.yaml", text)
+        host.compose("up -d")
+        wait(lambda: "restart the agents one at a time" in str(host.findings()))
+        host.sh("kill $(cat agent.pid); while kill -0 $(cat agent.pid); do sleep 0.1; done")
+        host.start_agent()
+        assert "kept" in wait(lambda: host.request(PROXY, "/all").json())["rows"]
+
+    use_image("99.1")
+    wait(lambda: "another major version" in str(host.findings()))
+    use_image(None)
+    host.sh("test -e basic-agent-data/images/db/root/new")
+    assert "restart-required" not in str(host.findings())
+
+
+IDLE = "stop_signal: SIGKILL, command: sleep 600"
+BAD_INPUT = {
+    f"events: {{image: localhost/clickhouse-server, {IDLE}}}": "the service events would lose",
+    "other: {image: localhost/redis}": "replicates one such server",
+    f"cache: {{image: localhost/base, {IDLE}, volumes: [/files]}}": "cache:/files is an anonymous",
+    f"cache: {{image: localhost/base, {IDLE}, volumes: ['far:/files']}}": "a driver or options",
+    "cms: {image: localhost/base, stop_signal: SIGKILL, "
+    "command: sh -c 'mkdir /media/x; touch /media/x/a.png; exec sleep 600'}": "in the container cms",
+}
+
+
+def test_state_that_would_be_lost_is_refused_and_nothing_changes(boot):
+    project = PROJECTS["shop"]
+    [host] = boot(1)
+    make_images("base")
+    start_alone(host, project)
+    host.sh("echo FROM localhost/base | podman build --quiet --tag localhost/clickhouse-server -")
+    volume = "far: {driver_opts: {type: tmpfs, device: tmpfs}}"
+    for service, expected in BAD_INPUT.items():
+        text = f"services: {{{service}}}\nvolumes: {{{volume}}}\n"
+        host.write("shop/compose.override.yaml", text)
+        host.compose("up -d --force-recreate --remove-orphans")
+        wait(lambda: host.request(APP, "/all").expect(200))
+        before = host.sh("podman ps --quiet; ls -A . shop")
+        said = host.sh(INIT, code=1)
+        assert expected in said and "Nothing was changed" in said, said
+        assert host.sh("podman ps --quiet; ls -A . shop") == before
