@@ -1,8 +1,8 @@
 """Hosts that each run a container engine of their own: podman, with its socket for Compose.
 
-A host is a set of private namespaces without a route outside, so no registry can be reached. Its disk
-is /srv. The engine gets a subtree of three controllers of cgroup v1, and runc, because crun rejects
-hybrid cgroups.
+A host is a set of private namespaces without a route outside, so no registry can be reached. Its
+disk is /srv. The engine gets a subtree of three controllers of cgroup v1, and runc, because crun
+rejects hybrid cgroups.
 """
 
 import os

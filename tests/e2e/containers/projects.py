@@ -1,7 +1,7 @@
 """Compose projects as a team would have them on one server.
 
-In each, POST /NAME stores NAME, and GET /all lists the stored names by kind of store. The files spell
-out Docker's default `stop_grace_period`, because Debian's podman would kill at once.
+In each, POST /NAME stores NAME, and GET /all lists the stored names by kind of store. The files
+spell out Docker's default `stop_grace_period`, because Debian's podman would kill at once.
 """
 
 from dataclasses import dataclass
@@ -116,10 +116,11 @@ function wp_new_blog_notification() {}
 add_filter('pre_http_request', fn () => new WP_Error('offline'));
 if (!is_blog_installed()) wp_install('Shop', 'ann', 'ann@example.org', false, '', 'secret');
 $uploads = WP_CONTENT_DIR . '/uploads';
-if ($_SERVER['REQUEST_METHOD'] === 'POST' && !(wp_insert_post(['post_title' => $name]) && touch("$uploads/$name")))
-    http_response_code(500);
+$store = fn () => wp_insert_post(['post_title' => $name]) && touch("$uploads/$name");
+if ($_SERVER['REQUEST_METHOD'] === 'POST' && !$store()) http_response_code(500);
 $rows = fn () => $wpdb->get_col("SELECT post_title FROM $wpdb->posts");
-echo json_encode($name === 'all' ? ['rows' => $rows(), 'files' => scandir($uploads)] : (getenv('VERSION') ?: 'ok'));
+$version = getenv('VERSION') ?: 'ok';
+echo json_encode($name === 'all' ? ['rows' => $rows(), 'files' => scandir($uploads)] : $version);
 """
 WORDPRESS_SETTINGS = """<?php
 define('DB_NAME', 'wordpress');

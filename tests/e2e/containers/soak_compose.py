@@ -243,7 +243,7 @@ BAD_INPUT = {
     f"cache: {{image: localhost/base, {IDLE}, volumes: [/files]}}": "cache:/files is an anonymous",
     f"cache: {{image: localhost/base, {IDLE}, volumes: ['far:/files']}}": "a driver or options",
     "cms: {image: localhost/base, stop_signal: SIGKILL, "
-    "command: sh -c 'mkdir /media/x; touch /media/x/a.png; exec sleep 600'}": "in the container cms",
+    "command: sh -c 'mkdir /media/x; touch /media/x/a.png; sleep 600'}": "in the container cms",
 }
 
 
