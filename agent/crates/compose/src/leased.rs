@@ -24,8 +24,10 @@ const LOG_RETRY: Duration = Duration::from_secs(2);
 pub struct Containers {
     engine: Engine,
     ids: Vec<String>,
-    /// The first process of each container that has started. All others end with it.
+    /// The first process of each container that has started, in the order of `ids`. All others end with it.
     processes: Mutex<Vec<std::sync::Arc<Process>>>,
+    /// The container that has exited by itself, or by an operator's command.
+    exited: Mutex<Option<usize>>,
     output: Mutex<JoinSet<()>>,
 }
 
@@ -47,16 +49,13 @@ impl Containers {
             engine,
             ids,
             processes: Mutex::default(),
+            exited: Mutex::default(),
             output: Mutex::default(),
         }
     }
 
     fn kill_processes(&self) {
         self.processes.lock().iter().for_each(|it| it.kill());
-    }
-
-    async fn stop_all(&self, limit: Duration) {
-        join_all(self.ids.iter().map(|id| self.engine.stop(id, limit))).await;
     }
 }
 
@@ -86,7 +85,8 @@ impl Managed for Containers {
         if processes.is_empty() {
             return pending().await;
         }
-        select_all(processes.iter().map(|it| Box::pin(it.exit()))).await;
+        let ((), index, _) = select_all(processes.iter().map(|it| Box::pin(it.exit()))).await;
+        *self.exited.lock() = Some(index);
         self.exit_code().await
     }
 
@@ -107,8 +107,12 @@ impl Managed for Containers {
 
     async fn stop(&self, limit: Duration) {
         let processes = self.processes.lock().clone();
+        // After `compose restart` it is starting again. It may not handle signals yet, and the next launch takes it over.
+        let exited = *self.exited.lock();
+        let ids = self.ids.iter().enumerate();
+        let ids = ids.filter(|(index, _)| Some(*index) != exited);
         let stopping = async {
-            self.stop_all(limit).await;
+            join_all(ids.map(|(_, id)| self.engine.stop(id, limit))).await;
             // An engine that is down has stopped nothing.
             for process in &processes {
                 process.0.signal(Signal::TERM);
@@ -122,7 +126,8 @@ impl Managed for Containers {
     async fn kill(&self) {
         self.kill_processes();
         // A container may have been starting.
-        let _ = timeout(SETTLING_TIME, self.stop_all(Duration::ZERO)).await;
+        let stops = self.ids.iter().map(|id| self.engine.stop(id, Duration::ZERO));
+        let _ = timeout(SETTLING_TIME, join_all(stops)).await;
     }
 }
 
