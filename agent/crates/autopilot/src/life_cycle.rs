@@ -206,7 +206,11 @@ impl LifeCycle {
         self.is_up = false;
         self.ready_since = None;
         self.epoch += 1;
-        self.checks = Checks::default();
+        let error = self.checks.error.take();
+        self.checks = Checks {
+            error: error.filter(|_| self.stage == Stage::Failing),
+            ..Checks::default()
+        };
     }
 
     /// The process has ended without being asked to, or could not be launched.
@@ -376,6 +380,7 @@ pub(crate) mod tests {
         let now = Instant::now();
         let mut life = ready(now);
         life.fail(status(500), 1);
+        life.lose(now);
         life.stop(now);
         life.stop(now);
         assert_eq!(life.recent_failure(now), Some("status 500"));
