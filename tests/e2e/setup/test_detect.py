@@ -16,7 +16,17 @@ from harness import engines
 from harness.cluster import Cluster
 from harness.nodes import account
 from harness.shops import SECRET, SERVER, Shop
-from harness.support import BINARIES, SCRIPTS, Process, free_ports, request, run, wait
+from harness.support import (
+    BINARIES,
+    SCRIPTS,
+    Process,
+    cluster_findings,
+    free_ports,
+    request,
+    run,
+    wait,
+    wait_no_findings,
+)
 
 NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
@@ -381,6 +391,7 @@ write('uploads/.store.lock', ''); write('logs/a')""")
     assert all(advice[finding["subject"]] in finding["next"] for finding in findings)
     status = host.shop.cli("status")
     assert all(finding["fact"] in status for finding in findings)
+    assert len(cluster_findings(host.api)) == 4
     assert "basic_agent_app_unreplicated 4" in request(host.api, "/metrics").text
 
     dismiss = f'[app]\ndismiss = ["{host.shop.home}", "127.0.0.1:{redis}", "locks"]'
@@ -388,4 +399,7 @@ write('uploads/.store.lock', ''); write('logs/a')""")
     host.shop.cli("reload")
     status = host.shop.cli("status")
     assert "not replicated" not in status and "4 dismissed" in status
+    wait_no_findings(host.api)
+    is_machine_well = not request(host.api, "/v1/status").json()["findings"]
+    assert "all is well" in host.shop.cli("status") or not is_machine_well
     assert "not replicated" not in host.shop.cli("doctor")
