@@ -10,6 +10,7 @@ import pytest
 
 from containers.hosts import API, APP, PROXY, engine_hosts, make_images
 from containers.projects import PROJECTS
+from harness.servers.bucket import Bucket
 from harness.support import parallel, repeating, wait
 
 INIT = "basic-agent init --detect --yes --app http://127.0.0.1:8080"
@@ -73,11 +74,20 @@ def writer_of(hosts):
     return writer
 
 
+def delete_saved_data(hosts, findings):
+    """Follows the advice about what a host had before it joined, or before it failed."""
+    for host, finding in itertools.product(hosts, findings):
+        saved = re.search("is saved in (/.*)", finding.get("cause") or "")
+        if saved and finding["node"] == host.name:
+            host.sh(f"rm -rf {saved[1]}*")
+
+
 def wait_settled(hosts, project):
     """Returns the writer, once it alone runs the app, and `status` reports nothing but repairs."""
 
     def settled():
         writer = writer_of(hosts)
+        delete_saved_data(hosts, writer.findings())
         assert [it for it in writer.findings() if it["kind"] != "container-repaired"] == []
         assert writer.sh("basic-agent status", None).startswith("data: 1 host may fail without")
         for host in hosts:
@@ -201,13 +211,18 @@ def test_a_start_without_the_override_runs_no_second_server(boot):
     hosts[0].sh("basic-agent database verify")
 
 
-def test_backups_drills_and_a_new_image_of_the_database(boot):
+def test_backups_drills_and_a_new_image_of_the_database(boot, request):
     project = PROJECTS["shop"]
     [host] = boot(1)
     start_alone(host, project)
     host.sh(INIT)
     host.start_agent()
-    host.sh("mkdir backups; basic-agent backup setup /srv/backups")
+    with host.network:
+        bucket = Bucket()
+    request.addfinalizer(bucket.close)
+    host.write("credentials", "aws_access_key_id = first\naws_secret_access_key = x\n", 0o600)
+    flags = f"--endpoint {bucket.url} --credentials-file credentials"
+    host.sh(f"basic-agent backup setup s3://bucket/shop {flags}")
     host.request(PROXY, "/kept", "").expect(200)
     time.sleep(1)
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())

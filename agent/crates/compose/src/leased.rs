@@ -126,7 +126,10 @@ impl Managed for Containers {
     async fn kill(&self) {
         self.kill_processes();
         // A container may have been starting.
-        let stops = self.ids.iter().map(|id| self.engine.stop(id, Duration::ZERO));
+        let stops = self
+            .ids
+            .iter()
+            .map(|id| self.engine.stop(id, Duration::ZERO));
         let _ = timeout(SETTLING_TIME, join_all(stops)).await;
     }
 }

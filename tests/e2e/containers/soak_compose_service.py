@@ -1,0 +1,101 @@
+"""A Compose project under `--service`, with systemd and podman's own units. Run by
+`scripts/soak containers`, as root."""
+
+import shutil
+
+import pytest
+
+from containers.hosts import APP, CACHE, ENGINE_FILES, PROXY, make_images
+from containers.projects import PROJECTS
+from harness.nodes import AGENT
+from harness.steps.systemd import detect, drop_in, init, install_agent, kill, report, set_up
+from harness.support import SCRIPTS, parallel, request, wait
+
+SHOP = PROJECTS["shop"]
+COMPOSE = "cd /srv/shop; DOCKER_HOST=unix:///run/podman/podman.sock docker-compose"
+
+
+@pytest.fixture
+def mounts(monkeypatch):
+    # runc needs system calls that systemd-nspawn filters.
+    monkeypatch.setenv("SYSTEMD_SECCOMP", "0")
+    make_images(*SHOP.images)
+    return {
+        "/usr/bin/basic-agent": AGENT,
+        "/usr/bin/docker-compose": shutil.which("docker-compose"),
+        "/mnt/deploy": SCRIPTS / "deploy",
+        "/mnt/images": f"{CACHE}/store",
+    }
+
+
+def install(machine):
+    install_agent(machine)
+    for name, text in ENGINE_FILES.items():
+        text = text.replace("cgroupfs", "systemd").replace(f"{CACHE}/store", "/mnt/images")
+        text = text.replace("[containers]", "[containers]\npids_limit = 0")
+        machine.write(f"/etc/containers/{name}", text)
+    for name, text in {".env": "PASSWORD=secret\n", **SHOP.files}.items():
+        machine.write(f"/srv/shop/{name}", text)
+    # The settings under /proc/sys/net are those of the machine's own network.
+    machine.sh("""mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net
+        cp /etc/containers/resolv.conf /etc; mkdir /srv/ticks
+        systemctl start dbus; systemctl enable --now podman.socket
+        podman tag localhost/python localhost/shop:1 ||
+            echo FROM localhost/python | podman build --quiet --tag localhost/shop:1 -""")
+
+
+def call(machine, port, *arguments):
+    with machine.network:
+        return request(port, *arguments).expect(200)
+
+
+def runs_worker(machine):
+    return machine.sh("pgrep -cf '^python3 /app.py worker'", code=None) != "0\n"
+
+
+def wait_writer(machines):
+    def settled():
+        [writer] = filter(runs_worker, machines)
+        writer.sh("basic-agent database writer --check")
+        findings = report(writer, "status")["findings"]
+        assert [it for it in findings if it["kind"] not in ("container-repaired", "stalled")] == []
+        return writer
+
+    return wait(settled)
+
+
+def assert_stored(machine, port, names):
+    for kind, stored in wait(call, machine, port, "/all").json().items():
+        assert sorted(stored) == names, kind
+
+
+def test_a_project_runs_under_the_service(boot):
+    machines = first, *others = boot(3)
+    parallel(install, machines)
+    first.sh(f"{COMPOSE} up -d")
+    wait(call, first, APP, "/health")
+    call(first, APP, "/a", "")
+
+    drop_in(first, "basic-agent", "ExecStartPre=/bin/false")
+    assert "the set-up is undone" in first.sh(init(first, APP), code=1)
+    assert_stored(first, APP, ["a"])
+    assert first.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]
+    drop_in(first, "basic-agent")
+
+    token = set_up(first, init(first, APP, "--closed"))
+    for machine in others:
+        set_up(machine, detect(machine, f"join {token}"))
+    assert wait_writer(machines) is first
+    call(others[0], PROXY, "/b", "")
+
+    drop_in(first, "basic-agent", "Restart=no")
+    kill(first, "basic-agent", "KILL")
+    wait(lambda: any(map(runs_worker, others)))
+    assert not runs_worker(first)
+    first.sh("systemctl start basic-agent")
+    writer = wait_writer(machines)
+    call(first, PROXY, "/c", "")
+
+    writer.sh("systemctl restart podman.socket podman.service basic-agent")
+    wait_writer(machines).sh("basic-agent exec -- ls /uploads/c")
+    assert_stored(first, PROXY, ["a", "b", "c"])
