@@ -26,6 +26,7 @@ x-settings: &settings
   BASIC_AGENT_DATABASE_URL: sqlite:/var/lib/basic-agent/app.db
   BASIC_AGENT_DATABASE_REQUIRE_MAJORITY: "true"
 
+# No node may depend on another: after an outage, each may need the others to become healthy.
 services:
   n1:
     <<: *node
@@ -45,7 +46,6 @@ services:
     networks: { default: { ipv4_address: 172.28.94.12 } }
     ports: ["127.0.0.1:9412:9402"]
     volumes: ["n2:/var/lib/basic-agent"]
-    depends_on: { n1: { condition: service_healthy } }
   n3:
     <<: *node
     environment:
@@ -55,7 +55,6 @@ services:
     networks: { default: { ipv4_address: 172.28.94.13 } }
     ports: ["127.0.0.1:9422:9402"]
     volumes: ["n3:/var/lib/basic-agent"]
-    depends_on: { n1: { condition: service_healthy } }
 
 networks:
   default:
