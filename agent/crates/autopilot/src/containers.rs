@@ -160,15 +160,12 @@ impl Containers {
             };
             for listed in containers.iter().filter(|it| it.service() == name) {
                 // The list may be older than the end of its last run.
-                let container = self.compose.engine.container(&listed.id).await;
-                if let Ok(process) = container.and_then(|it| Process::open(it.state.pid)) {
-                    process.kill();
+                if self.compose.engine.kill_and_remove(&listed.id).await? {
                     self.note_repair(
                         name,
                         "it ran although this node is not the writer, so it was removed",
                     );
                 }
-                self.compose.engine.remove(&listed.id).await?;
             }
         }
         Ok(())

@@ -271,6 +271,7 @@ impl Service {
             });
         };
         tokio::join!(rounds, ending);
+        self.remove_running_containers().await;
         self.update(|state| state.enter(ProcessState::Stopped));
     }
 

@@ -197,6 +197,14 @@ impl Engine {
         optional(self.change(Method::DELETE, &path, RESPONSE_TIMEOUT).await).map(drop)
     }
 
+    /// Returns whether it was running. Podman's own removal would wait for its stop timeout.
+    pub async fn kill_and_remove(&self, id: &str) -> io::Result<bool> {
+        let container = self.container(id).await;
+        let process = container.and_then(|it| crate::leased::Process::open(it.state.pid));
+        let was_running = process.inspect(crate::leased::Process::kill).is_ok();
+        self.remove(id).await.map(|()| was_running)
+    }
+
     /// A response that has no limit in size or time.
     pub(crate) async fn stream(&self, path: &str) -> io::Result<Incoming> {
         self.send(Method::GET, path).await

@@ -51,8 +51,9 @@ impl Service {
         };
         let latency = began.elapsed();
         if result.is_err() && life.has_been_ready() {
-            // If systemd or an operator is restarting the unit, it is starting and not failing.
+            // If systemd or an operator is restarting it, it is starting and not failing.
             self.look_at_unit().await;
+            self.await_container_exit().await;
         }
         let is_starting = self.update(|state| {
             if state.life.epoch() == life.epoch() && life.is_up() {

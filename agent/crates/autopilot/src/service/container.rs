@@ -1,4 +1,4 @@
-//! Prepares the launch of the app or a service as containers of a Compose project.
+//! Runs the app or a service as containers of a Compose project, which an operator's commands change too.
 
 use std::io;
 use std::sync::Weak;
@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_config::ServiceLaunch;
+use rustix::process::{Pid, test_kill_process};
 use tokio::sync::MutexGuard;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::units::Problem;
 use super::{Launch, Service};
@@ -15,6 +16,8 @@ use crate::process::Options;
 
 /// How long a launch waits for the relays, and for the services that it depends on.
 const DEPENDENCY_WAIT: Duration = Duration::from_secs(30);
+/// How long the engine may take to report an exit, or to remove a container.
+const ENGINE_WAIT: Duration = Duration::from_secs(5);
 
 impl Service {
     /// Its service in the Compose project.
@@ -36,6 +39,36 @@ impl Service {
         if self.state.borrow().problem != problem {
             self.update(|state| state.problem = problem);
         }
+    }
+
+    /// Delays a failed check while a command of Compose may be its cause. The exit that follows discards the check.
+    pub(super) async fn await_container_exit(&self) {
+        let Some(compose) = self.container().and(self.context.compose()) else {
+            return;
+        };
+        compose.await_operator().await;
+        let pid = self.state.borrow().pid.and_then(Pid::from_raw);
+        if pid.is_some_and(|pid| test_kill_process(pid).is_err()) {
+            sleep(ENGINE_WAIT).await;
+        }
+    }
+
+    /// Ends what an operator has started since the last exit, before another node takes over.
+    pub(super) async fn remove_running_containers(&self) {
+        let name = self.container().filter(|_| self.is_on_writer());
+        let Some((name, compose)) = name.zip(self.context.compose()) else {
+            return;
+        };
+        let removing = async {
+            for listed in compose.containers().await? {
+                if listed.service() == name && listed.is_running() {
+                    compose.engine.kill_and_remove(&listed.id).await?;
+                }
+            }
+            io::Result::Ok(())
+        };
+        // The project's guard reports an engine that fails, and tries again.
+        let _ = timeout(ENGINE_WAIT, removing).await;
     }
 
     pub(super) async fn prepare_container(
