@@ -438,6 +438,18 @@ impl Service {
                 });
                 return sleep(BACKOFF.backoff(short_runs)).await;
             }
+            Ending::Exited(_) if self.was_ended_by_operator().await => {
+                warn!(
+                    "a command of Compose has stopped {}; restarting it",
+                    self.title()
+                );
+                self.update(|state| {
+                    state.life.lose(Instant::now());
+                    state.enter(ProcessState::Backoff);
+                    state.restarts += 1;
+                });
+                return sleep(APP_BACKOFF.backoff(short_runs)).await;
+            }
             Ending::NotStarted(error) => error.to_string(),
             Ending::Exited(code) => format!("{} exited with code {code}", self.program()),
             Ending::Stopped(_) => return,

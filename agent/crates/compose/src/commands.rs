@@ -141,9 +141,18 @@ impl Compose {
     /// Waits a bounded time while somebody's command changes the project's containers. Both commands could fail otherwise.
     pub async fn await_operator(&self) {
         let began = Instant::now();
-        while began.elapsed() < OPERATOR_WAIT && is_being_changed(&self.config.directory) {
+        while began.elapsed() < OPERATOR_WAIT && self.is_being_changed() {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether somebody's command is changing the project's containers now.
+    pub fn is_being_changed(&self) -> bool {
+        let directory = self.config.directory.canonicalize().unwrap_or_default();
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let mut here = processes
+            .filter(|it| fs::read_link(it.path().join("cwd")).is_ok_and(|it| it == directory));
+        here.any(|it| is_change(&fs::read_to_string(it.path().join("cmdline")).unwrap_or_default()))
     }
 
     /// Returns the command's output. No variable of the caller's shell reaches the project.
@@ -165,13 +174,6 @@ impl Compose {
             "Compose has failed in {directory}: {cause}"
         )))
     }
-}
-
-fn is_being_changed(directory: &Path) -> bool {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut here =
-        processes.filter(|it| fs::read_link(it.path().join("cwd")).is_ok_and(|it| it == directory));
-    here.any(|it| is_change(&fs::read_to_string(it.path().join("cmdline")).unwrap_or_default()))
 }
 
 /// An attached `up` never ends, so it does not count.

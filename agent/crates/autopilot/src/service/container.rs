@@ -53,6 +53,18 @@ impl Service {
         }
     }
 
+    /// Whether a command of Compose explains its exit: one is running, or has started its container again.
+    pub(super) async fn was_ended_by_operator(&self) -> bool {
+        let Some((name, compose)) = self.container().zip(self.context.compose()) else {
+            return false;
+        };
+        if compose.is_being_changed() {
+            return true;
+        }
+        let containers = compose.containers().await.unwrap_or_default();
+        (containers.iter()).any(|it| it.service() == name && it.is_running())
+    }
+
     /// Ends what an operator has started since the last exit, before another node takes over.
     pub(super) async fn remove_running_containers(&self) {
         let name = self.container().filter(|_| self.is_on_writer());
