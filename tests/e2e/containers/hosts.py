@@ -131,6 +131,9 @@ class Host:
         with self.network:
             return request(port, *arguments, **options)
 
+    def get(self, path):
+        return self.request(API, path)
+
     def running(self):
         """The services that have a running container."""
         names = self.sh("podman ps --format '{{.Names}}'").split()

@@ -11,6 +11,7 @@ import pytest
 from containers.hosts import API, APP, PROXY, engine_hosts, make_images
 from containers.projects import PROJECTS
 from harness.servers.bucket import Bucket
+from harness.steps.backups import restorable_moment
 from harness.support import parallel, repeating, wait
 
 INIT = "basic-agent init --detect --yes --app http://127.0.0.1:8080"
@@ -39,10 +40,12 @@ class Visitors:
         self.failures += 1
         return False
 
-    def assert_nothing_lost(self, host):
+    def assert_nothing_lost(self, host, is_recovered=False):
+        """A backup has Redis only as of its last snapshot."""
         stored = set(self.stored)
-        for kind, names in wait(lambda: host.request(PROXY, "/all").json()).items():
-            assert stored - set(names) == set(), kind
+        for kind, names in wait(lambda: host.request(PROXY, "/all").expect(200).json()).items():
+            expected = {"old"} if is_recovered and kind == "keys" else stored
+            assert expected - set(names) == set(), kind
 
 
 def start_alone(host, project):
@@ -53,13 +56,13 @@ def start_alone(host, project):
     host.request(APP, "/old", "").expect(200)
 
 
-def set_up(hosts, project):
+def set_up(hosts, project, flags=""):
     """The second host has run the project by itself, and the third never has."""
     first, second, third = hosts
     start_alone(first, project)
     start_alone(second, project)
     project.install(third)
-    token = first.sh(f"{INIT} --advertise {first.address}:9400").strip()
+    token = first.sh(f"{INIT} --advertise {first.address}:9400 {flags}").strip()
     first.start_agent()
     for host in (second, third):
         host.sh(f"basic-agent join {token} --detect --yes")
@@ -122,7 +125,12 @@ def page_time(host, port):
 def test_a_project_lives_on_three_hosts(boot, directory, name):
     project = PROJECTS[name]
     hosts = boot(3)
-    set_up(hosts, project)
+    # The hosts see each other's disks under the test's directory.
+    store, key = directory / "backups", directory / "backup.key"
+    key.touch(0o600)
+    key.write_text("k" * 32)
+    backup = {"dir": store, "key_file": key, "continuous": "true"}
+    set_up(hosts, project, " ".join(f"--set backup.{it}={value}" for it, value in backup.items()))
     for host in hosts:
         host.write("ticks/ticks", "")
     visitors = Visitors(hosts)
@@ -165,15 +173,13 @@ def test_a_project_lives_on_three_hosts(boot, directory, name):
     visitors.assert_nothing_lost(writer)
     assert_one_worker(hosts)
 
-    # The hosts see each other's disks under the test's directory.
-    backup = directory / "backup"
-    writer.sh(f"basic-agent backup -o {backup}")
+    restorable_moment(writer)
     parallel(lambda host: host.destroy(), hosts)
     [new] = boot(1)
     project.install(new)
-    new.sh(f"basic-agent init --recover {backup} --yes --advertise {new.address}:9400")
+    new.sh(f"basic-agent init --recover {store} --key-file {key} --yes --advertise {new.address}:9400")
     new.start_agent()
-    visitors.assert_nothing_lost(new)
+    visitors.assert_nothing_lost(new, is_recovered=True)
 
 
 def test_a_page_takes_about_as_long_as_before(boot):
@@ -224,9 +230,7 @@ def test_backups_drills_and_a_new_image_of_the_database(boot, request):
     flags = f"--endpoint {bucket.url} --credentials-file credentials"
     host.sh(f"basic-agent backup setup s3://bucket/shop {flags}")
     host.request(PROXY, "/kept", "").expect(200)
-    time.sleep(1)
-    moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-    time.sleep(1)
+    moment = restorable_moment(host)
     host.request(PROXY, "/undone", "").expect(200)
     wait(host.sh, f"basic-agent restore --at {moment} --yes")
     assert sorted(wait(lambda: host.request(PROXY, "/all").json())["rows"]) == ["kept", "old"]
