@@ -89,7 +89,7 @@ pub(super) fn a_restore_is_not_undone(server: &Server) {
     nodes[0].sql("DELETE FROM orders");
     converge(&mut nodes);
     let now = Instant::now();
-    for time in [now, now + Duration::from_secs(60)] {
+    for time in [now, now + std::time::Duration::from_secs(60)] {
         nodes[0].replica.save_progress(time, false).unwrap();
     }
     nodes[0].load(&dump);
