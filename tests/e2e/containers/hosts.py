@@ -143,6 +143,14 @@ class Host:
         self.sh("setsid basic-agent run >>agent.log 2>&1 & echo $! >agent.pid")
         wait(lambda: self.request(API, "/readyz", timeout=2).expect(200))
 
+    def stop_agent(self):
+        self.sh("kill $(cat agent.pid); while kill -0 $(cat agent.pid); do sleep 0.1; done")
+
+    def run_health_checks(self):
+        """Podman leaves them to systemd."""
+        loop = "while sleep 1; do podman healthcheck run shop-db-1; done"
+        self.sh(f"setsid sh -c '{loop}' >/dev/null 2>&1 &")
+
     def findings(self):
         """Without those that describe the machine that runs the test."""
         found = self.request(API, "/v1/status").json()["findings"]

@@ -171,9 +171,12 @@ class Project:
     query: str = ""
     # Logs in with a wrong password, in the app's container.
     wrong_login: str = ""
+    variables: str = "PASSWORD=secret\n"
+    # Builds an image of its own.
+    build: str = ""
 
     def install(self, host):
-        for name, text in {".env": "PASSWORD=secret\n", **self.files}.items():
+        for name, text in {".env": self.variables, **self.files}.items():
             host.write(f"shop/{name}", text)
         host.write("ticks/ticks", "")
         host.sh("mkdir -p shop/uploads shop/mysql")
@@ -181,6 +184,7 @@ class Project:
             lines = f"FROM localhost/{self.images[0]}\nENV VERSION={version}\n"
             host.write("image/Containerfile", lines)
             host.sh(f"podman build --quiet --tag localhost/shop:{version} image")
+        host.sh(self.build)
 
 
 PROJECTS = {

@@ -8,13 +8,12 @@ from contextlib import suppress
 
 import pytest
 
-from containers.hosts import API, APP, PROXY, engine_hosts, make_images
+from containers.hosts import APP, PROXY, engine_hosts, make_images
 from containers.projects import PROJECTS
+from containers.steps import INIT, set_up, start_alone, wait_settled, writer_of
 from harness.servers.bucket import Bucket
 from harness.steps.backups import restorable_moment
 from harness.support import parallel, repeating, wait
-
-INIT = "basic-agent init --detect --yes --app http://127.0.0.1:8080"
 
 
 @pytest.fixture
@@ -46,59 +45,6 @@ class Visitors:
         for kind, names in wait(lambda: host.request(PROXY, "/all").expect(200).json()).items():
             expected = {"old"} if is_recovered and kind == "keys" else stored
             assert expected - set(names) == set(), kind
-
-
-def start_alone(host, project):
-    make_images(*project.images)
-    project.install(host)
-    host.compose("up -d")
-    wait(lambda: host.request(APP, "/health").expect(200))
-    host.request(APP, "/old", "").expect(200)
-
-
-def set_up(hosts, project, flags=""):
-    """The second host has run the project by itself, and the third never has."""
-    first, second, third = hosts
-    start_alone(first, project)
-    start_alone(second, project)
-    project.install(third)
-    token = first.sh(f"{INIT} --advertise {first.address}:9400 {flags}").strip()
-    first.start_agent()
-    for host in (second, third):
-        host.sh(f"basic-agent join {token} --detect --yes")
-        host.start_agent()
-    wait_settled(hosts, project)
-    for host, (name, text) in itertools.product(hosts, project.files.items()):
-        assert (host.disk / "shop" / name).read_text() == text
-
-
-def writer_of(hosts):
-    [writer] = [it for it in hosts if it.request(API, "/v1/writer").json()["is_writer"]]
-    return writer
-
-
-def delete_saved_data(hosts, findings):
-    """Follows the advice about what a host had before it joined, or before it failed."""
-    for host, finding in itertools.product(hosts, findings):
-        saved = re.search("is saved in (/.*)", finding.get("cause") or "")
-        if saved and finding["node"] == host.name:
-            host.sh(f"rm -rf {saved[1]}*")
-
-
-def wait_settled(hosts, project):
-    """Returns the writer, once it alone runs the app, and `status` reports nothing but repairs."""
-
-    def settled():
-        writer = writer_of(hosts)
-        delete_saved_data(hosts, writer.findings())
-        assert [it for it in writer.findings() if it["kind"] != "container-repaired"] == []
-        assert writer.sh("basic-agent status", None).startswith("data: 1 host may fail without")
-        for host in hosts:
-            services = project.services if host is writer else set()
-            assert host.running() == project.servers | services
-        return writer
-
-    return wait(settled)
 
 
 def assert_one_worker(hosts):
@@ -162,14 +108,14 @@ def test_a_project_lives_on_three_hosts(boot, directory, name):
             refusal = writer.compose(f"exec -T web {project.wrong_login}", code=None)
             assert re.search("password authentication failed|Access denied", refusal), refusal
 
+        assert "localhost/shop:3" in writer.sh("basic-agent deploy 3", code=1)
+        writer = wait_settled(hosts, project)
         failures = visitors.failures
         writer.sh("basic-agent deploy 2")
         writer = wait_settled(hosts, project)
         assert visitors.failures == failures
         assert writer.request(PROXY, "/version").json() == "2"
         assert writer.sh("basic-agent exec -- printenv VERSION") == "2\n"
-        assert "localhost/shop:3" in writer.sh("basic-agent deploy 3", code=1)
-        wait_settled(hosts, project)
     visitors.assert_nothing_lost(writer)
     assert_one_worker(hosts)
 
@@ -177,7 +123,9 @@ def test_a_project_lives_on_three_hosts(boot, directory, name):
     parallel(lambda host: host.destroy(), hosts)
     [new] = boot(1)
     project.install(new)
-    new.sh(f"basic-agent init --recover {store} --key-file {key} --yes --advertise {new.address}:9400")
+    new.sh(
+        f"basic-agent init --recover {store} --key-file {key} --yes --advertise {new.address}:9400"
+    )
     new.start_agent()
     visitors.assert_nothing_lost(new, is_recovered=True)
 
@@ -244,7 +192,7 @@ def test_backups_drills_and_a_new_image_of_the_database(boot, request):
         host.write("shop/compose.yaml", text)
         host.compose("up -d")
         wait(lambda: "restart the agents one at a time" in str(host.findings()))
-        host.sh("kill $(cat agent.pid); while kill -0 $(cat agent.pid); do sleep 0.1; done")
+        host.stop_agent()
         host.start_agent()
         assert "kept" in wait(lambda: host.request(PROXY, "/all").json())["rows"]
 

@@ -27,6 +27,9 @@ use tracing::warn;
 use crate::supervisor::Supervisor;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long an operator's command may take to start a server's container.
+const OPERATOR_WAIT: Duration = Duration::from_secs(30);
 /// How often the images are looked at.
 const IMAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a repair is reported.
@@ -173,16 +176,7 @@ impl Containers {
 
     async fn open_relay(&self, server: &Server, relays: &mut Relays) -> io::Result<()> {
         let name = server.service.clone();
-        self.compose.await_operator().await;
-        let is_idle = |it: &Summary| {
-            it.service() == name && it.is_running() && !it.label(IDLE_LABEL).is_empty()
-        };
-        if !self.compose.containers().await?.iter().any(is_idle) {
-            self.compose.start_idle(&[&name]).await?;
-            self.note_repair(&name, "it was stopped, or started without the agent's override file, so it was started again");
-        }
-        let pid = self.compose.container_of(&name).await?.state.pid;
-        let process = Process::open(pid)?;
+        let (pid, process) = self.await_idle(&name).await?;
         let entrance = Entrance {
             process: pid,
             port: server
@@ -211,6 +205,35 @@ impl Containers {
         Ok(())
     }
 
+    /// Returns the process of a server's idle container. An operator's command may be starting it, and then waits for the relay.
+    async fn await_idle(&self, name: &str) -> io::Result<(i32, Process)> {
+        let began = Instant::now();
+        loop {
+            let is_awaited = began.elapsed() < OPERATOR_WAIT && self.compose.is_being_changed();
+            match self.idle_process(name).await {
+                Ok(found) => return Ok(found),
+                Err(_) if is_awaited => sleep(POLL_INTERVAL).await,
+                Err(_) => break,
+            }
+        }
+        self.compose.start_idle(&[name]).await?;
+        let cause =
+            "it was stopped, or started without the agent's override file, so it was started again";
+        self.note_repair(name, cause);
+        self.idle_process(name).await
+    }
+
+    async fn idle_process(&self, name: &str) -> io::Result<(i32, Process)> {
+        let containers = self.compose.containers().await?;
+        let is_idle = |it: &&Summary| {
+            it.service() == name && it.is_running() && !it.label(IDLE_LABEL).is_empty()
+        };
+        let missing = || io::Error::other(format!("the container of {name} does not keep running"));
+        let id = &containers.iter().find(is_idle).ok_or_else(missing)?.id;
+        let pid = self.compose.engine.container(id).await?.state.pid;
+        Ok((pid, Process::open(pid)?))
+    }
+
     async fn look_at_images(&self) -> io::Result<()> {
         let node = &self.supervisor.context.node;
         let project = self.compose.project().await?;
@@ -232,13 +255,16 @@ impl Containers {
         self.set_unavailable(first_cause);
         for server in &self.servers {
             let name = &server.service;
-            let container = self.compose.container_of(name).await?;
+            // An operator's command may be replacing it.
+            let Ok(container) = self.compose.container_of(name).await else {
+                continue;
+            };
             let fact =
                 format!("the server {name} on {node} does not run as the Compose project now says");
             let finding = Finding::warning(Kind::RestartRequired, fact).subject(name);
             findings.extend(match self.compose.staleness(server, &container).await? {
                 Some(Staleness::Changed) => Some(
-                    (finding.cause("its image, command or mounts have changed"))
+                    (finding.cause("its image, command, password or mounts have changed"))
                         .next("restart the agents one at a time, the writer's last"),
                 ),
                 Some(Staleness::Incompatible) => Some(

@@ -49,6 +49,11 @@ impl Compose {
             if !server.data_dir.exists() {
                 server.receive_data(&image, None)?;
             }
+            if let Some((file, password)) =
+                server.password_file.as_ref().zip(redis_password(&image))
+            {
+                basic_os::atomic::replace(file, password.as_bytes())?;
+            }
         }
         Ok(())
     }
@@ -315,9 +320,44 @@ fn redis_options(image: &Image, container: &Container) -> Vec<String> {
         .collect()
 }
 
+/// The last `requirepass` of a mounted configuration file, or of the command.
+fn redis_password(image: &Image) -> Option<String> {
+    if let Some(pair) = image
+        .command
+        .windows(2)
+        .rfind(|it| it[0] == "--requirepass")
+    {
+        return Some(pair[1].clone());
+    }
+    let file = Path::new(image.command.get(1)?);
+    let mount = image
+        .mounts
+        .iter()
+        .rfind(|it| file.starts_with(&it.target))?;
+    let path = PathBuf::from_iter(
+        mount
+            .source
+            .iter()
+            .chain(file.strip_prefix(&mount.target).ok()?),
+    );
+    let text = basic_os::paths::read_to_string(path).ok()?;
+    let value = text
+        .lines()
+        .rev()
+        .find_map(|it| it.trim().strip_prefix("requirepass "))?;
+    // Only the server reads escapes.
+    let value = Some(value.trim()).filter(|it| !it.contains('\\'))?;
+    Some(value.trim_matches(['"', '\'']).to_owned())
+}
+
 fn definition(service: &Service) -> String {
     let mounts = Vec::from_iter(service.volumes.iter().map(|it| (&it.source, &it.target)));
-    let text = serde_json::json!([service.entrypoint, service.command, mounts]).to_string();
+    let mut words = service.entrypoint.iter().chain(&service.command).flatten();
+    let variables = words
+        .any(|it| it.contains('$'))
+        .then_some(&service.environment);
+    let text =
+        serde_json::json!([service.entrypoint, service.command, mounts, variables]).to_string();
     blake3::hash(text.as_bytes()).to_string()
 }
 

@@ -33,6 +33,8 @@ rm -f "$PGPASSFILE"; umask 077
 printf '*:*:*:*:%s\n' "$(printf %s "$password" | sed 's/[\\:]/\\&/g')" > "$PGPASSFILE"
 chown postgres "$PGPASSFILE" 2>/dev/null
 "#;
+/// Passes once a socket listens on all addresses of the container, which only the relay's does.
+const RELAY_CHECK: &str = "cat /proc/net/tcp* | grep -Eq '^ *[0-9]+: 0+:[0-9A-F]+ 0+:0000 0A '";
 
 /// The image that a deployment has put in the place of the project's own.
 #[derive(Serialize, Deserialize)]
@@ -160,6 +162,15 @@ impl Compose {
         self.write_override().await
     }
 
+    /// Returns to the project's own image. Returns whether a deployment had chosen another.
+    pub async fn uninstall(&self) -> io::Result<bool> {
+        match std::fs::remove_file(self.deployed_path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(error),
+            Ok(()) => self.write_override().await.map(|()| true),
+        }
+    }
+
     fn deployed_path(&self) -> PathBuf {
         self.data_dir.join("deployed-image.json")
     }
@@ -220,7 +231,7 @@ fn idle(service: &Service, is_database: bool) -> Value {
     }
     if service.healthcheck.is_some() {
         // The user's check may read files of a server that no longer runs there.
-        own["healthcheck"] = json!({ "test": ["CMD-SHELL", "exit 0"] });
+        own["healthcheck"] = json!({ "test": ["CMD-SHELL", RELAY_CHECK] });
     }
     own
 }

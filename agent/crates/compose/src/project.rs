@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -27,6 +27,9 @@ pub struct Service {
     /// Never empty after [`Project::parse`].
     pub image: String,
     pub build: Option<Value>,
+    /// The project gives its image no name, so no registry has it.
+    #[serde(skip)]
+    pub is_only_built: bool,
     pub command: Option<Vec<String>>,
     pub entrypoint: Option<Vec<String>>,
     #[serde(deserialize_with = "or_default")]
@@ -74,6 +77,7 @@ impl Project {
         for (name, service) in &mut project.services {
             if service.image.is_empty() {
                 service.image = format!("{}-{name}", project.name);
+                service.is_only_built = true;
             }
         }
         Ok(project)
@@ -82,6 +86,15 @@ impl Project {
     pub fn service(&self, name: &str) -> io::Result<&Service> {
         let missing = || io::Error::other(format!("the Compose project has no service {name}"));
         self.services.get(name).ok_or_else(missing)
+    }
+
+    /// Whether others wait until this service has exited successfully, as they do for a migration.
+    pub fn is_one_shot(&self, name: &str) -> bool {
+        let mut conditions = self
+            .services
+            .values()
+            .filter_map(|it| it.depends_on.get(name));
+        conditions.any(|it| it["condition"] == "service_completed_successfully")
     }
 
     /// The services that one depends on, directly or not.
@@ -104,6 +117,14 @@ impl Project {
     }
 }
 
+impl ServiceVolume {
+    /// The host's file, if it is one that the container can write.
+    pub fn writable_file(&self) -> Option<&Path> {
+        let source = Path::new(&self.source);
+        (self.r#type == "bind" && !self.read_only && source.is_file()).then_some(source)
+    }
+}
+
 impl Service {
     pub fn replicas(&self) -> u64 {
         let replicas = self
@@ -111,6 +132,12 @@ impl Service {
             .map(u64::from)
             .or(self.deploy["replicas"].as_u64());
         replicas.unwrap_or(1).max(1)
+    }
+
+    /// The directory from which its image is built, if that is on this host.
+    pub fn context(&self) -> Option<&Path> {
+        let context = Path::new(self.build.as_ref()?["context"].as_str()?);
+        context.is_absolute().then_some(context)
     }
 
     /// The time between its stop signal and SIGKILL.

@@ -37,6 +37,8 @@ pub struct Server {
     pub kind: Kind,
     pub service: String,
     pub data_dir: PathBuf,
+    /// The agent's own copy of Redis's password, which follows the project.
+    pub password_file: Option<PathBuf>,
 }
 
 /// How a service starts its server.
@@ -146,6 +148,9 @@ impl Server {
                 kind,
                 service: service.clone()?,
                 data_dir: data_dir?.clone(),
+                password_file: (settings.redis.as_ref())
+                    .and_then(|it| it.password_file.clone())
+                    .filter(|it| kind == Kind::Redis && it.starts_with(&settings.node.data_dir)),
             })
         };
         let database = server(
@@ -321,6 +326,7 @@ mod tests {
             kind: Kind::Mysql,
             service: "db".into(),
             data_dir: volume.path().join(SUBDIRECTORY),
+            password_file: None,
         };
         for _ in 0..2 {
             server

@@ -21,6 +21,9 @@ pub struct Installation {
     pub code: Vec<PathBuf>,
     /// Its programs and their directories. A unit or a crontab line that names one belongs to the app.
     pub programs: Vec<PathBuf>,
+    /// The user, group and mode of each directory that containers write, by its name. Their ids are the same on every host.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, (u32, u32, u32)>,
 }
 
 impl Installation {

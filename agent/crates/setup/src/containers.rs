@@ -1,13 +1,16 @@
 //! Takes a Compose project over: stops its containers, moves the servers' data, and writes the override file.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::{Kind, Server};
 use basic_agent_config::Settings;
 use basic_agent_wiring::redis;
+use basic_os::paths::{self, Intent};
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -53,6 +56,32 @@ pub(crate) fn create(settings: &Settings) -> Result<()> {
     block_on(compose.run(false, &arguments))?
         .map(drop)
         .map_err(failed)
+}
+
+/// The user, group and mode of each replicated directory of a project.
+pub(crate) fn owners(settings: &Settings) -> BTreeMap<String, (u32, u32, u32)> {
+    let directories = settings.directories.paths.iter();
+    let owned = directories.filter_map(|(name, path)| {
+        let it = paths::metadata(path).ok()?;
+        Some((name.to_string(), (it.uid(), it.gid(), it.mode() & 0o7777)))
+    });
+    owned.filter(|_| settings.compose.is_some()).collect()
+}
+
+/// Gives this host's directories those of [`owners`]. A new volume is root's, and so would be the copies in it.
+pub(crate) fn set_owners(
+    settings: &Settings,
+    owners: &BTreeMap<String, (u32, u32, u32)>,
+) -> Result<()> {
+    for (name, path) in &settings.directories.paths {
+        let Some(&(user, group, mode)) = owners.get(&name.to_string()) else {
+            continue;
+        };
+        let directory = paths::directory(path, Intent::Write).map_err(failed)?;
+        chown(directory.pinned(), Some(user), Some(group)).map_err(failed)?;
+        fs::set_permissions(directory.pinned(), Permissions::from_mode(mode)).map_err(failed)?;
+    }
+    Ok(())
 }
 
 fn failed(error: io::Error) -> Error {

@@ -117,7 +117,8 @@ pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
 pub fn named_files(table: &mut Table) -> Vec<&mut Item> {
     let named = table.iter_mut().flat_map(|(key, item)| match item {
         Item::Table(table) => named_files(table),
-        _ if key.ends_with("_file") && key != "pid_file" || key.starts_with("tls_") => vec![item],
+        _ if key == "pid_file" || key == "override_file" => Vec::new(),
+        _ if key.ends_with("_file") || key.starts_with("tls_") => vec![item],
         _ => Vec::new(),
     });
     named.collect()

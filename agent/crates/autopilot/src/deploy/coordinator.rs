@@ -288,6 +288,8 @@ impl Run {
             }
         }
         let Some(previous) = self.record.previous.clone() else {
+            // The nodes return to a project's own image by themselves.
+            let untouched = untouched.filter(|_| self.deployments.deploys_tags().is_none());
             self.record.held = untouched.map(|_| self.touched.clone()).unwrap_or_default();
             return DeploymentState::Failed;
         };

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use basic_agent_api_types::autopilot::{BEING_UPDATED, NOT_SERVING, ProcessState};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use basic_agent_api_types::rfc3339;
+use basic_agent_compose::Compose;
 use basic_agent_config::{DatabaseSettings, DeployConfig, VERSION_FILE_NAME};
 use basic_membership::{Member, MemberState};
 use basic_os::atomic;
@@ -237,6 +238,12 @@ impl Deployments {
             return Ok(());
         }
         let Some(current) = current(&history) else {
+            if let Some(compose) = self.deploys_tags()
+                && compose.uninstall().await.map_err(|it| it.to_string())?
+                && supervisor.is_started()
+            {
+                return self.activate().await;
+            }
             if let Some(failed) = history
                 .iter()
                 .find(|it| it.held.iter().any(|node| node == self.node()))
@@ -377,6 +384,12 @@ impl Deployments {
         failure.map_or(Ok(()), Err)
     }
 
+    /// The project, if a version is a tag of its image.
+    pub(super) fn deploys_tags(&self) -> Option<&Compose> {
+        let has_script = self.config().is_ok_and(|it| !it.update.words().is_empty());
+        self.compose().filter(|_| !has_script)
+    }
+
     async fn check_scripts(&self) -> Result<(), String> {
         let config = self.config()?;
         if !self.parts.apps.supervisor().app().is_supervised() {
@@ -384,6 +397,15 @@ impl Deployments {
         }
         if self.parts.settings.database.is_per_node() && !config.migrate.words().is_empty() {
             return Err("with topology per-node, each database needs the migration; run it in [deploy] update instead of migrate".to_owned());
+        }
+        if let Some(compose) = self.deploys_tags() {
+            let project = compose.project().await.map_err(|it| it.to_string())?;
+            let name = compose.config.code_service().unwrap_or_default();
+            if project.service(name).is_ok_and(|it| it.is_only_built) {
+                return Err(format!(
+                    "the service {name} names no image, so it has no tags; set [deploy] update to a script that builds a version"
+                ));
+            }
         }
         let update = self.update_command().await?;
         let mut migration = None;

@@ -29,7 +29,7 @@ pub(super) struct Places {
     /// The app's working directory.
     pub(super) directory: Option<PathBuf>,
     /// Further files and directories.
-    others: Vec<PathBuf>,
+    pub(super) others: Vec<PathBuf>,
     /// Data, and what the agent itself writes.
     excluded: Vec<PathBuf>,
     /// Directories of code within those.

@@ -3,6 +3,7 @@
 //! Hashes travel only between agents, under a key that is new for each comparison, and are never stored or shown.
 
 mod files;
+mod images;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_compose::Compose;
 use basic_agent_config::Loaded;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
@@ -25,6 +25,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::files::{Hashes, Places, Scanner};
+use self::images::Images;
 use crate::CALL_TIMEOUT;
 use crate::command::UnitFacts;
 use crate::deploy::Deployments;
@@ -38,8 +39,6 @@ const REUSE_MAX: Duration = Duration::from_secs(600);
 const IDLE_RATIO: u32 = 100;
 /// How long a unit's settings are reused.
 const PLACES_REUSE: Duration = Duration::from_secs(300);
-/// The images count as files in this directory, each with the name of its service. A host may lack one that it never runs.
-const IMAGES: &str = "/image";
 /// The files that a finding names.
 const NAMED_MAX: usize = 3;
 
@@ -262,8 +261,8 @@ impl Fingerprints {
             };
         }
         let images = match self.parts.deployments.compose() {
-            Some(compose) => images(compose).await.unwrap_or_default(),
-            None => Hashes::new(),
+            Some(compose) => Images::of(compose).await.unwrap_or_default(),
+            None => Images::default(),
         };
         // The scan keeps the lock, so that a caller's timeout does not start a second one.
         let scanning = spawn_blocking(move || {
@@ -272,31 +271,17 @@ impl Fingerprints {
                 scan.places = Places::new(&loaded.settings(), loaded.file.as_deref(), unit);
                 scan.placed_at = Some(Instant::now());
             }
-            let mut hashes = scan.scanner.scan(&scan.places);
-            hashes.extend(images);
+            let mut places = scan.places.clone();
+            places.others.extend_from_slice(&images.places);
+            let mut hashes = scan.scanner.scan(&places);
+            let directory = places.directory.unwrap_or_default();
+            images.add_to(&mut hashes, &directory, &loaded.settings().node.data_dir);
             scan.hashes = Arc::new(hashes);
             scan.scanned_at = Some(Instant::now());
             scan.hashes.clone()
         });
         scanning.await.unwrap_or_default()
     }
-}
-
-/// The layers of each image. Those that each host builds for itself always differ, so their sources stand for them.
-async fn images(compose: &Compose) -> std::io::Result<Hashes> {
-    let project = compose.project().await?;
-    let mut hashes = Hashes::new();
-    for (name, service) in project.services.iter().filter(|(_, it)| it.build.is_none()) {
-        if let Some(image) = compose
-            .engine
-            .image(&compose.image_of(&project, service))
-            .await?
-        {
-            let layers = image.root_fs["Layers"].to_string();
-            hashes.insert(format!("{IMAGES}/{name}"), blake3::hash(layers.as_bytes()));
-        }
-    }
-    Ok(hashes)
 }
 
 /// The writer, or else the first node of the most common fingerprint.

@@ -5,6 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_compose::Compose;
 use basic_agent_config::ServiceLaunch;
 use rustix::process::{Pid, test_kill_process};
 use tokio::sync::MutexGuard;
@@ -18,6 +19,7 @@ use crate::process::Options;
 const DEPENDENCY_WAIT: Duration = Duration::from_secs(30);
 /// How long the engine may take to report an exit, or to remove a container.
 const ENGINE_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Service {
     /// Its service in the Compose project.
@@ -94,8 +96,11 @@ impl Service {
             .expect("the settings need a project for a container");
         let project = compose.project().await?;
         let own = project.service(name)?;
-        let words = compose.create(name).await?;
         let needed = project.dependencies(name);
+        for step in needed.iter().filter(|it| project.is_one_shot(it)) {
+            await_success(compose, step).await?;
+        }
+        let words = compose.create(name).await?;
         let services = self.context.services.get().into_iter().flatten();
         let mut services = Vec::from_iter(services.filter_map(Weak::upgrade));
         services.retain(|it| it.container().is_some_and(|name| needed.contains(name)));
@@ -123,5 +128,23 @@ impl Service {
             variables: Vec::new(),
             options,
         })
+    }
+}
+
+/// Waits for an operator's run of a service such as a migration, as Compose does before it starts the dependents.
+async fn await_success(compose: &Compose, step: &str) -> io::Result<()> {
+    compose.await_operator().await;
+    loop {
+        let state = compose.container_of(step).await.unwrap_or_default().state;
+        match state.exit_code {
+            _ if state.running => sleep(POLL_INTERVAL).await,
+            0 => return Ok(()),
+            _ => {
+                let message = format!(
+                    "the service {step} has failed; see `compose logs {step}`, and repeat `compose up -d`"
+                );
+                return Err(io::Error::other(message));
+            }
+        }
     }
 }

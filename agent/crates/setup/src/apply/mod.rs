@@ -266,7 +266,11 @@ impl Chores {
             self.undo
                 .push(format!("find {} -mindepth 1 -delete", quoted(data_dir)))?;
         }
-        let installation = serde_json::to_string(&self.plan.installation).unwrap_or_default();
+        let mut installation = self.plan.installation.clone();
+        if self.is_first {
+            installation.volumes = containers::owners(&node.settings);
+        }
+        let installation = serde_json::to_string(&installation).unwrap_or_default();
         let installation = (Installation::file_in(data_dir), installation);
         for (path, content) in self.plan.secrets.iter().chain([&installation]) {
             self.undo.preserve(path)?;
@@ -275,7 +279,8 @@ impl Chores {
         if !self.is_first {
             containers::create(&node.settings)?;
         }
-        self.create_directories(&node.settings)
+        self.create_directories(&node.settings)?;
+        containers::set_owners(&node.settings, &self.plan.installation.volumes)
     }
 
     /// An app that has never run on this host has not created them.

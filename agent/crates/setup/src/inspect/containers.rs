@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
-use basic_agent_compose::engine::Container;
+use basic_agent_compose::engine::{Container, MountPoint};
 use basic_agent_compose::server::Server;
 use basic_agent_config::Settings;
 
@@ -68,17 +68,19 @@ pub(crate) async fn findings(compose: &Compose, settings: &Settings) -> io::Resu
         ));
     }
     let own = BTreeSet::from_iter(running.iter().flat_map(|(_, it)| it.addresses()));
-    let mut findings = Vec::new();
+    let project = compose.project().await?;
+    let mut findings = uncovered_volumes(compose, settings).await?;
     for (name, container) in &running {
         if placed.contains_key(name.as_str()) {
             findings.extend(outside_servers(name, container, &own));
             findings.extend(in_mounts(name, container, settings));
+            findings.extend(single_files(name, container));
             findings.extend(in_layer(
                 name,
                 container,
                 &compose.engine.changes(&container.id).await?,
             ));
-        } else if !servers.iter().any(|it| it.service == *name) {
+        } else if !servers.iter().any(|it| it.service == *name) && !project.is_one_shot(name) {
             let next = format!("add [services.NAME] container = {name:?} on every node");
             let finding = unmanaged::outside(format!("the container {name}")).subject(name);
             findings.push(
@@ -118,16 +120,83 @@ fn outside_servers(name: &str, container: &Container, own: &BTreeSet<IpAddr>) ->
     remotes.into_iter().filter_map(finding).collect()
 }
 
-/// The directories in a container's mounts that have been written since its start.
-fn in_mounts(name: &str, container: &Container, settings: &Settings) -> Vec<Finding> {
+/// The named volumes that the project has gained since the set-up. Every node sees them, before anything is written.
+async fn uncovered_volumes(compose: &Compose, settings: &Settings) -> io::Result<Vec<Finding>> {
+    let project = compose.project().await?;
+    let covered = covered_paths(settings);
+    let mut findings = Vec::new();
+    let names = settings.containers().into_keys();
+    for name in names.filter(|name| !settings.dismiss.iter().any(|it| it == name)) {
+        let declared = project.service(name)?.volumes.iter();
+        for volume in declared.filter(|it| it.r#type == "volume" && !it.read_only) {
+            let path = volumes::volume_path(compose, &project, &volume.source).await?;
+            let Some(path) = path.filter(|path| {
+                !names::is_disposable_directory(&volume.target)
+                    && !covered
+                        .iter()
+                        .any(|it| path.starts_with(it) || it.starts_with(path))
+            }) else {
+                continue;
+            };
+            findings.push(
+                unreplicated(format!(
+                    "the volume {} of the service {name}",
+                    volume.source
+                ))
+                .subject(format!("{name}:{}", volume.target.display()))
+                .evidence("the Compose project lets that service write to it")
+                .next(format!(
+                    "add {} to [app] directories on every node",
+                    path.display()
+                )),
+            );
+        }
+    }
+    Ok(findings)
+}
+
+/// The mounted files that have been written since a container's start. Only a directory can be replicated.
+fn single_files(name: &str, container: &Container) -> Vec<Finding> {
     let started = Process::of(container.state.pid.cast_unsigned()).and_then(|it| it.start_time());
+    let is_written = |mount: &&MountPoint| {
+        let file = mount.source.metadata().ok().filter(|it| it.is_file());
+        mount.is_writable
+            && !names::is_system(&mount.source)
+            && !names::is_disposable_file(&mount.source)
+            && started.is_some()
+            && file.and_then(|it| it.modified().ok()) > started
+    };
+    let finding = |mount: &MountPoint| {
+        unreplicated(format!(
+            "the file {} of the container {name}",
+            mount.source.display()
+        ))
+        .subject(format!("{name}:{}", mount.destination.display()))
+        .evidence("it has been written since the container started")
+        .next("mount its directory instead; or, if only you change it, mount it with :ro")
+    };
+    container
+        .mounts
+        .iter()
+        .filter(is_written)
+        .map(finding)
+        .collect()
+}
+
+fn covered_paths(settings: &Settings) -> Vec<PathBuf> {
     let servers = Server::all(settings);
     let covered = settings.directories.paths.values().map(PathBuf::as_path);
     let covered = covered
         .chain(settings.database.sqlite_file())
-        .chain([&*settings.node.data_dir]);
-    let covered =
-        Vec::from_iter(covered.chain(servers.iter().filter_map(Server::former_directory)));
+        .chain([&*settings.node.data_dir])
+        .chain(servers.iter().filter_map(Server::former_directory));
+    covered.map(Path::to_owned).collect()
+}
+
+/// The directories in a container's mounts that have been written since its start.
+fn in_mounts(name: &str, container: &Container, settings: &Settings) -> Vec<Finding> {
+    let started = Process::of(container.state.pid.cast_unsigned()).and_then(|it| it.start_time());
+    let covered = covered_paths(settings);
     let is_skipped =
         |path: &Path| covered.iter().any(|it| path.starts_with(it)) || volumes::is_disposable(path);
     let mut directories = BTreeMap::new();

@@ -121,6 +121,8 @@ fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<P
 
 fn follow_project(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<Paths> {
     let here = compose::follow::plan(plan, request)?;
+    // The names of the host's users mean nothing in a container.
+    plan.owners.clear();
     let paths = Paths::new(&choices.installation.paths, &here);
     follow_directories(plan, &paths)?;
     for table in ["database", "redis"] {

@@ -106,6 +106,12 @@ impl Places {
                 "{subject} is an SQLite file that is mounted without its directory, so its journal is in no volume"
             );
             return Err(refuse(what, "mount the directory"));
+        } else if volume
+            .writable_file()
+            .is_some_and(|it| !names::is_system(it))
+        {
+            plan.note(format!("{subject} is a single file, which is not replicated. If the app writes it, mount its directory instead"));
+            return Ok(());
         } else if !is_writable(volume) {
             return Ok(());
         }

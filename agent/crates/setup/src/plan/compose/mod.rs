@@ -22,6 +22,7 @@ use toml_edit::{Array, Table, value};
 use super::decisions::{Plan, as_text};
 use super::{Client, Recipe, Request, Result, health, refuse};
 use crate::containers::ProjectTakeover;
+use crate::inspect::process::Process;
 use crate::inspect::volumes;
 use crate::node::NewNode;
 use crate::{Error, block_on};
@@ -41,8 +42,18 @@ const DEFAULT_FILES: [&str; 4] = [
 ];
 /// The name of the agent's file where Compose would not find another by itself.
 const NAMED_OVERRIDE: &str = "compose.basic-agent.yaml";
-/// Images that only pass requests on, so they do not have the app's code.
+/// Programs that only pass requests on, so they do not have the app's code.
 const FRONTS: [&str; 6] = ["caddy", "haproxy", "httpd", "nginx", "openresty", "traefik"];
+/// Programs that start or reload those.
+const WRAPPERS: [&str; 7] = [
+    "bash",
+    "catatonit",
+    "docker-init",
+    "dumb-init",
+    "sh",
+    "sleep",
+    "tini",
+];
 
 /// A project on this host.
 pub(super) struct Found {
@@ -108,9 +119,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, client: &mut Client) ->
     );
     decide_services(plan, &found, app.service(), &services)?;
     directories::decide(plan, request, &found, &services)?;
-    if !FRONTS.contains(&found.service(app.service()).product())
-        && !request.has("proxy.buffer_request_bodies")
-    {
+    if !found.is_front(app.service()) && !request.has("proxy.buffer_request_bodies") {
         plan.set("proxy", "buffer_request_bodies", true);
     }
     found.finish(plan).map(|()| true)
@@ -223,7 +232,7 @@ fn decide_services(plan: &mut Plan, found: &Found, app: &str, services: &[&str])
             "it runs in the project",
         );
     }
-    let has_code = |name: &&&str| !FRONTS.contains(&found.service(name).product());
+    let has_code = |name: &&&str| !found.is_front(name);
     if !has_code(&&app) {
         let behind = services
             .iter()
@@ -233,12 +242,18 @@ fn decide_services(plan: &mut Plan, found: &Found, app: &str, services: &[&str])
             .into_iter()
             .for_each(|service| plan.set("deploy", "container", *service));
     }
-    for name in found
-        .project
-        .services
-        .keys()
-        .filter(|it| !found.running.contains_key(*it))
-    {
+    let code = found.service(plan.get("deploy", "container").unwrap_or(app));
+    let others = found.project.services.iter();
+    for (name, service) in others.filter(|(name, _)| !found.running.contains_key(*name)) {
+        let is_migration = found.project.is_one_shot(name)
+            && (&service.image, &service.entrypoint) == (&code.image, &code.entrypoint)
+            && plan.table("deploy").get("migrate").is_none();
+        if let Some(words) = service.command.as_ref().filter(|_| is_migration) {
+            plan.set("deploy", "migrate", Array::from_iter(words));
+            let what = format!("the command of {name}, in each `deploy`");
+            plan.found("migration", what, "other services wait for it");
+            continue;
+        }
         plan.note(format!(
             "the service {name} is not running, so the agent neither starts it nor replicates its data. If it migrates the database, set [deploy] migrate"
         ));
@@ -371,6 +386,15 @@ impl Found {
                 "run `compose pull` or `compose build`",
             )),
         }
+    }
+
+    /// Its image may have any name.
+    fn is_front(&self, name: &str) -> bool {
+        let all = Process::all();
+        let family = Process::family(self.running[name].state.pid.cast_unsigned(), &all);
+        let is_front = |it: &&Process| FRONTS.contains(&&*it.name);
+        let is_wrapper = |it: &&Process| WRAPPERS.contains(&&*it.name);
+        family.iter().any(is_front) && family.iter().all(|it| is_front(it) || is_wrapper(it))
     }
 
     /// For a name that is known to be in the project.

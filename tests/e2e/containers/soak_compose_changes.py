@@ -1,0 +1,167 @@
+"""A team changes its Compose project in a running cluster. Run by `scripts/soak containers`."""
+
+from dataclasses import replace
+
+import pytest
+
+from containers.hosts import APP, PROXY, engine_hosts
+from containers.projects import PROJECTS
+from containers.steps import INIT, set_up, start_alone, wait_settled
+from harness.support import wait
+
+SHOP = PROJECTS["shop"]
+MIGRATE = """
+import os, psycopg2
+with psycopg2.connect(os.environ["DATABASE_URL"]) as link:
+    link.cursor().execute(open("/migration.sql").read())
+"""
+# The image's directory gives a new volume its owner.
+IMAGE = "FROM localhost/python\nRUN install -d -o 1000 -g 1000 /uploads\nCOPY release.py /\n"
+TEAM_FILE = """
+services:
+  web:
+    build: .
+    user: 1000:1000
+    volumes: ["./notes.txt:/notes.txt"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate:
+    image: localhost/shop:1
+    command: python3 /migrate.py
+    environment: {DATABASE_URL: "postgres://shop:${PASSWORD}@db/shop"}
+    volumes: ["./migrate.py:/migrate.py:ro", "./migration.sql:/migration.sql:ro"]
+    depends_on: {db: {condition: service_healthy}}
+  db:
+    healthcheck: {test: pg_isready -h 127.0.0.1 -U shop, interval: 1s, retries: 100}
+"""
+TEAM = replace(
+    SHOP,
+    files={
+        "app.py": SHOP.files["app.py"],
+        "compose.yaml": SHOP.files["compose.yaml"]
+        .replace("${PASSWORD}@redis", "${REDIS}@redis")
+        .replace('REDIS_PASSWORD: "${PASSWORD}"', 'REDIS_PASSWORD: "${REDIS}"')
+        .replace("web: {<<: *app,", "web: {<<: *app, image: localhost/team,"),
+        "compose.override.yaml": TEAM_FILE,
+        "Dockerfile": IMAGE,
+        "release.py": "1",
+        "migrate.py": MIGRATE,
+        "migration.sql": "select 1",
+        "notes.txt": "",
+    },
+    variables="PASSWORD=secret\nREDIS=first\n",
+    build="podman build --quiet --tag localhost/team shop",
+)
+
+
+@pytest.fixture
+def boot(directory):
+    with engine_hosts(directory) as boot:
+        yield boot
+
+
+def wait_finding(host, text):
+    wait(lambda: text in str(host.findings()))
+
+
+def restart_agent(host):
+    host.stop_agent()
+    host.start_agent()
+
+
+def test_daily_changes_work_or_are_reported(boot):
+    hosts = first, second, third = boot(3)
+    for host in hosts:
+        host.run_health_checks()
+    set_up(hosts, TEAM)
+    assert third.sh("stat -c %u:%g storage/volumes/shop_uploads/_data") == "1000:1000\n"
+
+    # Every host has the new code, and only one has built it.
+    for host in hosts:
+        host.write("shop/release.py", "2")
+    first.sh(TEAM.build)
+    wait_finding(first, "/image/web")
+    for host in (second, third):
+        host.sh(TEAM.build)
+    wait_settled(hosts, TEAM)
+
+    for host in hosts:
+        host.write("shop/migration.sql", "create table if not exists added (id int)")
+    first.compose("up -d --force-recreate")
+    assert first.compose("exec -T db psql -U shop -Atc 'select count(*) from added'") == "0\n"
+    assert wait_settled(hosts, TEAM) is first
+
+    for host in hosts:
+        variables = host.disk / "shop/.env"
+        variables.write_text(variables.read_text().replace("REDIS=first", "REDIS=second"))
+        host.compose("up -d", code=None)
+    wait_finding(first, "restart the agents")
+    for host in (third, second, first):
+        restart_agent(host)
+    writer = wait(wait_settled, hosts, TEAM)
+    assert "old" in writer.request(PROXY, "/all").json()["keys"]
+
+    writer.compose("exec -T -u 0 web sh -c 'echo a >/notes.txt'")
+    wait_finding(writer, "notes.txt")
+    standby = next(it for it in hosts if it is not writer)
+    added = TEAM_FILE.replace('"./notes.txt:', '"files:/files", "./notes.txt:')
+    standby.write("shop/compose.override.yaml", added + "volumes: {files: {}}\n")
+    wait_finding(standby, "the volume files of the service web")
+
+
+def test_the_app_does_not_start_after_a_failed_migration(boot):
+    [host] = boot(1)
+    host.run_health_checks()
+    start_alone(host, TEAM)
+    host.sh(INIT)
+    host.start_agent()
+    wait(lambda: host.request(PROXY, "/all").expect(200))
+    host.write("shop/migration.sql", "select missing")
+    assert "didn't complete" in host.compose("up -d --force-recreate", code=1)
+    wait_finding(host, "the service migrate has failed")
+    assert "web" not in host.running()
+    host.write("shop/migration.sql", "select 1")
+    host.compose("up -d")
+    wait(lambda: host.request(PROXY, "/all").expect(200))
+
+
+def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
+    """The front is a copy of Python under the name of a web server, in an image of any name."""
+    [host] = boot(1)
+    host.run_health_checks()
+    forward = "import socket as s, _thread as t\nlistener = s.create_server(('', 80))\n"
+    forward += """def copy(a, b):
+        while data := a.recv(9999): b.sendall(data)
+        b.shutdown(s.SHUT_WR)
+    \nwhile True:
+        a, _ = listener.accept()
+        try: b = s.create_connection(('web', 8000))
+        except OSError: a.close(); continue
+        t.start_new_thread(copy, (a, b)); t.start_new_thread(copy, (b, a))"""
+    front = """
+  front:
+    image: localhost/python
+    stop_signal: SIGKILL
+    command: sh -c 'cp /usr/bin/python3 /usr/bin/nginx; exec nginx /forward.py'
+    volumes: ["./forward.py:/forward.py:ro"]
+    ports: ["8080:80"]
+    depends_on: [web]
+"""
+    files = TEAM.files | {
+        "compose.yaml": SHOP.files["compose.yaml"].replace(', ports: ["8080:8000"]', ""),
+        "compose.override.yaml": TEAM_FILE.replace("    build: .\n    user: 1000:1000\n", "")
+        + front,
+        "forward.py": forward,
+    }
+    start_alone(host, replace(TEAM, files=files))
+    assert "the command of migrate" in host.sh(f"{INIT} 2>&1")
+    host.start_agent()
+    wait(lambda: host.request(PROXY, "/all").expect(200))
+    assert host.sh("basic-agent exec -- printenv VERSION") == "1\n"
+    assert "migrating" in host.sh("basic-agent deploy 2 2>&1", code=1)
+    wait(lambda: host.request(APP, "/version").expect(200).json() == "1")
+
+    for name in ("migrate.py", "migration.sql"):
+        host.sh(f"cp shop/{name} image")
+    host.write("image/Containerfile", "FROM localhost/shop:2\nCOPY migrate.py migration.sql /\n")
+    host.sh("podman build --quiet --tag localhost/shop:3 image; basic-agent deploy 3")
+    assert host.request(PROXY, "/version").json() == "2"
