@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from containers.hosts import APP, PROXY, engine_hosts
+from containers.hosts import PROXY, engine_hosts
 from containers.projects import PROJECTS
 from containers.steps import INIT, set_up, start_alone, wait_settled
-from harness.support import wait
+from harness.support import parallel, wait
 
 SHOP = PROJECTS["shop"]
 MIGRATE = """
@@ -24,6 +24,7 @@ services:
     user: 1000:1000
     volumes: ["./notes.txt:/notes.txt"]
     depends_on: {migrate: {condition: service_completed_successfully}}
+  worker: {build: ., image: localhost/team, user: "1000:1000", command: sleep 999, init: true}
   migrate:
     image: localhost/shop:1
     command: python3 /migrate.py
@@ -95,8 +96,7 @@ def test_daily_changes_work_or_are_reported(boot):
         variables.write_text(variables.read_text().replace("REDIS=first", "REDIS=second"))
         host.compose("up -d", code=None)
     wait_finding(first, "restart the agents")
-    for host in (third, second, first):
-        restart_agent(host)
+    parallel(restart_agent, hosts)
     writer = wait(wait_settled, hosts, TEAM)
     assert "old" in writer.request(PROXY, "/all").json()["keys"]
 
@@ -157,11 +157,15 @@ def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
     host.start_agent()
     wait(lambda: host.request(PROXY, "/all").expect(200))
     assert host.sh("basic-agent exec -- printenv VERSION") == "1\n"
-    assert "migrating" in host.sh("basic-agent deploy 2 2>&1", code=1)
-    wait(lambda: host.request(APP, "/version").expect(200).json() == "1")
+    host.sh("basic-agent exec -- sh -c 'exit 3'", code=3)
 
-    for name in ("migrate.py", "migration.sql"):
-        host.sh(f"cp shop/{name} image")
-    host.write("image/Containerfile", "FROM localhost/shop:2\nCOPY migrate.py migration.sql /\n")
-    host.sh("podman build --quiet --tag localhost/shop:3 image; basic-agent deploy 3")
+    host.write("shop/migration.sql", "select missing")
+    assert "missing" in host.sh("basic-agent deploy 2 2>&1", code=1)
+    wait(lambda: host.sh("basic-agent exec -- printenv VERSION") == "1\n")
+    assert wait(lambda: host.request(PROXY, "/version").expect(200)).json() == "1"
+
+    host.write("shop/migration.sql", "create table added (id int)")
+    host.sh("basic-agent deploy 2")
     assert host.request(PROXY, "/version").json() == "2"
+    assert host.compose("exec -T db psql -U shop -Atc 'select count(*) from added'") == "0\n"
+    wait(lambda: host.sh("podman ps --all --quiet --filter label=basic-agent.command") == "")

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{io, mem};
 
 use basic_agent_compose::Compose;
+use basic_agent_compose::engine::COMMAND_LABEL;
 use basic_agent_config::{Installation, Settings};
 use basic_agent_rollout::files::parse_env;
 use basic_os::process::User;
@@ -62,9 +63,20 @@ impl AppCommand {
             return Self::on_host(settings, words, shared).await;
         };
         let project = compose.project().await?;
-        let name = name.map(|name| format!("--name={}-basic-agent-{name}", project.name));
-        let mut arguments = vec!["run", "--rm", "--no-deps"];
-        arguments.extend(name.as_deref().into_iter().chain([service]));
+        // A service that runs this very command may have a login and mounts of its own for it.
+        let own = (project.services.iter())
+            .find(|(name, it)| project.is_one_shot(name) && it.command.as_ref() == Some(&words));
+        let service = own.map_or(service, |(name, _)| name);
+        let name = name.map(|name| format!("{}-basic-agent-{name}", project.name));
+        // With `--rm`, podman 4 reports success for any exit code. The project's guard removes the container.
+        let label = format!("{COMMAND_LABEL}={}", project.name);
+        let mut arguments = vec!["run", "--no-deps", "--label", &label];
+        if let Some(name) = &name {
+            // One that still runs stays, and makes the command fail.
+            let _ = compose.engine.remove_finished(name).await;
+            arguments.extend(["--name", name]);
+        }
+        arguments.push(service);
         arguments.extend(words.iter().map(String::as_str));
         Ok(Self {
             words: compose.words(true, &arguments),

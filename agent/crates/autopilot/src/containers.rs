@@ -112,11 +112,13 @@ impl Containers {
     async fn keep_containers(&self) {
         let mut relays = Relays::default();
         let mut images_due = Instant::now();
+        let mut finished = Vec::new();
         loop {
             let mut outcome = self.put_in_order(&mut relays).await;
             let is_due = Instant::now() >= images_due || self.report.lock().failure.is_some();
             if outcome.is_ok() && is_due {
                 outcome = self.look_at_images().await;
+                finished = self.remove_commands(&finished).await.unwrap_or_default();
                 images_due = Instant::now() + IMAGE_INTERVAL;
             }
             self.note_failure(outcome.err().map(|error| error.to_string()));
@@ -172,6 +174,18 @@ impl Containers {
             }
         }
         Ok(())
+    }
+
+    /// Removes the containers of commands one round after their exit, when Compose has read their codes. Returns the others.
+    async fn remove_commands(&self, earlier: &[String]) -> io::Result<Vec<String>> {
+        let engine = &self.compose.engine;
+        let project = self.compose.project().await?;
+        let finished = engine.finished_commands(&project.name).await?.into_iter();
+        let (old, new): (Vec<_>, _) = finished.partition(|id| earlier.contains(id));
+        for id in old {
+            engine.remove_finished(&id).await?;
+        }
+        Ok(new)
     }
 
     async fn open_relay(&self, server: &Server, relays: &mut Relays) -> io::Result<()> {
@@ -265,7 +279,7 @@ impl Containers {
             findings.extend(match self.compose.staleness(server, &container).await? {
                 Some(Staleness::Changed) => Some(
                     (finding.cause("its image, command, password or mounts have changed"))
-                        .next("restart the agents one at a time, the writer's last"),
+                        .next("restart the agents one at a time, the writer's last; for a new password of Redis, restart all at once"),
                 ),
                 Some(Staleness::Incompatible) => Some(
                     (finding.cause("the new image has another major version, which cannot take over the data, so the old one stays in use"))

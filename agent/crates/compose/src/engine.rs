@@ -22,6 +22,8 @@ use tokio::time::timeout;
 use crate::or_default;
 
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Marks the container of `exec` or of a migration. Its value is the project's name.
+pub const COMMAND_LABEL: &str = "basic-agent.command";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -137,12 +139,29 @@ impl Engine {
 
     /// A project's containers, without those of `compose run`.
     pub async fn containers(&self, project: &str) -> io::Result<Vec<Summary>> {
-        let filters = json!({ "label": [format!("{PROJECT_LABEL}={project}")] }).to_string();
-        let filters = utf8_percent_encode(&filters, NON_ALPHANUMERIC);
-        let path = format!("/containers/json?all=true&filters={filters}");
-        let mut found: Vec<Summary> = self.get(&path).await?;
+        let mut found = self.labelled(PROJECT_LABEL, project).await?;
         found.retain(|it| !it.label(ONE_OFF_LABEL).eq_ignore_ascii_case("true"));
         Ok(found)
+    }
+
+    /// The ids of the containers in which the agent has run a command for a project, and that have exited.
+    pub async fn finished_commands(&self, project: &str) -> io::Result<Vec<String>> {
+        let found = self.labelled(COMMAND_LABEL, project).await?.into_iter();
+        let finished = found.filter(|it| matches!(&*it.state, "exited" | "stopped"));
+        Ok(finished.map(|it| it.id).collect())
+    }
+
+    /// Also deletes its anonymous volumes. The engine refuses a running one.
+    pub async fn remove_finished(&self, id_or_name: &str) -> io::Result<()> {
+        let path = format!("/containers/{id_or_name}?v=true");
+        optional(self.change(Method::DELETE, &path, RESPONSE_TIMEOUT).await).map(drop)
+    }
+
+    async fn labelled(&self, label: &str, value: &str) -> io::Result<Vec<Summary>> {
+        let filters = json!({ "label": [format!("{label}={value}")] }).to_string();
+        let filters = utf8_percent_encode(&filters, NON_ALPHANUMERIC);
+        self.get(&format!("/containers/json?all=true&filters={filters}"))
+            .await
     }
 
     pub async fn container(&self, id: &str) -> io::Result<Container> {

@@ -55,7 +55,7 @@ impl Compose {
         let mut document = render(&self.config, &project, &self.managed, &self.placed.lock());
         for (name, service) in &project.services {
             let image = self.image_of(&project, service);
-            if image != service.image && self.managed.contains(name) {
+            if image != service.image {
                 document["services"][name]["image"] = image.into();
             }
         }
@@ -330,8 +330,8 @@ mod tests {
             fs::write(compose.deployed_path(), deployed.to_string()).unwrap();
             let services = &written(&compose).await["services"];
             assert_eq!(
-                [&services["web"]["image"], &services["worker"]["image"]],
-                [&expected; 2]
+                ["web", "worker", "migrate"].map(|it| &services[it]["image"]),
+                [&expected; 3]
             );
             assert_eq!(services["db"]["image"], Value::Null);
         }

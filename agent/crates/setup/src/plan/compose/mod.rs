@@ -246,7 +246,7 @@ fn decide_services(plan: &mut Plan, found: &Found, app: &str, services: &[&str])
     let others = found.project.services.iter();
     for (name, service) in others.filter(|(name, _)| !found.running.contains_key(*name)) {
         let is_migration = found.project.is_one_shot(name)
-            && (&service.image, &service.entrypoint) == (&code.image, &code.entrypoint)
+            && service.image == code.image
             && plan.table("deploy").get("migrate").is_none();
         if let Some(words) = service.command.as_ref().filter(|_| is_migration) {
             plan.set("deploy", "migrate", Array::from_iter(words));
