@@ -114,7 +114,7 @@ def test_the_app_does_not_start_after_a_failed_migration(boot):
     start_alone(host, TEAM)
     host.sh(INIT)
     host.start_agent()
-    wait(lambda: host.request(PROXY, "/all").expect(200))
+    wait(lambda: host.running() == TEAM.servers | TEAM.services)
     host.write("shop/migration.sql", "select missing")
     assert "didn't complete" in host.compose("up -d --force-recreate", code=1)
     wait_finding(host, "the service migrate has failed")
@@ -160,7 +160,7 @@ def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
     host.sh("basic-agent exec -- sh -c 'exit 3'", code=3)
 
     host.write("shop/migration.sql", "select missing")
-    assert "missing" in host.sh("basic-agent deploy 2 2>&1", code=1)
+    assert "exited with code 1" in host.sh("basic-agent deploy 2 2>&1", code=1)
     wait(lambda: host.sh("basic-agent exec -- printenv VERSION") == "1\n")
     assert wait(lambda: host.request(PROXY, "/version").expect(200)).json() == "1"
 
