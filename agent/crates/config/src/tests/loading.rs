@@ -295,8 +295,13 @@ fn every_key_of_the_schema_takes_effect_when_set() {
         [redis]\nurl = 'redis://localhost'\npassword_file = 'p'\ndata_dir = 'r'\ncommand = ['valkey-server']\nlisten = ['10.0.0.1:6379']\nsocket = 's'";
     let offsite = "[backup]\nurl = 's3://b/p'\nendpoint = 'http://127.0.0.1:1'\nregion = 'r'\n\
         credentials_file = 'c'\nkey_file = 'k'\nretention = '1h'\ncontinuous = false\ndrill_interval = '1day'";
-    let files =
-        [EVERY_KEY, detected, offsite].map(|file| Given::nothing().file(file).load().unwrap());
+    let project = "app.container = 'web'\ndeploy.container = 'php'\n\
+        [database]\nurl = 'postgres://a@127.0.0.1/b'\ntopology = 'primary'\ndata_dir = 'd'\ncontainer = 'db'\n\
+        [redis]\nurl = 'redis://localhost'\ndata_dir = 'r'\ncontainer = 'redis'\n\
+        [compose]\ndirectory = '/srv'\nname = 'shop'\nfiles = ['a.yaml']\noverride_file = 'b.yaml'\n\
+        command = ['docker-compose']\nengine = '/run/engine.sock'";
+    let files = [EVERY_KEY, detected, offsite, project]
+        .map(|file| Given::nothing().file(file).load().unwrap());
     for key in KEYS {
         let is_set = files.iter().any(|loaded| {
             let origin = loaded.origins.of(key.id().table, key.id().name);
