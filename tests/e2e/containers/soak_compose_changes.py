@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from containers.hosts import PROXY, engine_hosts
+from containers.hosts import APP, PROXY, engine_hosts
 from containers.projects import PROJECTS
 from containers.steps import INIT, set_up, start_alone, wait_settled
-from harness.support import parallel, wait
+from harness.support import holds, parallel, wait
 
 SHOP = PROJECTS["shop"]
 MIGRATE = """
@@ -169,3 +169,30 @@ def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
     assert host.request(PROXY, "/version").json() == "2"
     assert host.compose("exec -T db psql -U shop -Atc 'select count(*) from added'") == "0\n"
     wait(lambda: host.sh("podman ps --all --quiet --filter label=basic-agent.command") == "")
+
+
+def test_what_stays_on_one_host_is_reported_and_an_old_log_of_redis_is_not_loaded(boot):
+    [host] = boot(1)
+    override = """services:
+      web: {volumes: [".:/code"]}
+      db: {volumes: ["./tuning.conf:/etc/tuning.conf:ro"]}"""
+    files = SHOP.files | {"compose.override.yaml": override, "tuning.conf": ""}
+    start_alone(host, replace(SHOP, files=files))
+    redis = "exec -T redis redis-cli --no-auth-warning -a secret"
+    host.compose(f"{redis} config set appendonly yes")
+    wait(lambda: "aof_rewrite_in_progress:0" in host.compose(f"{redis} info persistence"))
+    host.compose(f"{redis} config set appendonly no")
+    host.request(APP, "/new", "").expect(200)
+    host.sh(INIT)
+    host.start_agent()
+    keys = wait(lambda: host.request(PROXY, "/all").expect(200)).json()["keys"]
+    assert sorted(keys) == ["new", "old"]
+
+    host.compose("exec -T web sh -c 'mkdir /code/pictures; echo >/code/pictures/a.png'")
+    wait_finding(host, "shop/pictures")
+    host.sh("basic-agent restart")
+    host.write("shop/tuning.conf", "work_mem = 8MB")
+    wait_finding(host, "restart the agents")
+    holds(lambda: "shop/pictures" in str(host.findings()), 25)
+    refusal = host.sh("basic-agent config check --directory all=/srv/shop", code=None)
+    assert "not that of the Compose project" in refusal

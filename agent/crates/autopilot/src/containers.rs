@@ -254,7 +254,18 @@ impl Containers {
         let mut findings = Vec::new();
         let mut first_cause = None;
         for (name, _) in self.supervisor.containers() {
-            let image = self.compose.image_of(&project, project.service(name)?);
+            let Ok(service) = project.service(name) else {
+                let fact =
+                    format!("the Compose project on {node} no longer has the service {name}");
+                let next = "remove it from the agent's file on every node, restart the agents, and run `compose up -d --remove-orphans`";
+                findings.push(
+                    Finding::warning(Kind::ContainerUnavailable, fact)
+                        .subject(name)
+                        .next(next),
+                );
+                continue;
+            };
+            let image = self.compose.image_of(&project, service);
             if self.compose.engine.image(&image).await?.is_none() {
                 let cause = format!("its host lacks the image {image}");
                 let finding = Finding::warning(
@@ -278,7 +289,7 @@ impl Containers {
             let finding = Finding::warning(Kind::RestartRequired, fact).subject(name);
             findings.extend(match self.compose.staleness(server, &container).await? {
                 Some(Staleness::Changed) => Some(
-                    (finding.cause("its image, command, password or mounts have changed"))
+                    (finding.cause("its image, command, configuration or mounts have changed"))
                         .next("restart the agents one at a time, the writer's last; for a new password of Redis, restart all at once"),
                 ),
                 Some(Staleness::Incompatible) => Some(

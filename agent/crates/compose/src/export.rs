@@ -1,5 +1,6 @@
 //! Copies a server's image out of the engine. The server then depends neither on its container nor on the engine.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::{fs, io};
@@ -350,14 +351,33 @@ fn redis_password(image: &Image) -> Option<String> {
     Some(value.trim_matches(['"', '\'']).to_owned())
 }
 
+/// The content of the configuration files that a service mounts, by themselves or with their directory.
+fn settings_files(service: &Service) -> BTreeMap<PathBuf, String> {
+    let mut files = Vec::new();
+    for mount in service.volumes.iter().filter(|it| it.r#type == "bind") {
+        let source = Path::new(&mount.source);
+        let entries = fs::read_dir(source).into_iter().flatten().flatten();
+        files.extend(entries.map(|it| it.path()).chain([source.to_owned()]));
+    }
+    files.retain(|it| it.is_file() && it.extension().is_some_and(|it| it == "conf" || it == "cnf"));
+    let read = |path: PathBuf| Some((path.clone(), basic_os::paths::read_to_string(path).ok()?));
+    files.into_iter().filter_map(read).collect()
+}
+
 fn definition(service: &Service) -> String {
     let mounts = Vec::from_iter(service.volumes.iter().map(|it| (&it.source, &it.target)));
     let mut words = service.entrypoint.iter().chain(&service.command).flatten();
     let variables = words
         .any(|it| it.contains('$'))
         .then_some(&service.environment);
-    let text =
-        serde_json::json!([service.entrypoint, service.command, mounts, variables]).to_string();
+    let text = serde_json::json!([
+        service.entrypoint,
+        service.command,
+        mounts,
+        variables,
+        settings_files(service)
+    ])
+    .to_string();
     blake3::hash(text.as_bytes()).to_string()
 }
 

@@ -5,6 +5,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::{Kind, Server};
@@ -104,10 +105,14 @@ impl ProjectTakeover {
             info!("stopping the containers that the agent runs from now on");
             stop(&compose, &Vec::from_iter(settings.containers().into_keys())).await?;
             for (server, image) in servers.iter().zip(images) {
-                if server.kind == Kind::Redis {
-                    save_redis(&compose, server, settings).await;
-                }
+                let info = match server.kind {
+                    Kind::Redis => save_redis(&compose, server, settings).await,
+                    _ => None,
+                };
                 stop(&compose, &[&server.service]).await?;
+                if let Some((info, origin)) = info.zip(self.origin_of(server)) {
+                    set_outdated_aside(origin, &info)?;
+                }
                 server.receive_data(&image, self.origin_of(server))?;
             }
             compose.write_override().await?;
@@ -186,27 +191,36 @@ async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
     try_join_all(stopping).await.map(drop)
 }
 
-/// A server without persistence does not save when it stops.
-async fn save_redis(compose: &Compose, server: &Server, settings: &Settings) {
-    let saving = async {
-        let container = compose.container_of(&server.service).await.ok()?;
-        let mut access = redis::settings(settings.redis.as_ref()?, "");
-        access.host = container
-            .addresses()
-            .first()
-            .filter(|_| container.state.running)?
-            .to_string();
-        access.port = server.kind.port(
-            compose
-                .project()
-                .await
-                .ok()?
-                .service(&server.service)
-                .ok()?,
-        );
-        access.call(&["SAVE"]).await.err()
-    };
-    if let Some(error) = saving.await {
+/// A server without persistence does not save when it stops. Returns its `INFO persistence`, if it has saved.
+async fn save_redis(compose: &Compose, server: &Server, settings: &Settings) -> Option<String> {
+    let container = compose.container_of(&server.service).await.ok()?;
+    let project = compose.project().await.ok()?;
+    let mut access = redis::settings(settings.redis.as_ref()?, "");
+    let address = container.addresses().into_iter().next();
+    access.host = address.filter(|_| container.state.running)?.to_string();
+    access.port = server.kind.port(project.service(&server.service).ok()?);
+    if let Err(error) = access.call(&["SAVE"]).await {
         warn!(%error, "cannot save the data in Redis, so only what it saves when it stops is kept");
+        return None;
     }
+    access.call(&["INFO", "persistence"]).await.ok()
+}
+
+/// Renames what an earlier cluster has left in the directory of a stopped Redis. The agent would load that
+/// append-only file instead of the snapshot that has just been saved.
+fn set_outdated_aside(directory: &Path, info: &str) -> io::Result<()> {
+    let mut names = vec!["basic-agent.json", "basic-agent-settings.json"];
+    if info.contains("aof_enabled:0") {
+        names.extend(["appendonlydir", "appendonly.aof"]);
+    }
+    let directory = paths::directory(directory, Intent::Write)?;
+    let time = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    for name in names {
+        let target = directory.join(format!("{name}.outdated-{time}"));
+        match fs::rename(directory.join(name), target) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }

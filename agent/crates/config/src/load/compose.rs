@@ -74,6 +74,13 @@ impl Reader {
                 self.refuse(key.id(), String::new(), "a list of at least one word");
             }
         }
+        // The override file differs between nodes.
+        let own = compose.directory.join(&compose.override_file);
+        let mut directories = self.application.directories.values();
+        if let Some(path) = directories.find(|it| own.starts_with(it)) {
+            let expected = "directories for data, and not that of the Compose project";
+            self.refuse(app::DIRECTORIES.id(), path.display().to_string(), expected);
+        }
         self.set_commands(config, &compose);
         Some(compose)
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
@@ -51,8 +52,16 @@ pub(super) fn unknown_servers(settings: &Settings) -> Vec<Finding> {
     uncovered.map(finding).collect()
 }
 
+/// The newest container of each service that has run here, and when its first one started. What it has written stays
+/// on this host after a restart or a handover, and so must the finding.
+pub(super) type Seen = BTreeMap<String, (Container, SystemTime)>;
+
 /// The findings about a node's project. Each has the subject that dismisses it.
-pub(crate) async fn findings(compose: &Compose, settings: &Settings) -> io::Result<Vec<Finding>> {
+pub(super) async fn findings(
+    compose: &Compose,
+    settings: &Settings,
+    seen: &mut Seen,
+) -> io::Result<Vec<Finding>> {
     let placed = settings.containers();
     let servers = Server::all(settings);
     let mut running = Vec::new();
@@ -73,8 +82,11 @@ pub(crate) async fn findings(compose: &Compose, settings: &Settings) -> io::Resu
     for (name, container) in &running {
         if placed.contains_key(name.as_str()) {
             findings.extend(outside_servers(name, container, &own));
-            findings.extend(in_mounts(name, container, settings));
-            findings.extend(single_files(name, container));
+            let process = Process::of(container.state.pid.cast_unsigned());
+            let first = seen.get(name).map(|(_, started)| *started);
+            if let Some(started) = first.or(process.and_then(|it| it.start_time())) {
+                seen.insert(name.clone(), (container.clone(), started));
+            }
             findings.extend(in_layer(
                 name,
                 container,
@@ -89,6 +101,10 @@ pub(crate) async fn findings(compose: &Compose, settings: &Settings) -> io::Resu
                     .next(next),
             );
         }
+    }
+    for (name, (container, started)) in &*seen {
+        findings.extend(in_mounts(name, container, *started, settings));
+        findings.extend(single_files(name, container, *started));
     }
     let mut subjects = BTreeSet::new();
     findings.retain(|it| subjects.insert(it.subject.clone()));
@@ -127,7 +143,11 @@ async fn uncovered_volumes(compose: &Compose, settings: &Settings) -> io::Result
     let mut findings = Vec::new();
     let names = settings.containers().into_keys();
     for name in names.filter(|name| !settings.dismiss.iter().any(|it| it == name)) {
-        let declared = project.service(name)?.volumes.iter();
+        let declared = project
+            .services
+            .get(name)
+            .into_iter()
+            .flat_map(|it| &it.volumes);
         for volume in declared.filter(|it| it.r#type == "volume" && !it.read_only) {
             let path = volumes::volume_path(compose, &project, &volume.source).await?;
             let Some(path) = path.filter(|path| {
@@ -156,15 +176,13 @@ async fn uncovered_volumes(compose: &Compose, settings: &Settings) -> io::Result
 }
 
 /// The mounted files that have been written since a container's start. Only a directory can be replicated.
-fn single_files(name: &str, container: &Container) -> Vec<Finding> {
-    let started = Process::of(container.state.pid.cast_unsigned()).and_then(|it| it.start_time());
+fn single_files(name: &str, container: &Container, started: SystemTime) -> Vec<Finding> {
     let is_written = |mount: &&MountPoint| {
         let file = mount.source.metadata().ok().filter(|it| it.is_file());
         mount.is_writable
             && !names::is_system(&mount.source)
             && !names::is_disposable_file(&mount.source)
-            && started.is_some()
-            && file.and_then(|it| it.modified().ok()) > started
+            && file.and_then(|it| it.modified().ok()) > Some(started)
     };
     let finding = |mount: &MountPoint| {
         unreplicated(format!(
@@ -194,8 +212,12 @@ fn covered_paths(settings: &Settings) -> Vec<PathBuf> {
 }
 
 /// The directories in a container's mounts that have been written since its start.
-fn in_mounts(name: &str, container: &Container, settings: &Settings) -> Vec<Finding> {
-    let started = Process::of(container.state.pid.cast_unsigned()).and_then(|it| it.start_time());
+fn in_mounts(
+    name: &str,
+    container: &Container,
+    started: SystemTime,
+    settings: &Settings,
+) -> Vec<Finding> {
     let covered = covered_paths(settings);
     let is_skipped =
         |path: &Path| covered.iter().any(|it| path.starts_with(it)) || volumes::is_disposable(path);
@@ -209,7 +231,7 @@ fn in_mounts(name: &str, container: &Container, settings: &Settings) -> Vec<Find
             continue;
         }
         for file in volumes::files_in(&mount.source, &is_skipped) {
-            let is_new = file.metadata().and_then(|it| it.modified()).ok() > started;
+            let is_new = file.metadata().and_then(|it| it.modified()).ok() > Some(started);
             // A release changes the code in a bind mount.
             let is_released =
                 mount.r#type == "bind" && (names::is_code(&file) || names::is_edited(&file));
@@ -231,7 +253,10 @@ fn in_mounts(name: &str, container: &Container, settings: &Settings) -> Vec<Find
                 "{} has been written since the container started",
                 file.display()
             ))
-            .next("add its directory to [app] directories on every node")
+            .next(match path.is_dir() {
+                true => "add it to [app] directories on every node",
+                false => "move it into a directory for data, and add that to [app] directories on every node",
+            })
     };
     directories.into_iter().map(finding).collect()
 }

@@ -40,6 +40,7 @@ const LOCKS: &str = "locks";
 pub struct Inspector {
     settings: Settings,
     compose: Option<Compose>,
+    containers: containers::Seen,
     known: Option<Known>,
     /// The other programs whose state is the app's.
     siblings: Vec<Known>,
@@ -100,6 +101,7 @@ impl Inspector {
     pub fn of(settings: Settings) -> Self {
         Self {
             compose: Compose::of(&settings),
+            containers: containers::Seen::new(),
             settings,
             known: None,
             siblings: Vec::new(),
@@ -116,7 +118,8 @@ impl Inspector {
     pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
         if let Some(compose) = self.compose.as_ref().filter(|it| it.config.app.is_some()) {
             // A thread of its own, because the caller may be within a runtime.
-            let finding = || crate::block_on(containers::findings(compose, &self.settings));
+            let (settings, seen) = (&self.settings, &mut self.containers);
+            let finding = || crate::block_on(containers::findings(compose, settings, seen));
             let found = std::thread::scope(|scope| scope.spawn(finding).join());
             let Ok(Ok(Ok(findings))) = found else {
                 return Err(Hidden::Container);

@@ -123,6 +123,9 @@ pub(super) fn decide<'a>(
             _ => decide_database(plan, request, found, server)?,
         }
     }
+    if !servers.is_empty() {
+        plan.note("a script that copies a server's files, such as dump.rdb, will no longer get its data; use `basic-agent backup`, or a dump over a connection");
+    }
     Ok(servers.iter().map(|it| it.name).collect())
 }
 
