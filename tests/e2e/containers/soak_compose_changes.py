@@ -118,6 +118,8 @@ def test_the_app_does_not_start_after_a_failed_migration(boot):
     host.write("shop/migration.sql", "select missing")
     assert "didn't complete" in host.compose("up -d --force-recreate", code=1)
     wait_finding(host, "the service migrate has failed")
+    # A command of Compose can fail while the agent is creating the worker's container.
+    wait(lambda: host.sh("pgrep -cf '[r]eap .*--engine'") == "1\n")
     assert "web" not in host.running()
     host.write("shop/migration.sql", "select 1")
     host.compose("up -d")
