@@ -193,7 +193,7 @@ impl Server {
             )?;
         }
         if let Some(from) = from.filter(|it| it.is_dir()) {
-            self.move_data(from, owner, found.is_some_and(|it| it.user == 0))?;
+            self.move_data(from, owner)?;
         }
         let Some(former) = self.former_directory() else {
             return Ok(());
@@ -205,7 +205,7 @@ impl Server {
             .try_for_each(|name| paths::write(former.join(name), NOTICE, 0o644))
     }
 
-    fn move_data(&self, from: &Path, owner: Owner, was_roots: bool) -> io::Result<()> {
+    fn move_data(&self, from: &Path, owner: Owner) -> io::Result<()> {
         let source = paths::directory(from, Intent::Write)?;
         let target = paths::directory(&self.data_dir, Intent::Write)?;
         let mut names = paths::names(source.pinned())?;
@@ -232,11 +232,11 @@ impl Server {
             .args(names)
             .arg(target.path());
         mv.directory(source.pinned()).run()?;
-        if was_roots {
-            let mut chown = Program::new("chown");
-            chown.args(["-RhP", &format!("{}:{}", owner.user, owner.group), "."]);
-            chown.directory(target.pinned()).run()?;
-        }
+        // A server that a shell has started was root, whoever owns its directory.
+        let mut chown = Program::new("chown");
+        let owner = format!("{}:{}", owner.user, owner.group);
+        chown.args(["-RhP", "--from=0", &owner, "."]);
+        chown.directory(target.pinned()).run()?;
         basic_os::atomic::sync_directory(target.path())?;
         basic_os::atomic::sync_directory(source.path())
     }

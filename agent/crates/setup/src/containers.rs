@@ -206,20 +206,21 @@ async fn save_redis(compose: &Compose, server: &Server, settings: &Settings) -> 
     access.call(&["INFO", "persistence"]).await.ok()
 }
 
-/// Renames what an earlier cluster has left in the directory of a stopped Redis. The agent would load that
+/// Moves what an earlier cluster has left in the directory of a stopped Redis out of the way. The agent would load that
 /// append-only file instead of the snapshot that has just been saved.
 fn set_outdated_aside(directory: &Path, info: &str) -> io::Result<()> {
     let mut names = vec!["basic-agent.json", "basic-agent-settings.json"];
     if info.contains("aof_enabled:0") {
         names.extend(["appendonlydir", "appendonly.aof"]);
     }
-    let directory = paths::directory(directory, Intent::Write)?;
     let time = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let aside = directory.join(format!("basic-agent/outdated-{time}"));
+    let directory = paths::directory(directory, Intent::Write)?;
     for name in names {
-        let target = directory.join(format!("{name}.outdated-{time}"));
-        match fs::rename(directory.join(name), target) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        if directory.join(name).symlink_metadata().is_ok() {
+            paths::create_dir_all(&aside, 0o755)?;
+            let aside = paths::directory(&aside, Intent::Write)?;
+            fs::rename(directory.join(name), aside.join(name))?;
         }
     }
     Ok(())
