@@ -192,7 +192,7 @@ def test_what_stays_on_one_host_is_reported_and_an_old_log_of_redis_is_not_loade
 
     host.compose("exec -T web sh -c 'mkdir /code/pictures; echo >/code/pictures/a.png'")
     wait_finding(host, "shop/pictures")
-    host.sh("basic-agent restart")
+    host.compose("restart web")
     host.write("shop/tuning.conf", "work_mem = 8MB")
     wait_finding(host, "restart the agents")
     holds(lambda: "shop/pictures" in str(host.findings()), 25)
