@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use basic_sql::{Code, Error};
 use basic_writer::Confirmation;
 use tokio::time::sleep;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
 use super::{Postgres, identifier, standby_name, write_standbys};
@@ -46,6 +47,8 @@ pub(super) const DATABASES: &str =
     "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
 pub(super) const TABLES: &str =
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND oid >= 16384 AND relpersistence =";
+
+type QueryResult<T> = std::result::Result<T, tokio_postgres::Error>;
 
 pub(super) struct Connection {
     engine: Postgres,
@@ -121,10 +124,23 @@ impl Connection {
     }
 }
 
+/// Runs a query that calls a standby's function after `pg_is_in_recovery()`. A promotion can end between the two, and the
+/// function then fails. That happens at most once in a server's life.
+async fn across_promotion<T, F: Future<Output = QueryResult<T>>>(
+    query: impl Fn() -> F,
+) -> QueryResult<T> {
+    match query().await {
+        Err(error) if error.code() == Some(&SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => {
+            query().await
+        }
+        outcome => outcome,
+    }
+}
+
 #[async_trait]
 impl Session for Connection {
     async fn observe(&self) -> Result<Observation> {
-        let row = self.client.query_one(&self.observe, &[]).await?;
+        let row = across_promotion(|| self.client.query_one(&self.observe, &[])).await?;
         let number = |index| row.get::<_, Option<i64>>(index).map(i64::cast_unsigned);
         Ok(Observation {
             writable: row.get(0),
@@ -144,8 +160,8 @@ impl Session for Connection {
     }
 
     async fn promote(&self, start: &Log, _: &Lineage) -> Result<()> {
-        self.column("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
-            .await?;
+        const PROMOTE: &str = "SELECT pg_promote(false) WHERE pg_is_in_recovery()";
+        across_promotion(|| self.client.batch_execute(PROMOTE)).await?;
         loop {
             let now = self.observe().await?;
             match now.writable {
