@@ -46,7 +46,14 @@ def pytest_generate_tests(metafunc):
     marker = metafunc.definition.get_closest_marker
     only = marker("engines")
     names = [name for name in ENGINES if not only or name in only.args]
-    metafunc.parametrize("engine", names[:1] if marker("one_engine") else names)
+    if marker("one_engine"):
+        names = names[:1]
+    chosen = marker("ci_engine")
+    # A test that does not run on the chosen engine keeps all of its own.
+    if chosen and chosen.args[0] in names:
+        soak = pytest.mark.soak
+        names = [each if each in chosen.args else pytest.param(each, marks=soak) for each in names]
+    metafunc.parametrize("engine", names)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -140,6 +147,7 @@ def deb(root):
 @pytest.fixture
 def switch():
     """The network of the machines. A floating address needs ARP."""
+    require_root()
     with closing(Switch(uses_arp=True)) as switch:
         yield switch
 

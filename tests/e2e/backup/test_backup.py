@@ -201,6 +201,7 @@ def test_any_restore_fills_only_a_database_without_tables_completely(cluster, mo
     assert len(node.db.sql("SELECT * FROM roles, names")) == 2
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_a_cluster_with_data_is_replaced_only_by_force(cluster):
     backup = cluster.directory / "all.backup"
     with_directories(cluster)
@@ -229,6 +230,7 @@ def test_a_cluster_with_data_is_replaced_only_by_force(cluster):
 
 
 @pytest.mark.engines(*SERVERS)
+@pytest.mark.ci_engine("mariadb")
 def test_without_a_dump_the_rows_return_and_the_rest_is_named(cluster, engine, monkeypatch):
     node, backup = cluster[0], cluster.directory / "rows.backup"
     node.db.sql(*ITEMS, *UNREPLICATED)
@@ -264,6 +266,7 @@ def test_without_a_dump_the_rows_return_and_the_rest_is_named(cluster, engine, m
 
 
 @pytest.mark.engines(*SERVERS)
+@pytest.mark.ci_engine("postgres")
 def test_a_rejected_dump_changes_nothing(cluster, engine):
     node, backup = cluster[0], cluster.directory / "all.backup"
     cluster.start(*ITEMS, nodes=1)

@@ -39,6 +39,7 @@ def test_the_schedule_reports_a_corrupt_backup_until_a_drill_passes(agents, dire
 
 
 @pytest.mark.engines("sqlite", "postgres")
+@pytest.mark.ci_engine("sqlite")
 def test_a_drill_of_per_node_says_what_it_has_checked(cluster, engine, directory):
     cluster.configure("backup", dir=str(directory / "backups"))
     cluster.start(*ITEMS, nodes=1)

@@ -410,6 +410,7 @@ def test_the_translated_findings_match_the_agents_sentences():
         assert sorted(value.findall(english)) == sorted(value.findall(chinese)), english
 
 
+@pytest.mark.soak
 def test_a_hundred_nodes_stay_usable(agents, serve, ui):
     node = start_one(agents)
     for number in range(2, 101):

@@ -21,6 +21,7 @@ def others(directory):
         yield nodes
 
 
+@pytest.mark.soak
 def test_pausing_a_switchover_and_a_forced_promotion(agents, others, ui):
     agents.configure("node", cluster="east")
     east, west = start_one(agents), start_one(others)

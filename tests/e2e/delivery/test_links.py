@@ -143,6 +143,7 @@ def test_a_standby_gets_only_the_linked_data_and_refuses_writes_to_it(site, dire
     assert "link-remove" in b.cli("audit")
 
 
+@pytest.mark.soak
 def test_a_ring_counts_once_and_keeps_deletions_through_an_outage(site):
     sites = [site(name) for name in "abc"]
     for each in sites:
@@ -276,6 +277,7 @@ def test_different_rows_are_left_alone_until_they_are_adopted(site):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+@pytest.mark.ci_engine("sqlite")
 def test_disaster_and_failback(site, engine, directory):
     east, west = (site(name, 2, engine, isolated=True) for name in ("east", "west"))
     a, b = east[0], west[0]

@@ -94,7 +94,7 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
 
 
 @pytest.mark.engines("mariadb")
-@pytest.mark.parametrize("topology", ["per-node", "shared"])
+@pytest.mark.parametrize("topology", ["per-node", pytest.param("shared", marks=pytest.mark.soak)])
 def test_the_owner_of_a_table_is_killed_mid_queue(cluster, topology):
     with Receiver() as slow, Receiver() as other:
         slow.script = lambda call: 503 if len(slow.tasks) >= 20 else 200
@@ -130,6 +130,7 @@ def test_a_cluster_wide_sink_reads_a_table(cluster):
         assert task["data"]["quota"]["total_quota"] == 100
 
 
+@pytest.mark.ci_engine("postgres")
 def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):
     node, sql = cluster[0], cluster[0].db.sql
     with Receiver() as receiver:
@@ -160,6 +161,7 @@ def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):
 
 @pytest.mark.engines("mariadb", "postgres")
 @pytest.mark.parametrize("first_pass", [False, True])
+@pytest.mark.ci_engine("postgres")
 def test_recreating_a_table_deletes_the_rows_of_an_interrupted_pass(cluster, first_pass):
     node, insert = cluster[0], "INSERT INTO users (username) VALUES ('ann'), ('bob')"
 

@@ -208,6 +208,7 @@ def test_only_the_rejected_items_of_a_batch_become_dead_letters(start, receiver)
     assert "sink-drop" in node.get("/v1/audit").text
 
 
+@pytest.mark.soak
 def test_the_owner_is_killed_mid_queue(start, agents, receiver):
     receiver.script = lambda call: 503 if len(receiver.tasks) >= 50 else 200
     put_many(start(nodes=3), range(200))
@@ -219,6 +220,7 @@ def test_the_owner_is_killed_mid_queue(start, agents, receiver):
     assert len(receiver.calls) < 250
 
 
+@pytest.mark.soak
 def test_both_sides_of_a_partition_deliver_and_the_winner_is_sent_last(start, agents, receiver):
     first, second, _ = agents
     with closing(Relay(first)) as one, closing(Relay(second)) as two:
@@ -246,6 +248,7 @@ def test_both_sides_of_a_partition_deliver_and_the_winner_is_sent_last(start, ag
         wait(lambda: all(wait_sink(node)["success"] >= 6 for node in (first, second)))
 
 
+@pytest.mark.soak
 def test_a_target_is_down_while_the_feed_overflows_and_tombstones_expire(start, agents, receiver):
     port = free_ports()
     agents.configure("sinks.job-service", url=f"http://127.0.0.1:{port}", **FAST)
@@ -317,6 +320,7 @@ def test_verify_and_repair(start, agents, receiver):
     assert "sink-repair" in node.get("/v1/audit").text
 
 
+@pytest.mark.soak
 def test_too_many_dead_letters_stop_the_sink_and_lose_nothing(start, receiver):
     node = start(fields={"name": "name"})
     for first in range(0, 10_000, 250):

@@ -91,6 +91,7 @@ def test_the_checker_fails_without_a_majority(hosts):
 
 
 @sqlite_only
+@pytest.mark.soak
 def test_growing_and_shrinking_fails_no_request(hosts):
     hosts.start(*SCHEMA)
     hosts.wait_redundant()

@@ -109,6 +109,7 @@ def test_a_document_from_write_to_delivery(agents, collector):
     wait(linked)
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_a_registration_from_proxy_to_delivery(cluster, collector):
     cluster.configure("traces", endpoint=collector.url, sample=0.0, context_wait="2s")
     cluster.configure("sinks.user-service", url=collector.url)

@@ -31,6 +31,7 @@ def hosts(engine, directory):
         yield hosts
 
 
+@pytest.mark.ci_engine("postgres")
 def test_a_stopping_worker_can_still_use_the_database_and_redis(hosts):
     hosts.start("CREATE TABLE tasks (name VARCHAR(20), step INT)")
     first, second, third = caches.roles(hosts)

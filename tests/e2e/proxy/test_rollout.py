@@ -222,6 +222,7 @@ def test_bad_group_is_rolled_back(agents, apps):
         assert reason in findings(first, "migration")
 
 
+@pytest.mark.soak
 def test_migration_from_a_plain_server_outlives_its_driver(agents, apps):
     agents.start()
     port = free_ports()
@@ -281,6 +282,7 @@ def test_blue_green_affinity_and_refusals(agents, apps):
 
 
 @pytest.mark.engines("sqlite")
+@pytest.mark.soak
 def test_one_server_becomes_a_cluster_and_one_server_again(cluster):
     """Follows agent/docs/traffic-splits.md."""
     old, *new = cluster

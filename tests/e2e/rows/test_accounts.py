@@ -13,6 +13,7 @@ from harness.nodes import account
 from harness.support import SCRIPTS, free_ports, parallel, request, run, wait
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_register_then_log_in_elsewhere(cluster):
     cluster.start()
 
@@ -26,6 +27,7 @@ def test_register_then_log_in_elsewhere(cluster):
     cluster.wait_identical()
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_racing_registrations_succeed_once(cluster):
     cluster.start()
     for number in range(20):

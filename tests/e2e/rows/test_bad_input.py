@@ -20,6 +20,7 @@ def assert_password_is_hidden(node):
     assert "hunter2" not in node.agent.log.read_text()
 
 
+@pytest.mark.ci_engine("postgres")
 def test_the_printed_grants_are_sufficient(cluster):
     node = cluster[0]
     node.db.sql(*ITEMS)
@@ -37,6 +38,7 @@ def test_the_printed_grants_are_sufficient(cluster):
     cluster.wait_items(cluster[:2], apple=1, pear=2, plum=0)
 
 
+@pytest.mark.ci_engine("postgres")
 def test_wrong_password(cluster):
     node = cluster[0]
     node.db.create_account("secret", privileged=True)
@@ -46,6 +48,7 @@ def test_wrong_password(cluster):
     assert_password_is_hidden(node)
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_password_with_special_characters(cluster):
     file = cluster.directory / "password"
     file.touch(0o600)
@@ -70,6 +73,7 @@ def test_go_dsn(cluster):
     assert_password_is_hidden(node)
 
 
+@pytest.mark.ci_engine("postgres")
 def test_database_down_then_read_only(cluster):
     cluster.start(*ITEMS)
     victim, other, _ = cluster.roles()
@@ -120,6 +124,7 @@ def test_a_server_that_logs_statements_can_join(cluster):
     cluster.wait_items(cluster[:2], apple=1, pear=2, plum=0)
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_tls_is_verified(cluster, engine):
     node, directory = cluster[0], cluster[0].db.directory
     key, certificate = directory / "tls.key", directory / "tls.pem"
@@ -138,6 +143,7 @@ def test_tls_is_verified(cluster, engine):
     cluster.start(nodes=1, url=f"{node.db.url}?sslrootcert={certificate}")
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_installation_uses_separate_credentials(cluster, engine):
     node = cluster[0]
     node.db.sql(*ITEMS)

@@ -3,12 +3,15 @@
 import random
 from functools import partial
 
+import pytest
+
 from harness.engines import INTERRUPTIONS
 from harness.support import repeating, wait
 
 ACCOUNTS = 20
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_bank_total_survives_kills(cluster):
     cluster.start(
         "CREATE TABLE accounts (id INT PRIMARY KEY, balance INT NOT NULL)",

@@ -49,6 +49,7 @@ def test_unique_conflicts_are_listed_and_resolved(cluster):
     wait_conflicts(cluster, 0)
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_a_conflict_names_the_row_and_columns_that_it_clashes_with(cluster):
     parts = "CREATE TABLE parts (id INT PRIMARY KEY, name VARCHAR(40), item INT, {})"
     cluster.start(

@@ -40,6 +40,7 @@ def rework(project, node):
 
 
 @pytest.mark.engines(*SERVERS)
+@pytest.mark.ci_engine("postgres")
 def test_django(cluster):
     first = cluster[0]
     project = Project(cluster.directory / "project", first.db)

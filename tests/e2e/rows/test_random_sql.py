@@ -80,6 +80,7 @@ class Client:
 
 
 @pytest.mark.parametrize("seed", os.environ.get("DATABASE_SEEDS", "1").split(","))
+@pytest.mark.ci_engine("sqlite")
 def test_random_sql_converges(cluster, engine, seed):
     cluster.start(*SCHEMA, writes="anywhere")
     rng = random.Random(seed)

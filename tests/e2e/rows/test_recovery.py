@@ -9,6 +9,7 @@ from harness.nodes import ITEMS
 from harness.support import wait
 
 
+@pytest.mark.ci_engine("postgres")
 def test_wiped_database_is_refilled(cluster):
     cluster.start(*ITEMS)
     victim = cluster.roles()[0]
@@ -115,6 +116,7 @@ def test_backup_restores_rows(cluster):
     cluster.wait_items(apple=1, pear=2)
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_uninstall_leaves_the_schema_as_it_was(cluster):
     node = cluster[0]
     node.db.sql(*ITEMS)

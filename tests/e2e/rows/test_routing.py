@@ -38,6 +38,7 @@ def test_drain_hands_the_writer_over_under_load(cluster):
     assert old.conflicts() == []
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_failover_is_sticky(cluster):
     cluster.start()
     old, other, _ = cluster.roles()

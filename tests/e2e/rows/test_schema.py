@@ -40,6 +40,7 @@ def replicated_write(node):
     assert "Basic-Replication" not in response.headers
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_migrations_follow_and_survive_the_writer(cluster):
     cluster.start(*ITEMS, "CREATE TABLE spare (id AUTO_ID, n INT)", require_majority=True)
     writer, other, third = cluster.roles()
@@ -60,6 +61,7 @@ def test_migrations_follow_and_survive_the_writer(cluster):
     wait(lambda: replicated_write(other))
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_a_tool_that_drops_the_agents_tables_keeps_its_migration(cluster):
     cluster.start(*ITEMS, require_majority=True)
     writer, *_ = cluster.roles()
@@ -121,6 +123,7 @@ def test_no_commit_is_called_safe_while_the_standbys_cannot_apply_it(hosts):
     wait(is_safe, writer)
 
 
+@pytest.mark.ci_engine("sqlite")
 def test_a_held_response_covers_a_new_table(cluster):
     cluster.start()
     writer, other, _ = cluster.roles()

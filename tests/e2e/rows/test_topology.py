@@ -61,6 +61,7 @@ def test_a_database_that_the_app_does_not_use_is_reported(cluster, directory):
     node.wait_problem("unused.db has no tables")
 
 
+@pytest.mark.ci_engine("postgres")
 def test_two_urls_of_one_database_are_detected(cluster):
     first, second, _ = cluster
     cluster.start(*ITEMS, nodes=1)
