@@ -203,6 +203,8 @@ def test_a_cluster_resumes_with_its_writer_rows_files_and_job_history(stopped, e
     wait(lambda: writer.status()["writer"] == standby.name)
     wait_redundant(stopped)
     assert_rows(standby, engine, ITEMS | {"kiwi": 6} | ({"plum": 5} if engine == "sqlite" else {}))
+    # A skipped due time is a finding until the next run.
+    wait(standby.cli, "jobs run report")
     for host in standby, writer:
         assert not list(host.srv.rglob("*.saved-*"))
         if engine != "sqlite":

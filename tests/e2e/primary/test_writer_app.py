@@ -8,7 +8,7 @@ import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -240,6 +240,31 @@ def test_a_due_time_without_a_writer_is_made_up_or_recorded_as_skipped(agents):
         return [job[-1]["outcome"] for job in after]
 
     wait(lambda: first_outcomes() == ["succeeded", "skipped"])
+
+
+def test_a_lost_run_is_reported_unless_the_job_is_due_again_soon(agents, directory):
+    node, done = agents[0], directory / "done"
+    command = ["sh", "-c", f"[ -e {done} ] || exec sleep 3600"]
+    due = datetime.now(UTC) + timedelta(minutes=10)
+    node.settings["jobs.rare"] = {"command": command, "schedule": "0 0 29 2 *"}
+    node.settings["jobs.soon"] = {"command": command, "schedule": f"{due.minute} * * * *"}
+    node.settings["jobs.soon"]["time_zone"] = "UTC"
+
+    def missed():
+        return [each["subject"] for each in node.findings() if each["kind"] == "job-missed"]
+
+    node.start()
+    for name in "rare", "soon":
+        wait(node.cli, "jobs run", name)
+    wait(lambda: all(node.runs(name) for name in ("rare", "soon")))
+    assert missed() == []
+    node.agent.kill()
+    node.start()
+    wait(lambda: missed() == ["job rare"])
+    done.touch()
+    node.cli("jobs run rare")
+    wait(lambda: [run["outcome"] for run in node.runs("rare")] == ["succeeded", "interrupted"])
+    assert missed() == []
 
 
 def test_sqlite_adopt_backup_and_restore(hosts):

@@ -41,6 +41,8 @@ const RUN_GRACE: Duration = Duration::from_secs(3);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// As in cron, a clock that is set back further has been corrected, and the schedule follows it at once.
 const SETBACK_MAX: Duration = Duration::from_secs(3 * 3600);
+/// A lost run is not reported if the job is due again within this time, because that run does its work.
+const REPEAT_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// This node's jobs.
 #[derive(Debug)]
@@ -87,6 +89,15 @@ pub enum RunError {
     /// There is no writer, or its settings lack the job.
     #[error("no node runs this job at the moment")]
     NoWriter,
+}
+
+impl Entry {
+    fn next_due(&self) -> Option<Timestamp> {
+        match &self.settings {
+            Some(settings) => settings.due_after(Timestamp::now()),
+            None => *self.timer_due.borrow(),
+        }
+    }
 }
 
 impl Jobs {
@@ -150,16 +161,14 @@ impl Jobs {
             let mut job = Job::default();
             job.name.clone_from(name);
             job.runs = self.history(name);
-            let due = if let Some(settings) = &entry.settings {
+            if let Some(settings) = &entry.settings {
                 job.schedule = settings.schedule.as_ref().map(ToString::to_string);
                 job.time_zone = settings.time_zone.to_string();
-                settings.due_after(Timestamp::now())
             } else {
                 job.schedule = entry.service.unit().map(str::to_owned);
                 job.time_zone = "local".to_owned();
-                *entry.timer_due.borrow()
-            };
-            job.next_due = due.map(|due| due.to_string());
+            }
+            job.next_due = entry.next_due().map(|due| due.to_string());
             job
         };
         self.jobs.iter().map(describe).collect()
@@ -416,6 +425,36 @@ impl Jobs {
             (has_failed && !has_recovered).then_some((name, last))
         })
     }
+
+    /// Reports a scheduled job of this writer whose newest run was skipped or did not finish.
+    fn lost_run(&self, name: &str, entry: &Entry) -> Option<Finding> {
+        let soon = Timestamp::now() + REPEAT_WAIT_MAX;
+        if *entry.state.borrow() != State::Waiting
+            || !entry.service.has_schedule()
+            || entry.next_due().is_some_and(|due| due <= soon)
+        {
+            return None;
+        }
+        let run = self.history(name).into_iter().next()?;
+        let (cause, evidence) = match run.outcome {
+            JobOutcome::Skipped => (
+                "there was no writer at its due time, and it lacks catch_up = true",
+                format!("it was due at {}", run.due?),
+            ),
+            // No job runs here, so a run without an end was lost with its agent.
+            JobOutcome::Interrupted | JobOutcome::Running => (
+                "its node stopped being the writer before the run had ended",
+                format!("it started on {} at {}", run.node, run.started),
+            ),
+            _ => return None,
+        };
+        let finding = Finding::warning(Kind::JobMissed, format!("the job {name} lost a run"))
+            .subject(format!("job {name}"))
+            .cause(cause)
+            .evidence(evidence)
+            .next(format!("if the job can safely be repeated, run `basic-agent jobs run {name}`; its next run ends this warning"));
+        Some(finding)
+    }
 }
 
 impl Monitored for Jobs {
@@ -446,7 +485,8 @@ impl Monitored for Jobs {
                 .evidence(format!("it started on {} at {}", run.node, run.started))
                 .next(format!("`basic-agent logs --all --source {source}` shows its output, and `basic-agent jobs run {name}` runs it again"))
         };
-        self.failures().map(finding).collect()
+        let lost = (self.jobs.iter()).filter_map(|(name, entry)| self.lost_run(name, entry));
+        self.failures().map(finding).chain(lost).collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
