@@ -1,11 +1,19 @@
 //! The paths that are not replicated because of their names.
 
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
 use wildmatch::WildMatch;
 
 use crate::entry::parents;
 
 /// Starts the name of a file that is still being received. Page replication uses it too, at any depth.
 pub(crate) const STAGING_PREFIX: &str = ".basic-agent-incoming-";
+
+/// Whether these patterns exclude a path, which is relative to its replicated directory.
+pub fn is_ignored(patterns: &[String], path: &Path) -> bool {
+    Ignore::new(patterns).covers(path.as_os_str().as_bytes())
+}
 
 #[derive(Clone)]
 pub(crate) struct Ignore(Vec<Pattern>);

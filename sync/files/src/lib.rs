@@ -71,6 +71,8 @@ pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;
 #[doc(hidden)]
+pub use ignore::is_ignored;
+#[doc(hidden)]
 pub use mirror::{Mirror, Selection};
 pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};
 pub use verify::DirectoryCheck;

@@ -296,6 +296,26 @@ def test_a_write_among_code_files_is_reported(host):
     assert "remove it from [app] ignore" in host.shop.cli("doctor")
 
 
+def test_what_a_replicated_directory_does_not_protect_is_reported(host, directory):
+    data, disk = host.shop.home / "data", directory / "disk"
+    host.shop.install("data/index/", "data/queues/")
+    disk.mkdir()
+    (data / "videos").symlink_to(disk)
+    host.shop.start("""
+write('data/videos/2025/a'); db = database('data/shop.db'); db.execute('PRAGMA journal_mode = WAL')
+names = 'users.db', 'index/MANIFEST-000002', 'queues/MANIFEST-000002', 'upload.part'
+files = [open(f'data/{name}', 'w') for name in names]
+fcntl.flock(files[0], fcntl.LOCK_EX)""")
+    ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
+    flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
+    flags += [f"--app=127.0.0.1:{host.app_port}", f"--directory={data}", "--run-on=writer"]
+    host.shop.cli("init", *flags, "--set=app.ignore=/queues/")
+    host.shop.start_agent()
+    findings = wait(lambda: host.shop.inspection()["findings"] or False)
+    subjects = [finding["subject"] for finding in findings]
+    assert subjects == [str(path) for path in (data / "index", data / "users.db", disk / "2025")]
+
+
 def assert_refused(host, *words, command=("init",), **options):
     output = host.shop.detect(*command, code=1, **options)
     assert all(word in output for word in words), output

@@ -81,6 +81,8 @@ pub struct Usage {
     pub connections: BTreeSet<Connection>,
     /// The other addresses of this host to which it has connected.
     pub(crate) peers: BTreeSet<Address>,
+    /// The embedded stores that it has open, other than SQLite's: their files, or their directories.
+    pub(crate) stores: BTreeSet<PathBuf>,
 }
 
 impl Hidden {
@@ -247,6 +249,9 @@ impl App {
                     usage
                         .locked
                         .extend(process.locks(&descriptor).then(|| path.clone()));
+                    let is_bolt = names::is_database(path) && process.flocks(&descriptor);
+                    let store = names::embedded_store(path).or(is_bolt.then_some(path.as_path()));
+                    usage.stores.extend(store.map(PathBuf::from));
                 }
             }
         }

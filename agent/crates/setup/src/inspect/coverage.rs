@@ -15,7 +15,7 @@ use super::files::Files;
 use super::marks::Marks;
 use super::neighbors::{self, Neighbor};
 use super::process::Process;
-use super::roots::{Account, Roots};
+use super::roots::{Account, Roots, children};
 use super::service::{Connection, Server, Service};
 use super::sockets::{self, Address};
 use super::units::Catalog;
@@ -86,6 +86,8 @@ impl Known {
         if usage.peers.len() > REMEMBERED_MAX {
             usage.peers.clear();
         }
+        // A file that is closed again is replicated like any other.
+        usage.stores.clear();
         self.app.sample(servers, usage);
     }
 }
@@ -149,6 +151,7 @@ impl Inspector {
             });
             findings.extend(own);
         }
+        findings.extend(self.stateful_neighbors());
         self.siblings = siblings;
         self.known = Some(known);
         Ok(findings)
@@ -242,6 +245,27 @@ impl Inspector {
         siblings
     }
 
+    /// The packages' servers that keep data for the app. The app's own units and processes are reported as unmanaged.
+    fn stateful_neighbors(&self) -> Vec<Finding> {
+        let managed = self.settings.units();
+        let finding = |neighbor: &Neighbor| {
+            let unit = neighbor
+                .unit
+                .as_deref()
+                .filter(|it| !managed.contains(it))?;
+            let product = neighbor.stateful_product()?;
+            let mut next = format!("point every node's app to one {product} server");
+            if product == neighbors::MEMCACHED && self.settings.run_on != RunOn::All {
+                next += ", or run it as one of the writer's [services], so that a new writer has no stale entries";
+            }
+            let finding = unreplicated(format!("the app's data in {product}"));
+            Some(finding.subject(unit).evidence(neighbor.why()).next(next))
+        };
+        let packaged = self.neighbors.iter().filter(|it| it.is_infrastructure);
+        let findings = packaged.filter_map(finding).take(FINDINGS_MAX);
+        findings.map(with_dismissal).collect()
+    }
+
     /// `earlier` has a file of each directory that was reported before.
     fn state_of(&mut self, known: &Known, covered: &Covered, earlier: &[PathBuf]) -> Vec<Finding> {
         let Known {
@@ -249,7 +273,12 @@ impl Inspector {
             account,
             usage,
         } = known;
-        let roots = Roots::of(app, account.as_ref(), usage);
+        let mut roots = Roots::of(app, account.as_ref(), usage);
+        // A link is copied, but not the files to which it leads.
+        let tops = covered.directories.iter().flat_map(|it| children(it));
+        for link in tops.filter(|it| it.is_symlink() && covered.copies(it)) {
+            roots.add(&link, "a replicated directory links to it", false);
+        }
         let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
             covered.contains(path)
         });
@@ -270,7 +299,9 @@ impl Inspector {
             .locks
             .first()
             .filter(|_| self.settings.run_on == RunOn::All);
+        let stores = usage.stores.iter().filter(|path| covered.copies(path));
         let findings = (databases.take(FINDINGS_MAX))
+            .chain(stores.take(FINDINGS_MAX).map(|path| open_store(path)))
             .chain(connections.take(FINDINGS_MAX))
             .chain(directories.take(FINDINGS_MAX))
             .chain(lock.map(|path| expects_to_be_alone(path)));
@@ -419,6 +450,18 @@ fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
         })
 }
 
+fn open_store(path: &Path) -> Finding {
+    let fact = format!(
+        "the app's embedded store {} is not replicated reliably",
+        path.display()
+    );
+    Finding::warning(Code::DataDiffers, fact)
+        .cause("its files are copied while they change, so a failover can lose its last writes or find it corrupt")
+        .subject(path.display())
+        .evidence("the app keeps it open for writing")
+        .next("if the app can rebuild it, add it to [app] ignore; otherwise let the app use SQLite or a database server")
+}
+
 pub(super) fn unreplicated(what: String) -> Finding {
     Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
         .cause("no setting covers it, so other nodes and a failover do not have it")
@@ -451,6 +494,9 @@ fn written_directories<'a>(files: &'a Files, roots: &Roots) -> BTreeMap<&'a Path
 /// The paths that the settings replicate, or that are the agent's own.
 struct Covered {
     trees: Vec<PathBuf>,
+    /// The replicated directories among those, and `[app] ignore`.
+    directories: Vec<PathBuf>,
+    ignore: Vec<String>,
     /// Directories in those that are ignored only because they seemed to hold code.
     code: Vec<PathBuf>,
     /// The device and inode of `[database] url`, which may have other paths.
@@ -472,11 +518,22 @@ impl Covered {
             (settings.directories.ignore.iter())
                 .any(|it| it.starts_with('/') && path.ends_with(&it[1..]))
         });
+        let directories = settings.directories.paths.values();
         Self {
             code,
+            directories: directories
+                .filter_map(|path| path.canonicalize().ok())
+                .collect(),
+            ignore: settings.directories.ignore.clone(),
             trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
             database: settings.database.sqlite_file().and_then(identity),
         }
+    }
+
+    /// Whether a path is in a replicated directory, and neither it nor, for a directory, all of its content is ignored.
+    fn copies(&self, path: &Path) -> bool {
+        let mut inner = (self.directories.iter()).filter_map(|it| path.strip_prefix(it).ok());
+        inner.any(|inner| !basic_directories::is_ignored(&self.ignore, &inner.join("file")))
     }
 
     fn takes_for_code(&self, path: &Path) -> bool {

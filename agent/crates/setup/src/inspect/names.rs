@@ -29,6 +29,31 @@ pub(crate) const CONTAINER_TOOLS: &[&str] = &[
     "rootlessport",
     "slirp4netns",
 ];
+/// Parts of the names of images and programs that keep data which the agent cannot replicate.
+pub(crate) const STATEFUL: [&str; 22] = [
+    "cassandra",
+    "clickhouse",
+    "cockroach",
+    "couchdb",
+    "dragonfly",
+    "elasticsearch",
+    "etcd",
+    "influxd",
+    "kafka",
+    "keydb",
+    "meilisearch",
+    "minio",
+    "mongod",
+    "mssql",
+    "nats",
+    "neo4j",
+    "opensearch",
+    "qdrant",
+    "rabbitmq",
+    "scylla",
+    "solr",
+    "typesense",
+];
 
 /// Trees that hold no app's data.
 const SYSTEM_TREES: &[&str] = &[
@@ -245,6 +270,16 @@ pub fn is_lock(path: &Path) -> bool {
 /// Whether it is named like a database.
 pub fn is_database(path: &Path) -> bool {
     has_extension(path, DATABASE_EXTENSIONS)
+}
+
+/// The embedded key-value store or database, other than SQLite's, to which an open file belongs by its name.
+pub(crate) fn embedded_store(path: &Path) -> Option<&Path> {
+    let name = file_name(path);
+    // LevelDB, RocksDB and Pebble have a numbered manifest, Badger a value log, and LMDB one data file.
+    if name.starts_with("MANIFEST-0") || name == "data.mdb" || has_extension(path, &["vlog"]) {
+        return path.parent();
+    }
+    (name.ends_with(".mv.db") || has_extension(path, &["bolt", "boltdb", "duckdb"])).then_some(path)
 }
 
 /// The last component, or nothing if that is not text.

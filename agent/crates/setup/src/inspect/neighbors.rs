@@ -12,6 +12,17 @@ use crate::systemd::units;
 /// Programs that hold connections for others.
 const BROKERS: [&str; 4] = ["basic-agent", "pgbouncer", "proxysql", "systemd"];
 const NEIGHBORS_MAX: usize = 32;
+pub(crate) const MEMCACHED: &str = "memcached";
+/// A container engine hides the program behind a published port.
+const USUAL_PORTS: [(u16, &str); 7] = [
+    (5672, "rabbitmq"),
+    (5984, "couchdb"),
+    (7700, "meilisearch"),
+    (8108, "typesense"),
+    (8983, "solr"),
+    (9200, "elasticsearch"),
+    (11211, MEMCACHED),
+];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Neighbor {
@@ -90,6 +101,19 @@ fn may_be_neighbor(process: &Process) -> bool {
         && Service::of_program(name).is_none()
 }
 
+fn stateful_product(unit: &str, programs: &[&str], address: &Address) -> Option<&'static str> {
+    if programs
+        .iter()
+        .any(|it| names::CONTAINER_TOOLS.contains(it))
+    {
+        let is_usual = |port: u16| matches!(address, Address::Ip(it) if it.port() == port);
+        let usual = USUAL_PORTS.into_iter().find(|(port, _)| is_usual(*port));
+        return usual.map(|(_, product)| product);
+    }
+    let mut products = names::STATEFUL.into_iter().chain([MEMCACHED]);
+    products.find(|word| unit.starts_with(word) || programs.iter().any(|it| it.starts_with(word)))
+}
+
 impl Neighbor {
     pub(crate) fn why(&self) -> String {
         match &self.called_at {
@@ -98,9 +122,40 @@ impl Neighbor {
         }
     }
 
+    /// Its product, if the app calls it and it is known to keep data.
+    pub(crate) fn stateful_product(&self) -> Option<&'static str> {
+        let programs = Vec::from_iter(self.app.family.iter().map(|it| &*it.name));
+        stateful_product(self.unit.as_deref()?, &programs, self.called_at.as_ref()?)
+    }
+
     /// Whether the paths that it uses are this host's.
     pub(crate) fn can_be_inspected(&self) -> bool {
         let main = &self.app.main;
         !names::CONTAINER_TOOLS.contains(&&*main.name) && !main.has_other_namespace("pid")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_with_data_is_known_by_its_unit_its_program_or_its_published_port() {
+        let product = |unit: &str, program: &str, port: u16| {
+            let address = Address::Ip(([127, 0, 0, 1], port).into());
+            stateful_product(unit, &[program], &address)
+        };
+        assert_eq!(
+            product("rabbitmq-server.service", "beam.smp", 1),
+            Some("rabbitmq")
+        );
+        assert_eq!(product("cache.service", "memcached", 1), Some(MEMCACHED));
+        assert_eq!(
+            product("docker.service", "docker-proxy", 9200),
+            Some("elasticsearch")
+        );
+        assert_eq!(product("docker.service", "docker-proxy", 3000), None);
+        assert_eq!(product("postfix@-.service", "master", 25), None);
+        assert_eq!(product("php8.2-fpm.service", "php-fpm8.2", 9200), None);
     }
 }

@@ -214,6 +214,12 @@ impl Process {
         details.contains("\nlock:")
     }
 
+    /// Whether the lock is one of flock(2), as bbolt's is. SQLite takes POSIX locks.
+    pub(crate) fn flocks(&self, descriptor: &Descriptor) -> bool {
+        let details = self.read(&format!("fdinfo/{}", descriptor.number));
+        details.contains(" FLOCK ")
+    }
+
     fn read(&self, name: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.path(name)).unwrap_or_default()).into_owned()
     }

@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use super::{Found, Plan, Request, Result, refusal, refuse};
 use crate::block_on;
 use crate::containers::{ProjectTakeover, command_line};
+use crate::inspect::names::STATEFUL;
 use crate::inspect::process::Process;
 use crate::inspect::service::Service;
 use crate::inspect::sockets::{self, Address};
@@ -22,31 +23,6 @@ use crate::plan::{NO_DATABASE, account};
 /// The relays' ports on the host, where the project may publish the usual ones.
 const DATABASE_PORT: u16 = 9432;
 const REDIS_PORT: u16 = 9479;
-/// Parts of the names of images and programs that keep data which the agent cannot replicate.
-const STATEFUL: [&str; 22] = [
-    "cassandra",
-    "clickhouse",
-    "cockroach",
-    "couchdb",
-    "dragonfly",
-    "elasticsearch",
-    "etcd",
-    "influxd",
-    "kafka",
-    "keydb",
-    "meilisearch",
-    "minio",
-    "mongod",
-    "mssql",
-    "nats",
-    "neo4j",
-    "opensearch",
-    "qdrant",
-    "rabbitmq",
-    "scylla",
-    "solr",
-    "typesense",
-];
 /// These log in with the container's own variables, as the images' entry scripts do.
 const POSTGRES_CLIENT: &str = r#"export PGPASSWORD="${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")}"
 user=${POSTGRES_USER:-$(cat "${POSTGRES_USER_FILE:-/dev/null}")}
