@@ -1,6 +1,7 @@
 //! The relay of Redis, which has two halves.
 //!
-//! - On the client's node, `connection` drives a `conversation`, which moves the client to the next writer with its `state`.
+//! - On the client's node, `connection` drives a `conversation`, which moves the client to the next writer with its `state`
+//!   and `cursors`.
 //! - On the writer, `held` withholds each reply for as long as its `ledger` and the table of `unconfirmed` keys say.
 //!
 //! Both split the streams with `resp`, and pair replies with commands in a `dialogue`. Plain RESP passes between them. A
@@ -9,6 +10,7 @@
 mod buffers;
 mod connection;
 mod conversation;
+mod cursors;
 mod dialogue;
 mod held;
 mod ledger;

@@ -80,7 +80,7 @@ impl Connection {
             is_shut: false,
         };
         let mut access = self.redis.0.access.subscribe();
-        self.conversation.attach();
+        self.conversation.attach(term.map_or(0, |it| it.term));
         loop {
             let stage = {
                 let access = access.borrow_and_update();

@@ -3,11 +3,13 @@
 //! A handover never waits for a client's next command. An open transaction is repeated on the next server, where it
 //! fails if it watched keys. A blocked command is cancelled by the writer's agent, and repeated too.
 
+use std::borrow::Cow;
 use std::io;
 use std::mem::take;
 use std::time::Instant;
 
 use super::buffers::{BUFFERED_MAX, Outbox};
+use super::cursors::Cursors;
 use super::dialogue::{Dialogue, Reply};
 use super::resp::{Part, Piece, Splitter};
 use super::state::{Blocking, Change, State};
@@ -26,6 +28,7 @@ pub(super) struct Conversation {
     pub(super) has_ended: bool,
     dialogue: Dialogue<Tag>,
     state: State,
+    cursors: Cursors,
     /// The server runs no later command before it has replied to this one, so those stay in `commands`.
     blocked: Option<Blocked>,
     /// How many of the relay's own commands lack a reply. The client's commands wait for them.
@@ -44,6 +47,7 @@ enum Tag {
     Plain,
     Change(Change),
     Blocking,
+    Scan,
     /// A `DISCARD` in the place of the client's `EXEC`.
     Abort,
     /// A command that repeats the state.
@@ -139,8 +143,9 @@ impl Conversation {
         self.has_ended && (self.commands.buffered() == 0 || self.is_starved || self.is_cancelled())
     }
 
-    /// Begins with a new server, after [`Conversation::may_detach`].
-    pub(super) fn attach(&mut self) {
+    /// Begins with the server of that term, after [`Conversation::may_detach`].
+    pub(super) fn attach(&mut self, term: u64) {
+        self.cursors = Cursors::of(term);
         let previous = take(&mut self.dialogue);
         self.replies = Splitter::default();
         self.is_resubscribing = previous.is_subscribed();
@@ -148,7 +153,8 @@ impl Conversation {
         let mut commands = Splitter::of_commands();
         commands.push(&self.state.transfer(previous.subscriptions()));
         while let Some(command) = commands.next_piece() {
-            self.send_own(command.bytes, Tag::Transfer);
+            let scan = self.cursors.unmark(command);
+            self.send_own(scan.as_deref().unwrap_or(command.bytes), Tag::Transfer);
         }
     }
 
@@ -179,21 +185,24 @@ impl Conversation {
             let Some(piece) = replies.next_piece() else {
                 break;
             };
+            let mut bytes = Cow::Borrowed(piece.bytes);
             match piece.part {
                 Part::Rest => {}
                 Part::Unknown => self.give_up()?,
-                Part::Whole | Part::Head => self.is_discarding = !self.receive(piece)?,
+                Part::Whole | Part::Head => {
+                    self.is_discarding = !self.receive(piece, &mut bytes)?;
+                }
             }
             if !self.is_discarding {
-                self.to_client.bytes.extend_from_slice(piece.bytes);
+                self.to_client.bytes.extend_from_slice(&bytes);
             }
         }
         self.replies = replies;
         Ok(())
     }
 
-    /// Returns whether the reply is for the client.
-    fn receive(&mut self, reply: Piece<'_>) -> io::Result<bool> {
+    /// Returns whether the reply is for the client, which gets it as `bytes`.
+    fn receive(&mut self, reply: Piece<'_>, bytes: &mut Cow<'_, [u8]>) -> io::Result<bool> {
         let Reply::To(tag) = self.dialogue.receive(reply) else {
             return Ok(true);
         };
@@ -203,6 +212,12 @@ impl Conversation {
         }
         match tag {
             Tag::Plain => return Ok(true),
+            Tag::Scan => {
+                if let Some(marked) = self.cursors.mark(reply) {
+                    *bytes = Cow::Owned(marked);
+                }
+                return Ok(true);
+            }
             Tag::Change(_) if reply.is_error() => return Ok(true),
             Tag::Change(change) => {
                 let change = if is_queued { Change::Pin } else { change };
@@ -306,6 +321,8 @@ impl Conversation {
                 phase: Phase::Sent,
             });
             self.send(command, Tag::Blocking);
+        } else if let Some(scan) = self.cursors.unmark(command) {
+            self.send(whole(&scan), Tag::Scan);
         } else {
             self.send(command, Change::of(command).map_or(Tag::Plain, Tag::Change));
         }

@@ -243,6 +243,7 @@ fn only_the_scripts_that_the_server_accepts_go_to_the_standbys() {
 struct Client {
     conversation: Conversation,
     stage: Stage,
+    term: u64,
 }
 
 impl Client {
@@ -251,6 +252,7 @@ impl Client {
         let mut client = Self {
             conversation: Conversation::new(),
             stage: Stage::Open,
+            term: 0,
         };
         assert_eq!(client.send(text), text);
         assert_eq!(client.reply(replies), replies);
@@ -300,7 +302,8 @@ impl Client {
     fn hand_over(&mut self) -> String {
         assert_eq!(self.enter(Stage::Quiet), "");
         assert!(self.may_detach());
-        self.conversation.attach();
+        self.term += 1;
+        self.conversation.attach(self.term);
         self.enter(Stage::Resuming)
     }
 }
@@ -315,6 +318,34 @@ fn a_handover_waits_for_replies_and_holds_new_commands() {
     assert_eq!(client.reply(":1\r\n"), ":1\r\n");
     assert_eq!(client.hand_over(), "");
     assert_eq!(client.enter(Stage::Open), "INCR b");
+}
+
+#[test]
+fn a_scan_continues_on_any_connection_and_restarts_on_another_server() {
+    let keys = format!("*1\r\n$99\r\n{}\r\n", "k".repeat(99));
+    let page = |cursor: &str| format!("*2\r\n${}\r\n{cursor}\r\n{keys}", cursor.len());
+    let cursor = ((1u64 << 40) + 17).to_string();
+    for scan in ["SCAN", "hscan h", "SSCAN s", "ZSCAN z"] {
+        let command = |cursor: &str| format!("{scan} {cursor} COUNT 5");
+        let mut client = Client::after(&command("0"), "");
+        let reply = page("17");
+        let (head, rest) = reply.split_at(70);
+        assert_eq!(
+            [head, rest].map(|it| client.reply(it)).concat(),
+            page(&cursor)
+        );
+
+        // The last page, and a cursor that a script has returned, stay as they are.
+        let mut client = Client::after(&command("17"), &page("0"));
+        assert_eq!(client.send(&command(&cursor)), command("17"));
+        assert_eq!(client.reply("-NOPERM 1\r\n"), "-NOPERM 1\r\n");
+        client.send(&format!("MULTI; {}", command(&cursor)));
+        client.reply("+OK\r\n+QUEUED\r\n");
+        assert_eq!(client.hand_over(), format!("MULTI; {}", command("0")));
+        client.reply("+OK\r\n+QUEUED\r\n");
+        client.enter(Stage::Open);
+        assert_eq!(client.send(&command(&cursor)), command("0"));
+    }
 }
 
 #[test]
