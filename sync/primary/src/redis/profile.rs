@@ -57,7 +57,7 @@ impl Settings {
         let settings = (lines.chunks_exact(2)).map(|pair| (pair[0].to_owned(), pair[1].to_owned()));
         let users = users.lines().filter_map(|line| {
             let (name, rules) = line.strip_prefix(USER)?.split_once(' ')?;
-            Some((format!("{USER}{name}"), rules.to_owned()))
+            Some((format!("{USER}{name}"), without_default_flag(rules)))
         });
         Self(settings.chain(users).collect())
     }
@@ -109,6 +109,11 @@ impl Settings {
             None => self.0.remove(name),
         };
     }
+}
+
+/// Removes a flag that means the same as its absence. Redis 7.0 lists it only for a user that was reset or read from a file.
+pub(super) fn without_default_flag(rules: &str) -> String {
+    rules.replace(" sanitize-payload", "")
 }
 
 impl Profile {

@@ -206,7 +206,12 @@ impl<'a> Reconciler<'a> {
         if info.number("aof_enabled") == 0 && !is_copying && !is_cache {
             (self.session.call(&["CONFIG", "SET", "appendonly", "yes"])).await?;
         }
-        let users = blake3::hash(self.session.call(&["ACL", "LIST"]).await?.as_bytes());
+        let mut users = self.session.call(&["ACL", "LIST"]).await?;
+        // Later servers always list the flag, and older agents include it in their digest.
+        if info.text("redis_version").starts_with("7.0.") {
+            users = super::profile::without_default_flag(&users);
+        }
+        let users = blake3::hash(users.as_bytes());
         let product = info.server();
         let directory = self.directory.clone();
         let mut warnings = blocking(move || server::warnings(&directory, &info)).await?;

@@ -190,6 +190,13 @@ fn a_standby_changes_only_followed_settings_and_never_its_agents_user() {
 }
 
 #[test]
+fn a_user_that_was_copied_equals_its_original() {
+    let user = |flag: &str| settings("", &format!("user app on{flag} ~*"));
+    assert_eq!(user(" sanitize-payload"), user(""));
+    assert_ne!(user(" skip-sanitize-payload"), user(""));
+}
+
+#[test]
 fn only_a_server_without_any_persistence_is_a_cache() {
     let is_cache = |config| settings(config, "").with_log().is_cache();
     assert!(is_cache("save,,appendonly,no"));
