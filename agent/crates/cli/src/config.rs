@@ -50,7 +50,7 @@ impl ConfigCommand {
     ) -> Result<(), CliError> {
         match self.action {
             Action::Check { settings } => {
-                let loaded = Config::load(&settings.sources_or_installed(environment))?;
+                let loaded = Config::load(&settings.sources_or_installed(environment, output))?;
                 // Read the secret so that an unusable one is reported now. Do not create it,
                 // because nothing is started.
                 let secret_exists = loaded.peer_secret.read()?.is_some();
@@ -63,7 +63,7 @@ impl ConfigCommand {
                 origin,
                 json,
             } => {
-                let loaded = Config::load(&settings.sources_or_installed(environment))?;
+                let loaded = Config::load(&settings.sources_or_installed(environment, output))?;
                 if json {
                     output.text(&format!("{:#}\n", loaded.to_json(origin)))
                 } else {

@@ -1,6 +1,7 @@
 //! Shared flags: the agent's address and the output format.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -12,6 +13,7 @@ use basic_agent_setup::systemd::service;
 
 use super::CliError;
 use super::credentials::CredentialArgs;
+use super::output::Output;
 
 /// The default API port, for an address that has only a host.
 const API_PORT: &str = ":9401";
@@ -54,6 +56,19 @@ pub(super) fn file_or_installed(
             .map(|_| service::CONFIG.into())
     };
     file_or_default(named, environment).or_else(installed)
+}
+
+/// Warns if the defaults stand in for the service's file, because they describe no agent of this host.
+pub(super) fn warn_of_unreadable_file(sources: &Sources, output: &mut Output) {
+    if sources.file.is_none()
+        && sources.flags.is_empty()
+        && File::open(service::CONFIG).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied)
+    {
+        output.remark(format_args!(
+            "warning: this account cannot read {}, so the default settings are used; for the service's, use sudo",
+            service::CONFIG
+        ));
+    }
 }
 
 /// Output options.

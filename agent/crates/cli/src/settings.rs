@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-use super::flags::{file_or_default, file_or_installed};
+use super::flags::{file_or_default, file_or_installed, warn_of_unreadable_file};
+use super::output::Output;
 use basic_agent_config::{Environment, FlagShape, FlagValue, Initial, KEYS, SET, Sources};
 
 const HEADING: &str = "Settings";
@@ -35,11 +36,16 @@ impl SettingsArgs {
     }
 
     /// Like [`SettingsArgs::sources`]. Without a file and flags, they are those of the service.
-    pub(super) fn sources_or_installed(self, environment: Environment) -> Sources {
+    pub(super) fn sources_or_installed(
+        self,
+        environment: Environment,
+        output: &mut Output,
+    ) -> Sources {
         let mut sources = self.sources(environment);
         if sources.flags.is_empty() {
             sources.file = file_or_installed(sources.file, &sources.environment);
         }
+        warn_of_unreadable_file(&sources, output);
         sources
     }
 

@@ -27,7 +27,7 @@ impl Token {
         environment: Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let loaded = Config::load(&self.settings.sources_or_installed(environment))?;
+        let loaded = Config::load(&self.settings.sources_or_installed(environment, output))?;
         let config = &loaded.config;
         let ring = KeyFile::in_directory(&config.node.data_dir).read();
         let secret = match ring.map_err(SetupError::Keys)? {
