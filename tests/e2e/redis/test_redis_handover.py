@@ -18,6 +18,9 @@ def test_clients_do_not_notice_a_planned_handover(agents):
     agents.start()
     writer, second, third = roles(agents)
     writer.redis("ACL", "SETUSER", "app", "on", ">word", "~*", "&*", "+@all")
+    for node in (second, third):
+        wait(lambda node=node: "app" in node.redis.direct("ACL", "USERS"))
+    wait_no_findings(writer.api)
     with ExitStack() as stack:
 
         def connect(node, login=None):
@@ -33,6 +36,10 @@ def test_clients_do_not_notice_a_planned_handover(agents):
         worker.send("BLPOP", "jobs", 0)
         listener("SUBSCRIBE", "counts")
         caching("CLIENT", "TRACKING", "ON")
+
+        keys = {f"key{number}" for number in range(300)}
+        idle("MSET", *[word for key in keys for word in (key, 1)])
+        cursor, scanned = idle("SCAN", 0, "COUNT", 150)
 
         counts = {node.name: 0 for node in agents}
 
@@ -55,6 +62,10 @@ def test_clients_do_not_notice_a_planned_handover(agents):
             counts[listener.read()[2]] -= 1
         assert set(counts.values()) == {0}
         assert {"db=3", "name=web", "user=app"} <= set(idle("CLIENT", "INFO").split())
+        while cursor != "0":
+            cursor, page = idle("SCAN", cursor, "COUNT", 150)
+            scanned += page
+        assert set(scanned) == keys
         assert idle("EVALSHA", script, 0) == 1
         assert queued("EXEC") == [1]
         assert [watching("MULTI"), watching("SET", "watched", 1)] == ["OK", "QUEUED"]
