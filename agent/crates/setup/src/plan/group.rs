@@ -314,7 +314,11 @@ impl Group {
             }
             let directory = process.directory().unwrap_or_default();
             let command = format!("{} {}", process.arguments().join(" "), directory.display());
+            // A command that cron runs at this moment is judged by its crontab line.
             if let Some(Evidence::Certain(why)) = self.marks.weigh(&user, &command)
+                && !process
+                    .ancestors()
+                    .any(|it| matches!(&*it.name, "cron" | "crond"))
                 && !self
                     .units
                     .iter()
