@@ -1,5 +1,6 @@
 """Continuous backup, and the restore to a time. See also soak_backup.py and soak_continuous.py."""
 
+import re
 import shutil
 
 import pytest
@@ -66,13 +67,16 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
 
 
 @pytest.mark.engines("postgres", "mariadb")
-def test_only_whole_server_rolls_other_databases_back(primary, directory):
+def test_only_whole_server_rolls_other_databases_back(primary, directory, engine):
     host = primary[0]
     primary.configure("backup", dir=str(directory / "backups"), continuous=True)
     primary.start(*ITEMS, nodes=1)
     host.db.sql("CREATE DATABASE blog")
     host.db.sql("CREATE TABLE posts (id INT PRIMARY KEY)", database="blog")
+    host.db.sql("CREATE USER author", "CREATE USER reader")
     moment = restorable_moment(host)
+    change = "PASSWORD 'q'" if engine == "postgres" else "IDENTIFIED BY 'q'"
+    host.db.sql(f"ALTER USER author {change}")
     host.db.sql("INSERT INTO posts VALUES (1)", database="blog")
 
     def counts():
@@ -98,5 +102,7 @@ def test_only_whole_server_rolls_other_databases_back(primary, directory):
     assert "--whole-server" in roll_back()
     assert wait(counts) == (2, 1)
     host.db.sql("DELETE FROM items")
-    assert "from a dump" not in roll_back("--whole-server")
+    said = roll_back("--whole-server")
+    assert "from a dump" not in said
+    assert re.findall(r"not restored: the password and privileges of .(\w+)", said) == ["author"]
     assert wait(counts) == (2, 0)

@@ -232,7 +232,9 @@ impl Replay {
         let session = replayer.connect().await?;
         restored.tables = session.tables().await?.into_iter().collect();
         drop(session);
-        restored.accounts = replayer.keep_accounts().await?;
+        let accounts = replayer.keep_accounts().await?;
+        restored.accounts = accounts.returned;
+        restored.omitted = accounts.omitted;
         let data = self.close().await?;
         copy_settings(&live, &data, &self.server()?.config).await?;
         if live.join("pg_wal").is_symlink() {

@@ -22,6 +22,39 @@ pub(crate) struct Account {
     pub(crate) settings: Vec<String>,
 }
 
+impl Account {
+    /// Whether the agent, whose user is `own`, could log in as this account.
+    fn is_own(&self, own: &str) -> bool {
+        match &self.user {
+            Some(user) => user == own || user.is_empty(),
+            None => self.name == format!("\"{}\"", own.replace('"', "\"\"")),
+        }
+    }
+}
+
+/// How the accounts differ from the backup's after a rollback of the whole server.
+pub(crate) struct Kept {
+    /// The names of the accounts that had been dropped, and return.
+    pub(crate) returned: Vec<String>,
+    /// See [`differences`].
+    pub(crate) omitted: Vec<String>,
+}
+
+/// Describes the accounts of a backup that exist with another password or other privileges. `own` is the user of the agent.
+pub(crate) fn differences(wanted: &[Account], current: &[Account], own: &str) -> Vec<String> {
+    let has_changed = |account: &&Account| {
+        let present = current.iter().find(|it| it.name == account.name);
+        present.is_some_and(|it| it.create != account.create || it.grants != account.grants)
+    };
+    let describe = |Account { name, .. }: &Account| {
+        format!(
+            "the password and privileges of {name}, which exists and keeps its own; if a restored file has its earlier password, correct that file"
+        )
+    };
+    let others = wanted.iter().filter(|it| !it.is_own(own));
+    others.filter(has_changed).map(describe).collect()
+}
+
 /// A restore of accounts in progress.
 #[derive(Default)]
 pub(crate) struct Restoration<'a> {
@@ -45,29 +78,23 @@ impl<'a> Restoration<'a> {
         current: &[Account],
         own: &str,
     ) -> Self {
-        let mut this = Self::default();
+        let mut this = Self {
+            omitted: differences(wanted, current, own),
+            ..Self::default()
+        };
         let mut missing = Vec::new();
         let mut settings = Vec::new();
         for account in wanted {
             let name = &account.name;
-            let is_own = match &account.user {
-                Some(user) => user == own || user.is_empty(),
-                None => *name == format!("\"{}\"", own.replace('"', "\"\"")),
-            };
             match current.iter().find(|it| it.name == *name) {
                 Some(it) => {
-                    if !is_own && (&it.create, &it.grants) != (&account.create, &account.grants) {
-                        this.omitted.push(format!(
-                            "the password and privileges of {name}, which exists and keeps its own"
-                        ));
-                    }
                     let changed = account
                         .settings
                         .iter()
                         .filter(|sql| !it.settings.contains(sql));
                     settings.extend(changed.map(|sql| Step::new(account, sql)));
                 }
-                None if is_own => this.omitted.push(format!(
+                None if account.is_own(own) => this.omitted.push(format!(
                     "the account {name}, which the server could choose instead of the agent's"
                 )),
                 None => missing.push(account),

@@ -244,9 +244,8 @@ pub(crate) trait Replayer: Send {
     async fn abandon_prepared(&mut self) -> Result<()> {
         Ok(())
     }
-    /// Gives each account of the cluster's writer its present password and privileges. Returns the names of the
-    /// accounts that only the scratch server has.
-    async fn keep_accounts(&mut self) -> Result<Vec<String>>;
+    /// Gives each account of the cluster's writer its present password and privileges.
+    async fn keep_accounts(&mut self) -> Result<accounts::Kept>;
     /// Stops the server cleanly, and leaves an ordinary data directory.
     async fn close(&mut self) -> Result<()>;
 }

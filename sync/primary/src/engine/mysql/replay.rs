@@ -17,6 +17,7 @@ use super::binlog::Joiner;
 use super::session::Connection;
 use super::{LOCATIONS, Mysql, SCRATCH_OPTIONS, TRACES, literal};
 use crate::data::directory::Directory;
+use crate::engine::accounts::{Kept, differences};
 use crate::engine::log_stream::{Files, LogCursor};
 use crate::engine::{Engine, LOOPBACK, Replayer, Session};
 use crate::process::scratch::ScratchServer;
@@ -141,11 +142,14 @@ impl Replayer for Replay {
         self.scratch.connect(self.port).await
     }
 
-    async fn keep_accounts(&mut self) -> Result<Vec<String>> {
+    async fn keep_accounts(&mut self) -> Result<Kept> {
         let url = self.live.config.endpoint();
         let live = Connection::open(&self.live, url.host, url.port).await?;
         let scratch = Connection::open(&self.scratch, LOOPBACK, self.port).await?;
-        scratch.copy_accounts_from(&live).await
+        let then = scratch.accounts().await?;
+        let omitted = differences(&then, &live.accounts().await?, url.user);
+        let returned = scratch.copy_accounts_from(&live).await?;
+        Ok(Kept { returned, omitted })
     }
 
     async fn close(&mut self) -> Result<()> {

@@ -21,6 +21,7 @@ use super::session::{column, connect};
 use super::{LOCK_FILE, OWN_DIRECTORY, Postgres, STANDBY_SIGNAL, identifier, parse_lsn};
 use crate::Result;
 use crate::data::directory::Directory;
+use crate::engine::accounts::{Kept, differences};
 use crate::engine::log_stream::{Files, LogCursor};
 use crate::engine::{Engine, Replayer, Session};
 use crate::process::scratch::ScratchServer;
@@ -222,7 +223,7 @@ impl Replayer for Replay {
         Ok(())
     }
 
-    async fn keep_accounts(&mut self) -> Result<Vec<String>> {
+    async fn keep_accounts(&mut self) -> Result<Kept> {
         let socket = self.socket();
         let now = self.live.read_accounts().await?;
         let mut then = self.scratch.read_accounts().await?;
@@ -231,8 +232,10 @@ impl Replayer for Replay {
         for sql in catch_up(&then, &now) {
             column(&client, &sql).await?;
         }
+        let omitted = differences(&then, &now, self.live.config.endpoint().user);
         then.retain(|old| now.iter().all(|it| it.name != old.name));
-        Ok(then.into_iter().map(|it| it.name).collect())
+        let returned = then.into_iter().map(|it| it.name).collect();
+        Ok(Kept { returned, omitted })
     }
 
     async fn close(&mut self) -> Result<()> {
