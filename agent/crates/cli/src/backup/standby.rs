@@ -47,7 +47,6 @@ impl Promote {
         for what in &site.omitted {
             output.remark(format_args!("not in the backup: {}", shown(what)));
         }
-        output.remark("warning: the app's code is what this host has, and shared files such as its secrets are those of the newest scheduled backup; repeat any later `deploy` and `config set`");
         output.remark("the data is in place, and the agent restarts with the app");
         let began = Instant::now();
         while !is_ready(&client).await {
