@@ -19,6 +19,8 @@ pub struct Project {
     pub name: String,
     pub services: BTreeMap<String, Service>,
     pub volumes: BTreeMap<String, VolumeDefinition>,
+    secrets: BTreeMap<String, Value>,
+    configs: BTreeMap<String, Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -86,6 +88,12 @@ impl Project {
     pub fn service(&self, name: &str) -> io::Result<&Service> {
         let missing = || io::Error::other(format!("the Compose project has no service {name}"));
         self.services.get(name).ok_or_else(missing)
+    }
+
+    /// The host's files behind its `secrets` and `configs`.
+    pub fn secret_files(&self) -> impl Iterator<Item = &Path> {
+        let definitions = self.secrets.values().chain(self.configs.values());
+        definitions.filter_map(|it| it["file"].as_str().map(Path::new))
     }
 
     /// Whether others wait until this service has exited successfully, as they do for a migration.

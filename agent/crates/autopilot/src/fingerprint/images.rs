@@ -3,11 +3,12 @@
 //! An image that each host builds for itself has other layers on each. The sources that the host had when the image
 //! appeared stand for it, so a host that has the new code but has not built it differs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use basic_agent_compose::Compose;
+use basic_agent_compose::project::Project;
 use basic_agent_setup::inspect::names;
 use tracing::warn;
 
@@ -20,8 +21,10 @@ const BUILDS_FILE: &str = "built-images.json";
 
 #[derive(Default)]
 pub(super) struct Images {
-    /// The build contexts, and the single files that containers can write.
+    /// The build contexts, and the single files that containers get.
     pub(super) places: Vec<PathBuf>,
+    /// These change without a build, so they are no image's sources.
+    secrets: Vec<PathBuf>,
     /// The hash of the layers, and the build context, by service.
     layers: BTreeMap<String, (blake3::Hash, Option<PathBuf>)>,
 }
@@ -29,11 +32,12 @@ pub(super) struct Images {
 impl Images {
     pub(super) async fn of(compose: &Compose) -> io::Result<Self> {
         let project = compose.project().await?;
-        let mut images = Self::default();
+        let mut images = Self {
+            places: places(&project, &compose.config.directory),
+            secrets: project.secret_files().map(Path::to_owned).collect(),
+            layers: BTreeMap::new(),
+        };
         for (name, service) in &project.services {
-            let files = service.volumes.iter().filter_map(|it| it.writable_file());
-            let files = files.filter(|it| !names::is_system(it) && !names::is_disposable_file(it));
-            (images.places).extend(files.chain(service.context()).map(Path::to_owned));
             let wanted = compose.image_of(&project, service);
             if let Some(image) = compose.engine.image(&wanted).await? {
                 let layers = blake3::hash(image.root_fs["Layers"].to_string().as_bytes());
@@ -42,8 +46,6 @@ impl Images {
                 (images.layers).insert(name.clone(), (layers, context.map(Path::to_owned)));
             }
         }
-        images.places.sort();
-        images.places.dedup();
         Ok(images)
     }
 
@@ -58,7 +60,10 @@ impl Images {
             let hash = context.as_ref().map_or(*layers, |context| {
                 let build = builds.entry(name.clone()).or_default();
                 if build.0 != layers.to_string() {
-                    *build = (layers.to_string(), sources(hashes, directory, context));
+                    *build = (
+                        layers.to_string(),
+                        sources(hashes, directory, context, &self.secrets),
+                    );
                 }
                 blake3::hash(build.1.as_bytes())
             });
@@ -74,13 +79,29 @@ impl Images {
     }
 }
 
+/// A read-only mount from outside the project's `directory`, such as `/etc/hostname`, may be meant to differ.
+fn places(project: &Project, directory: &Path) -> Vec<PathBuf> {
+    let mut places = BTreeSet::from_iter(project.secret_files());
+    for service in project.services.values() {
+        let files = service.volumes.iter().filter_map(|mount| {
+            let source = Path::new(&mount.source);
+            let own = (source.starts_with(directory) && source.is_file()).then_some(source);
+            own.or(mount.writable_file().filter(|it| !names::is_system(it)))
+        });
+        places.extend(files.filter(|it| !names::is_disposable_file(it)));
+        places.extend(service.context());
+    }
+    places.into_iter().map(Path::to_owned).collect()
+}
+
 /// The hash of a build context, without the project's own files.
-fn sources(hashes: &Hashes, directory: &Path, context: &Path) -> String {
+fn sources(hashes: &Hashes, directory: &Path, context: &Path, secrets: &[PathBuf]) -> String {
     let mut summary = blake3::Hasher::new();
     for (name, hash) in hashes {
         let path = directory.join(name);
         let file = names::file_name(&path);
-        let is_projects = file.starts_with(".env") || file.contains("compose.");
+        let is_projects =
+            file.starts_with(".env") || file.contains("compose.") || secrets.contains(&path);
         if let Some(inner) = path.strip_prefix(context).ok().filter(|_| !is_projects) {
             (summary.update(inner.as_os_str().as_encoded_bytes())).update(hash.as_bytes());
         }
@@ -91,6 +112,28 @@ fn sources(hashes: &Hashes, directory: &Path, context: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secrets_and_the_projects_mounted_files_are_compared_whatever_their_names() {
+        let host = tempfile::tempdir().unwrap();
+        let directory = host.path().join("shop");
+        let [key, foreign] = [directory.join("key"), host.path().join("hostname")];
+        fs::create_dir(&directory).unwrap();
+        let mounts = [&key, &foreign].map(|file| {
+            fs::write(file, "").unwrap();
+            serde_json::json!({ "type": "bind", "source": file, "read_only": true })
+        });
+        let project = serde_json::json!({
+            "services": { "web": { "volumes": mounts } },
+            "secrets": { "a": { "file": "/etc/shop/hmac" }, "b": { "environment": "B" } },
+            "configs": { "c": { "file": "/etc/shop/rules" } },
+        });
+        let project = Project::parse(&project.to_string()).unwrap();
+        assert_eq!(
+            BTreeSet::from_iter(places(&project, &directory)),
+            ["/etc/shop/hmac".into(), "/etc/shop/rules".into(), key].into()
+        );
+    }
 
     #[test]
     fn a_built_image_has_the_hash_of_the_sources_that_it_appeared_with() {
