@@ -198,3 +198,22 @@ def test_what_stays_on_one_host_is_reported_and_an_old_log_of_redis_is_not_loade
     holds(lambda: "shop/pictures" in str(host.findings()), 25)
     refusal = host.sh("basic-agent config check --directory all=/srv/shop", code=None)
     assert "not that of the Compose project" in refusal
+
+
+def test_a_project_returns_to_one_server(boot):
+    [host] = boot(1)
+    start_alone(host, SHOP)
+    host.sh(INIT)
+    host.start_agent()
+    wait(lambda: host.request(PROXY, "/health").expect(200))
+    host.request(PROXY, "/new", "").expect(200)
+    assert "new" in host.compose("run -T --rm db psql -h db -U shop -c 'table orders'")
+    host.compose("exec -T redis cp /data/dump.rdb /tmp", code=1)
+    host.stop_agent()
+
+    host.sh("basic-agent database uninstall")
+    host.compose("up -d")
+    assert "outside the agent's care" in host.sh("basic-agent run", code=1)
+    host.sh("basic-agent kill-containers basic-agent.toml")
+    stored = wait(lambda: host.request(APP, "/all").expect(200)).json()
+    assert [sorted(names) for names in stored.values()] == [["new", "old"]] * 3

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::leased::Process;
+use basic_agent_compose::server::Server;
 use basic_agent_config::{Config, RunOn, Sources};
 use basic_os::paths::Owner;
 use clap::Args;
@@ -66,6 +67,11 @@ impl KillContainers {
         let Some(compose) = Compose::of(&settings) else {
             return Ok(());
         };
+        // An agent that has refused to start must not end the containers of a plain server.
+        let servers = Server::all(&settings);
+        if servers.iter().any(|it| it.check_is_taken_over().is_err()) {
+            return Ok(());
+        }
         let placements = settings.containers();
         let killing = async {
             let mut containers = compose.containers().await?;

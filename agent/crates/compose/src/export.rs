@@ -35,6 +35,7 @@ pub enum Staleness {
 impl Compose {
     /// Starts the servers' idle containers, and updates their copies. A server that has a copy needs no engine.
     pub async fn prepare(&self, servers: &[Server]) -> io::Result<()> {
+        servers.iter().try_for_each(Server::check_is_taken_over)?;
         let names = Vec::from_iter(servers.iter().map(|it| it.service.as_str()));
         let started = self.start_idle(&names).await;
         for server in servers {
@@ -352,7 +353,7 @@ fn redis_password(image: &Image) -> Option<String> {
 }
 
 /// The content of the configuration files that a service mounts, by themselves or with their directory.
-fn settings_files(service: &Service) -> BTreeMap<PathBuf, String> {
+pub(crate) fn settings_files(service: &Service) -> BTreeMap<PathBuf, String> {
     let mut files = Vec::new();
     for mount in service.volumes.iter().filter(|it| it.r#type == "bind") {
         let source = Path::new(&mount.source);

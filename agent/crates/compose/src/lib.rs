@@ -8,6 +8,7 @@
 //! - [`overrides`]: the override file, and the tag that a deployment has chosen.
 //! - [`leased`]: the containers of one service under the reaper.
 //! - [`server`]: a server's command, and the place of its data. `export` copies its image, and [`sandbox`] enters that.
+//! - `release`: the return to one plain server.
 
 #![allow(
     missing_docs,
@@ -20,6 +21,7 @@ mod export;
 pub mod leased;
 pub mod overrides;
 pub mod project;
+mod release;
 pub mod sandbox;
 pub mod server;
 

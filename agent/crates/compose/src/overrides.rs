@@ -25,7 +25,10 @@ pub const AUTOMATIC_FILES: [&str; 4] = [
 /// Marks the container of a server as idle.
 pub const IDLE_LABEL: &str = "basic-agent.idle";
 const HEADER: &str = "# Written by basic-agent, which replaces any change.\n";
-const IDLE_SCRIPT: &str = r#"echo "basic-agent runs this server, and this container leads to it; see basic-agent logs"
+/// The service's command. `compose run` replaces it with another, such as a client's.
+const IDLE_COMMAND: &str = "basic-agent-idle";
+const IDLE_SCRIPT: &str = r#"[ "$1" = basic-agent-idle ] || exec "$@"
+echo "basic-agent runs this server, and this container leads to it; see basic-agent logs"
 trap exit TERM INT QUIT; while :; do sleep 86400 & wait; done"#;
 /// The server no longer trusts its socket, so `compose exec db psql` finds the container's own password in a file.
 const PASSWORD_SCRIPT: &str = r#"password=${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")}
@@ -79,6 +82,24 @@ impl Compose {
             .set_permissions(Permissions::from_mode(0o644))?;
         draft.as_file().write_all(text.as_bytes())?;
         draft.persist(path.file_name().unwrap_or_default())
+    }
+
+    /// Deletes the file, and the line that [`Compose::announce_override`] has added.
+    pub(crate) fn remove_override(&self) -> io::Result<()> {
+        let variables = self.config.directory.join(".env");
+        if let Some(line) = self.variable_line()
+            && let Ok(text) = paths::read_to_string(&variables)
+        {
+            let kept = text
+                .split_inclusive('\n')
+                .filter(|it| it.trim_end() != line);
+            paths::write(&variables, String::from_iter(kept), 0o644)?;
+        }
+        let path = self.override_path();
+        match paths::read_to_string(&path) {
+            Ok(text) if is_own(&text) => paths::remove_file(path),
+            _ => Ok(()),
+        }
     }
 
     pub fn override_path(&self) -> PathBuf {
@@ -224,8 +245,7 @@ fn idle(service: &Service, is_database: bool) -> Value {
             .keys()
             .any(|it| it.starts_with("POSTGRES_PASSWORD"));
     let script = [if has_password { PASSWORD_SCRIPT } else { "" }, IDLE_SCRIPT].concat();
-    let mut own =
-        json!({ "entrypoint": ["sh", "-c", script, "sh"], "labels": { IDLE_LABEL: "true" } });
+    let mut own = json!({ "entrypoint": ["sh", "-c", script, "sh"], "command": [IDLE_COMMAND], "labels": { IDLE_LABEL: "true" } });
     if has_password {
         own["environment"] = json!({ "PGPASSFILE": "/tmp/.pgpass" });
     }
@@ -302,6 +322,16 @@ mod tests {
         assert_eq!(writer["services"]["db"], standby["services"]["db"]);
     }
 
+    #[test]
+    fn a_servers_container_runs_another_command_instead_of_idling() {
+        let own = idle(&Service::default(), false);
+        assert!(IDLE_SCRIPT.contains(own["command"][0].as_str().unwrap()));
+        let words: Vec<String> = serde_json::from_value(own["entrypoint"].clone()).unwrap();
+        let mut run = basic_os::program::Program::new("timeout");
+        run.arg("10").args(words).args(["test", "a b"]);
+        run.run().unwrap();
+    }
+
     #[tokio::test]
     async fn the_users_own_files_are_kept() {
         let directory = tempfile::tempdir().unwrap();
@@ -311,10 +341,12 @@ mod tests {
         compose.announce_override().unwrap();
         compose.announce_override().unwrap();
         let expected = "A=1\r\nB=2\nCOMPOSE_FILE=compose.yaml:compose.basic-agent.yaml\n";
-        assert_eq!(fs::read_to_string(variables).unwrap(), expected);
+        assert_eq!(fs::read_to_string(&variables).unwrap(), expected);
 
         fs::write(compose.override_path(), "services: {}").unwrap();
         assert!(compose.write_override().await.is_err());
+        compose.remove_override().unwrap();
+        assert_eq!(fs::read_to_string(variables).unwrap(), "A=1\r\nB=2\n");
         assert_eq!(
             fs::read_to_string(compose.override_path()).unwrap(),
             "services: {}"
@@ -334,6 +366,7 @@ mod tests {
                 [&expected; 3]
             );
             assert_eq!(services["db"]["image"], Value::Null);
+            assert_eq!(compose.check_release(&[]).await.is_ok(), expected.is_null());
         }
         assert!(
             compose

@@ -3,9 +3,9 @@
 //! The agent moves the data to a directory inside its volume. There a copy can replace it by a rename, and a container
 //! that is started without the override cannot run a second server on it.
 
-use std::io;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use basic_agent_config::Settings;
 use basic_os::paths::{self, Intent, Owner};
@@ -18,6 +18,9 @@ use crate::project::Service;
 pub const SUBDIRECTORY: &str = "basic-agent/data";
 /// The content of the files that make an image's own start fail.
 const NOTICE: &str = "basic-agent runs this server, with the data in basic-agent/data. This file keeps another from starting here.\n";
+const NOTICE_FILE: &str = "basic-agent.txt";
+/// This obstacle is a directory with the notice in it, so that a script which copies the snapshot fails.
+pub(crate) const SNAPSHOT: &str = "dump.rdb";
 /// The usual images' account.
 const USUAL_OWNER: Owner = Owner {
     user: 999,
@@ -71,9 +74,9 @@ impl Kind {
     /// With a file of each of these names in its directory, the image's entry script or its server fails.
     pub fn obstacles(self) -> &'static [&'static str] {
         match self {
-            Self::Postgres => &["basic-agent.txt"],
+            Self::Postgres => &[NOTICE_FILE],
             Self::Mysql => &["mysql"],
-            Self::Redis => &["dump.rdb", "appendonlydir"],
+            Self::Redis => &[SNAPSHOT, "appendonlydir"],
         }
     }
 
@@ -187,7 +190,7 @@ impl Server {
         if !self.data_dir.exists() {
             paths::create_dir_all_for(&self.data_dir, Some(owner))?;
             let target = paths::directory(&self.data_dir, Intent::Write)?;
-            std::fs::set_permissions(
+            fs::set_permissions(
                 target.pinned(),
                 std::os::unix::fs::PermissionsExt::from_mode(0o700),
             )?;
@@ -201,22 +204,72 @@ impl Server {
         let former = paths::directory(former, Intent::Write)?;
         // The server's user must be able to pass through it.
         lchown(former.join("."), Some(owner.user), Some(owner.group))?;
-        (self.kind.obstacles().iter())
-            .try_for_each(|name| paths::write(former.join(name), NOTICE, 0o644))
+        for name in self.kind.obstacles() {
+            let mut path = former.join(name);
+            if *name == SNAPSHOT && !path.is_file() {
+                paths::create_dir_all(&path, 0o755)?;
+                path.push(NOTICE_FILE);
+            }
+            paths::write(path, NOTICE, 0o644)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the data is where the image's own server has it, as after [`Server::return_data`].
+    pub fn check_is_taken_over(&self) -> io::Result<()> {
+        let Some(former) = self.former_directory() else {
+            return Ok(());
+        };
+        let signs = self.kind.obstacles().iter().chain(&["PG_VERSION"]);
+        let mut signs = signs.map(|name| former.join(name));
+        if self.data_dir.exists() || !signs.any(|it| it.exists() && !is_obstacle(&it)) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the service {} has its data in {}, outside the agent's care; disable the agent, or set a cluster up anew with `init --detect`",
+            self.service,
+            former.display()
+        )))
+    }
+
+    /// Undoes [`Server::receive_data`]. No server may be running. It blocks.
+    pub(crate) fn return_data(&self) -> io::Result<()> {
+        let Some(former) = self.former_directory().filter(|_| self.data_dir.exists()) else {
+            return Ok(());
+        };
+        let source = paths::directory(&self.data_dir, Intent::Write)?;
+        let target = paths::directory(former, Intent::Write)?;
+        for name in self.kind.obstacles() {
+            let path = target.join(name);
+            if is_obstacle(&path) {
+                fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path))?;
+            }
+        }
+        let names = paths::names(source.pinned())?;
+        if let Some(name) = names.iter().find(|it| target.join(it).exists()) {
+            let path = former.join(name);
+            let message = format!("{} is in the way of the data; move it away", path.display());
+            return Err(io::Error::other(message));
+        }
+        for name in names {
+            if name == "basic-agent.json" || name == "basic-agent-settings.json" {
+                fs::remove_file(source.join(name))?;
+            } else {
+                fs::rename(source.join(&name), target.join(&name))?;
+            }
+        }
+        fs::remove_dir(target.join(SUBDIRECTORY))?;
+        // It stays if it has a saved copy of the data.
+        let _ = fs::remove_dir(target.join("basic-agent"));
+        basic_os::atomic::sync_directory(target.path())
     }
 
     fn move_data(&self, from: &Path, owner: Owner) -> io::Result<()> {
         let source = paths::directory(from, Intent::Write)?;
         let target = paths::directory(&self.data_dir, Intent::Write)?;
         let mut names = paths::names(source.pinned())?;
-        let is_notice = |name| {
-            let path = source.join(name);
-            path.symlink_metadata()
-                .is_ok_and(|it| it.len() == NOTICE.len() as u64)
-                && paths::read(path).is_ok_and(|it| it == NOTICE.as_bytes())
-        };
         names.retain(|name| {
-            name != "basic-agent" && name != "lost+found" && !is_notice(name.clone())
+            name != "basic-agent" && name != "lost+found" && !is_obstacle(&source.join(name))
         });
         if names.is_empty() {
             return Ok(());
@@ -242,9 +295,18 @@ impl Server {
     }
 }
 
+fn is_obstacle(path: &Path) -> bool {
+    let is_notice = |path: &Path| {
+        path.symlink_metadata()
+            .is_ok_and(|it| it.len() == NOTICE.len() as u64)
+            && paths::read(path).is_ok_and(|it| it == NOTICE.as_bytes())
+    };
+    is_notice(path) || path.ends_with(SNAPSHOT) && is_notice(&path.join(NOTICE_FILE))
+}
+
 /// The account that an image has for its server.
 fn account_in(image: &Image) -> Owner {
-    let accounts = std::fs::read_to_string(image.root().join("etc/passwd")).unwrap_or_default();
+    let accounts = fs::read_to_string(image.root().join("etc/passwd")).unwrap_or_default();
     let found = accounts
         .lines()
         .find_map(|line| match Vec::from_iter(line.split(':'))[..] {
@@ -265,8 +327,6 @@ fn account_in(image: &Image) -> Owner {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     fn service(command: &[&str]) -> Service {
@@ -315,6 +375,33 @@ mod tests {
             7000
         );
         assert_eq!(Kind::Mysql.port(&service(&[])), 3306);
+    }
+
+    #[test]
+    fn a_snapshot_cannot_be_copied_from_its_old_place_until_it_returns() {
+        let volume = tempfile::tempdir().unwrap();
+        let snapshot = volume.path().join(SNAPSHOT);
+        fs::write(&snapshot, "keys").unwrap();
+        let server = Server {
+            kind: Kind::Redis,
+            service: "redis".into(),
+            data_dir: volume.path().join(SUBDIRECTORY),
+            password_file: None,
+        };
+        for _ in 0..2 {
+            server
+                .receive_data(&Image::default(), server.former_directory())
+                .unwrap();
+            assert!(snapshot.exists() && fs::read(&snapshot).is_err());
+            server.check_is_taken_over().unwrap();
+        }
+        fs::write(server.data_dir.join("basic-agent.json"), "{}").unwrap();
+        for _ in 0..2 {
+            server.return_data().unwrap();
+            assert_eq!(paths::names(volume.path()).unwrap(), [SNAPSHOT]);
+            assert_eq!(fs::read_to_string(&snapshot).unwrap(), "keys");
+            assert!(server.check_is_taken_over().is_err());
+        }
     }
 
     #[test]

@@ -136,7 +136,8 @@ impl ProjectTakeover {
             let data = quoted(&server.data_dir);
             let obstacles = line(server.kind.obstacles());
             commands.push(format!(
-                "if [ -d {data} ]; then (cd {origin} && grep -ls '^basic-agent runs this server' {obstacles} | xargs rm -f)
+                "if [ -d {data} ]; then (cd {origin} && grep -ls '^basic-agent runs this server' {obstacles} | xargs rm -f
+                [ ! -e dump.rdb/basic-agent.txt ] || rm -r dump.rdb)
                 find {data} -mindepth 1 -maxdepth 1 -exec mv -n -t {origin} {{}} +; rmdir {data} {origin}/basic-agent 2>/dev/null; fi"
             ));
         }

@@ -24,8 +24,10 @@ use super::output::Output;
 use super::user::user;
 use super::{CliError, block_on};
 use basic_agent_backup::DATABASE_TIMEOUT;
+use basic_agent_compose::Compose;
+use basic_agent_compose::server::Server;
 use basic_agent_config::durations::parse_duration;
-use basic_agent_config::{Config, Environment, Sources};
+use basic_agent_config::{Config, Environment, Loaded, Sources};
 use basic_agent_setup::systemd::service;
 use basic_agent_wiring::database::settings;
 use basic_agent_wiring::primary;
@@ -102,7 +104,7 @@ enum Action {
         as_source: bool,
     },
     /// Remove the agent's tables, triggers and id stride from this node's database, or with topology primary its
-    /// files from the data directory.
+    /// files from the data directory. A Compose project gets its servers' data back.
     Uninstall,
 }
 
@@ -160,7 +162,7 @@ impl Database {
     ) -> Result<(), CliError> {
         if let Action::Shell { arguments } = &self.action {
             let installed = Some(service::CONFIG.into()).filter(|file: &PathBuf| file.is_file());
-            return shell(&self.config(environment, installed)?, arguments);
+            return shell(&self.load(environment, installed)?.config, arguments);
         }
         let client = Client::new(self.client.api(&environment)?).with_timeout(DATABASE_TIMEOUT);
         let online = block_on(self.online(&client, output));
@@ -174,11 +176,37 @@ impl Database {
         if !stopped || !local || !matches!(self.action, Action::Plan | Action::Uninstall) {
             return online;
         }
-        let config = self.config(environment, None)?;
-        let Some(settings) = settings(&config, "") else {
-            return online;
+        let loaded = self.load(environment, None)?;
+        let node = loaded.settings();
+        let compose = Compose::of(&node).filter(|_| matches!(self.action, Action::Uninstall));
+        let Some(compose) = compose else {
+            return self.offline(&loaded.config, online, output);
         };
-        if let Some(settings) = primary::settings(&config, "") {
+        let servers = Server::all(&node);
+        let refused = |error: std::io::Error| basic_agent_setup::Error::Failed(error.to_string());
+        block_on(async { Ok(compose.check_release(&servers).await.map_err(refused)?) })?;
+        self.offline(&loaded.config, Ok(()), output)?;
+        compose.release(&servers).map_err(refused)?;
+        if self.format.json {
+            return Ok(());
+        }
+        let directory = compose.config.directory.display();
+        output.line(&format!(
+            "the project no longer needs the agent; run `compose up -d` in {directory}"
+        ))
+    }
+
+    /// `plan` or `uninstall` without an agent. A node without a database gives `otherwise`.
+    fn offline(
+        &self,
+        config: &Config,
+        otherwise: Result<(), CliError>,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let Some(settings) = settings(config, "") else {
+            return otherwise;
+        };
+        if let Some(settings) = primary::settings(config, "") {
             return block_on(async {
                 match self.action {
                     Action::Plan => self.print(
@@ -204,19 +232,18 @@ impl Database {
         }
     }
 
-    fn config(
+    fn load(
         &self,
         environment: Environment,
         fallback: Option<PathBuf>,
-    ) -> Result<Config, CliError> {
+    ) -> Result<Loaded, CliError> {
         let file = file_or_default(self.client.config.clone(), &environment).or(fallback);
         let flags = Vec::new();
         Ok(Config::load(&Sources {
             file,
             environment,
             flags,
-        })?
-        .config)
+        })?)
     }
 
     async fn pause(

@@ -100,7 +100,7 @@ pub(super) fn decide<'a>(
         }
     }
     if !servers.is_empty() {
-        plan.note("a script that copies a server's files, such as dump.rdb, will no longer get its data; use `basic-agent backup`, or a dump over a connection");
+        plan.note("a script that copies a server's files, such as dump.rdb, will no longer work; use `basic-agent backup`, or a dump over a connection");
     }
     Ok(servers.iter().map(|it| it.name).collect())
 }
