@@ -1,10 +1,12 @@
 //! Starts, watches and stops a systemd service through `systemctl`.
 //!
-//! `systemctl start --wait` would need a D-Bus daemon, which servers may lack, so the state is polled.
+//! `systemctl start --wait` would need a D-Bus daemon, which servers may lack, so the state is polled. [`Quiet`] spares
+//! most of those calls.
 
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
@@ -13,6 +15,49 @@ use crate::program::{Failure, Program};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long systemd may take to respond, and killed processes to exit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// systemd changes the first when a service starts or has stopped, and the second when it reloads its units.
+const STATE_DIRECTORIES: [&str; 2] = ["/run/systemd/units", "/run/systemd"];
+/// Those directories are not a documented interface, so they are trusted only for this long.
+const QUIET_MAX: Duration = Duration::from_secs(30);
+
+/// A time in which systemd has started, stopped and reloaded nothing. A look at that costs two system calls, and
+/// `systemctl` a process. Timers and sockets do not count, and neither does a service that is still stopping.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Quiet {
+    directories: [&'static Path; 2],
+    modified: [Option<SystemTime>; 2],
+    began: Instant,
+}
+
+impl Quiet {
+    /// Call it before the query whose result is to stay valid.
+    pub fn begin() -> Self {
+        Self::of(STATE_DIRECTORIES.map(Path::new))
+    }
+
+    /// Sleeps for `interval`, and again as long as the quiet lasts and `is_stable` holds.
+    pub async fn sleep(&self, interval: Duration, is_stable: impl Fn() -> bool) {
+        sleep(interval).await;
+        while self.lasts() && is_stable() {
+            sleep(interval).await;
+        }
+    }
+
+    fn of(directories: [&'static Path; 2]) -> Self {
+        Self {
+            directories,
+            modified: directories.map(|it| it.metadata().ok()?.modified().ok()),
+            began: Instant::now(),
+        }
+    }
+
+    fn lasts(&self) -> bool {
+        self.modified.iter().all(Option::is_some)
+            && self.modified == Self::of(self.directories).modified
+            && self.began.elapsed() < QUIET_MAX
+    }
+}
 
 /// A service, and the sockets that would start it again.
 #[derive(Clone, Debug)]
@@ -73,16 +118,24 @@ impl Unit {
 
     /// Whether it runs or is about to, as between the two halves of a restart.
     pub async fn is_active(&self) -> io::Result<bool> {
-        let state = query(&self.name, "ActiveState,Job").await?;
-        Ok(!matches!(state.as_str(), "inactive" | "failed"))
+        Ok(!has_ended(&self.state().await?))
+    }
+
+    /// Its `ActiveState`, and its job if it has one.
+    async fn state(&self) -> io::Result<String> {
+        query(&self.name, "ActiveState,Job").await
     }
 
     /// Waits until it has ended without being restarted. Returns its exit code.
     pub(crate) async fn exit(&self) -> i32 {
-        while self.is_active().await.unwrap_or(true) {
-            sleep(POLL_INTERVAL).await;
+        loop {
+            let quiet = Quiet::begin();
+            let state = self.state().await.unwrap_or_default();
+            if has_ended(&state) {
+                return self.exit_code().await;
+            }
+            quiet.sleep(POLL_INTERVAL, || state == "active").await;
         }
-        self.exit_code().await
     }
 
     pub(crate) async fn exit_code(&self) -> i32 {
@@ -145,6 +198,10 @@ pub fn property(unit: &str, name: &str) -> Result<String, Failure> {
     Ok(systemctl(&show(unit, name)).run()?.trim().to_owned())
 }
 
+fn has_ended(state: &str) -> bool {
+    matches!(state, "inactive" | "failed")
+}
+
 async fn query(unit: &str, name: &str) -> io::Result<String> {
     timeout(RESPONSE_TIMEOUT, call(&show(unit, name))).await?
 }
@@ -162,4 +219,30 @@ fn systemctl(words: &[&str]) -> Program {
     let mut systemctl = Program::new("systemctl");
     systemctl.arg("--no-ask-password").args(words);
     systemctl
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use super::*;
+
+    #[test]
+    fn the_quiet_ends_with_a_change_or_its_age_and_needs_systemds_directories() {
+        let directory = tempfile::tempdir().unwrap();
+        let path: &Path = Box::leak(Box::from(directory.path()));
+        File::open(path)
+            .unwrap()
+            .set_modified(SystemTime::UNIX_EPOCH)
+            .unwrap();
+        let mut quiet = Quiet::of([path, path]);
+        assert!(quiet.lasts());
+        quiet.began -= QUIET_MAX;
+        assert!(!quiet.lasts());
+
+        let quiet = Quiet::of([path, path]);
+        File::create(path.join("invocation:app.service")).unwrap();
+        assert!(!quiet.lasts());
+        assert!(!Quiet::of([path, Path::new("")]).lasts());
+    }
 }

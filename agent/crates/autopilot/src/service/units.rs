@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use basic_agent_api_types::autopilot::ProcessState;
 use basic_os::journal;
 use basic_os::timer::Timer;
-use basic_os::unit::{Properties, Unit};
+use basic_os::unit::{Properties, Quiet, Unit};
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -74,14 +74,15 @@ impl Service {
             return pending().await;
         }
         loop {
+            let quiet = Quiet::begin();
             self.look_at_unit().await;
-            let is_up = self.state.borrow().life.is_up();
-            sleep(if is_up {
-                POLL_INTERVAL
+            let is_up = || self.state.borrow().life.is_up();
+            if is_up() {
+                let is_known = self.state.borrow().unit_run.is_some();
+                quiet.sleep(POLL_INTERVAL, || is_known && is_up()).await;
             } else {
-                POLL_INTERVAL_DOWN
-            })
-            .await;
+                sleep(POLL_INTERVAL_DOWN).await;
+            }
         }
     }
 
@@ -156,8 +157,13 @@ impl Service {
         if !self.is_supervised() || !is_guarded {
             return;
         }
+        let is_service = self.unit().is_some_and(|unit| !unit.ends_with(".timer"));
+        let is_idle = || self.turn.try_lock().is_ok();
         loop {
-            match self.inspect().await {
+            let (quiet, was_idle) = (Quiet::begin(), is_idle());
+            let found = self.inspect().await;
+            let is_in_order = matches!(found, Ok(None)) && is_service;
+            match found {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
                 found => {
                     let problem =
@@ -165,7 +171,8 @@ impl Service {
                     self.update(|state| state.problem = problem);
                 }
             }
-            sleep(GUARD_INTERVAL).await;
+            let is_stable = || is_in_order && is_idle() == was_idle;
+            quiet.sleep(GUARD_INTERVAL, is_stable).await;
         }
     }
 
