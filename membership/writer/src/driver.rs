@@ -1,4 +1,4 @@
-//! Runs a [`Register`] on a thread of its own, because it waits for the disk.
+//! Runs a [`Register`], and its connections.
 //!
 //! Each node connects to every other and reads the messages meant for it, so it is the reader that
 //! notices a silent connection. A message is a big-endian 32-bit length and that many bytes of JSON.
@@ -7,14 +7,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{SinkExt, StreamExt, stream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{mpsc as channel, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout, timeout_at};
+use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::disk::{DiskProbe, SLOW_MIN};
@@ -45,7 +47,7 @@ pub type Save = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 /// The handle of a running register. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Voter {
-    events: mpsc::SyncSender<Event>,
+    events: mpsc::Sender<Event>,
     inputs: watch::Sender<Inputs>,
     quorum: watch::Sender<Quorum>,
     /// When the majority on which `quorum` rests was last heard.
@@ -64,7 +66,7 @@ enum Event {
     InputsChanged,
     Received(String, Message),
     Disconnected(String),
-    Subscribed(String, channel::Sender<Message>),
+    Subscribed(String, mpsc::Sender<Message>),
 }
 
 impl Voter {
@@ -74,7 +76,7 @@ impl Voter {
         save: Save,
         connect: Connect,
     ) -> (Self, impl Future<Output = ()> + Send) {
-        let (events, queue) = mpsc::sync_channel(EVENTS_MAX);
+        let (events, queue) = mpsc::channel(EVENTS_MAX);
         let voter = Self {
             events,
             inputs: watch::Sender::default(),
@@ -83,17 +85,8 @@ impl Voter {
         };
         let this = voter.clone();
         let task = async move {
-            let (alive, mut ended) = channel::channel::<()>(1);
-            let (inputs, observed) = (this.inputs.subscribe(), this.observed.clone());
-            let publish = this.quorum.clone();
-            let thread = std::thread::Builder::new().name("voter".to_owned());
-            if let Err(error) = thread
-                .spawn(move || run(register, save, &queue, &inputs, &publish, &observed, &alive))
-            {
-                return tracing::error!(%error, "cannot start the voter thread");
-            }
             tokio::select! {
-                _ = ended.recv() => {}
+                () = this.run(register, save, queue) => {}
                 () = this.follow_voters(connect) => {}
             }
         };
@@ -148,7 +141,7 @@ impl Voter {
             }
             probes
         };
-        let probes = tokio::task::spawn_blocking(start).await.unwrap_or_default();
+        let probes = spawn_blocking(start).await.unwrap_or_default();
         loop {
             let delay = probes.values().map(DiskProbe::delay).max();
             let delay = delay.unwrap_or_default();
@@ -186,17 +179,69 @@ impl Voter {
 
     /// Sends the named peer its messages, on a connection that it has opened.
     pub async fn serve(self, peer: String, stream: Box<dyn Stream>) {
-        let (sender, mut messages) = channel::channel(OUTGOING_MAX);
+        let (sender, mut messages) = mpsc::channel(OUTGOING_MAX);
         self.notify(Event::Subscribed(peer, sender));
         let mut frames = Framed::new(stream, LengthDelimitedCodec::new());
-        while let Some(message) = messages.recv().await {
-            let sent = timeout(
-                SILENCE_MAX,
-                frames.send(tokio_util::bytes::Bytes::from(json(&message))),
-            );
-            if !matches!(sent.await, Ok(Ok(()))) {
+        let mut batch = Vec::new();
+        while messages.recv_many(&mut batch, OUTGOING_MAX).await > 0 {
+            // The messages of one flush leave in one packet.
+            let encoded = batch.drain(..).map(|it| Ok(Bytes::from(json(&it))));
+            let sent = timeout(SILENCE_MAX, frames.send_all(&mut stream::iter(encoded))).await;
+            if !matches!(sent, Ok(Ok(()))) {
                 return;
             }
+        }
+    }
+
+    async fn run(&self, mut register: Register, mut save: Save, mut queue: mpsc::Receiver<Event>) {
+        let (mut subscribers, mut events) = (BTreeMap::new(), Vec::new());
+        loop {
+            if let Some(due) = register.next_tick() {
+                let _ = timeout_at(due.into(), queue.recv_many(&mut events, EVENTS_MAX)).await;
+            }
+            let now = Instant::now();
+            for event in events.drain(..) {
+                match event {
+                    Event::InputsChanged => {}
+                    Event::Received(peer, message) => register.receive(&peer, message, now),
+                    Event::Disconnected(peer) => register.disconnect(&peer),
+                    Event::Subscribed(peer, sender) => drop(subscribers.insert(peer, sender)),
+                }
+            }
+            let inputs = self.inputs.borrow().clone();
+            register.set_members(inputs.members);
+            register.propose(inputs.proposal);
+            register.set_stopping(inputs.stopping);
+            if inputs.leaving {
+                register.leave();
+            }
+            register.keep_time(now);
+            let mut saved = None;
+            if let Some(state) = register.begin_flush() {
+                let Ok(returned) = spawn_blocking(move || (Some(save(&state)), save)).await else {
+                    return;
+                };
+                (saved, save) = returned;
+            }
+            subscribers.retain(|_, sender| !sender.is_closed());
+            for (peer, message) in register.end_flush(saved) {
+                if let Some(sender) = subscribers.get(&peer) {
+                    let _ = sender.try_send(message);
+                }
+            }
+            self.publish(&register, now);
+        }
+    }
+
+    fn publish(&self, register: &Register, now: Instant) {
+        self.quorum.send_if_modified(|known| {
+            let mut current = register.quorum();
+            (current.stall, current.is_paused) = (known.stall.clone(), known.is_paused);
+            current.may_stall = known.may_stall;
+            std::mem::replace(known, current) != *known
+        });
+        if let Some(heard) = register.heard(now) {
+            self.observed.send_replace(heard);
         }
     }
 
@@ -236,60 +281,5 @@ impl Voter {
             }
         }
         Ok(())
-    }
-}
-
-fn run(
-    mut register: Register,
-    mut save: Save,
-    events: &mpsc::Receiver<Event>,
-    inputs: &watch::Receiver<Inputs>,
-    quorum: &watch::Sender<Quorum>,
-    observed: &watch::Sender<Instant>,
-    alive: &channel::Sender<()>,
-) {
-    let (mut subscribers, mut next_tick) = (BTreeMap::new(), Instant::now());
-    while !alive.is_closed() {
-        let first = events.recv_timeout(next_tick.saturating_duration_since(Instant::now()));
-        let now = Instant::now();
-        for event in first.into_iter().chain(events.try_iter().take(EVENTS_MAX)) {
-            match event {
-                Event::InputsChanged => {}
-                Event::Received(peer, message) => register.receive(&peer, message, now),
-                Event::Disconnected(peer) => register.disconnect(&peer),
-                Event::Subscribed(peer, sender) => drop(subscribers.insert(peer, sender)),
-            }
-        }
-        let Inputs {
-            members,
-            proposal,
-            stopping,
-            leaving,
-        } = inputs.borrow().clone();
-        register.set_members(members);
-        register.propose(proposal);
-        register.set_stopping(stopping);
-        if leaving {
-            register.leave();
-        }
-        if now >= next_tick {
-            next_tick = now + TICK;
-            register.tick(now);
-            subscribers.retain(|_, sender| !sender.is_closed());
-        }
-        for (peer, message) in register.flush(&mut save) {
-            if let Some(sender) = subscribers.get(&peer) {
-                let _ = sender.try_send(message);
-            }
-        }
-        quorum.send_if_modified(|known| {
-            let mut current = register.quorum();
-            (current.stall, current.is_paused) = (known.stall.clone(), known.is_paused);
-            current.may_stall = known.may_stall;
-            std::mem::replace(known, current) != *known
-        });
-        if let Some(heard) = register.heard(now) {
-            observed.send_replace(heard);
-        }
     }
 }

@@ -90,6 +90,8 @@ pub struct Register {
     failure: Option<String>,
     is_frozen: bool,
     ticks: usize,
+    /// When [`Register::keep_time`] last ticked.
+    ticked: Option<Instant>,
     /// The last `Hello` sent, and the last proposal submitted. Each tick clears them.
     sent: Option<Hello>,
     submitted: Option<Version>,
@@ -127,6 +129,7 @@ impl Register {
             failure: None,
             is_frozen: false,
             ticks: 0,
+            ticked: None,
             sent: None,
             submitted: None,
             outbox: Vec::new(),
@@ -198,9 +201,41 @@ impl Register {
         self.replace_lost_group();
     }
 
+    /// Ticks if that is due.
+    pub(crate) fn keep_time(&mut self, now: Instant) {
+        if self.next_tick().is_none_or(|due| now >= due) {
+            self.ticked = Some(now);
+            (0..self.ticks_at_once()).for_each(|_| self.tick(now));
+        }
+    }
+
+    /// When [`Register::keep_time`] must be called next, or `None` before its first call.
+    pub(crate) fn next_tick(&self) -> Option<Instant> {
+        Some(self.ticked? + TICK * u32::try_from(self.ticks_at_once()).ok()?)
+    }
+
+    /// While the leader is heard and nobody wants a change, only heartbeats are due. Raft's then leaves with `Hello`.
+    fn ticks_at_once(&self) -> usize {
+        let raft = &self.raft.raft;
+        let has_leader = raft.state == StateRole::Leader
+            || raft.leader_id != raft::INVALID_ID && raft.election_elapsed <= HEARTBEAT_TICKS;
+        let is_wanted = self.nodes().any(|(_, hello)| hello.proposal.is_some());
+        if has_leader && !is_wanted && self.unheard().next().is_none() {
+            HEARTBEAT_TICKS
+        } else {
+            1
+        }
+    }
+
     /// Processes all input, saves the state if it changed, and returns the messages for each peer.
     /// If `save` fails, the node continues as after a crash.
     pub fn flush(&mut self, save: impl FnOnce(&[u8]) -> io::Result<()>) -> Vec<(String, Message)> {
+        let saved = self.begin_flush().map(|state| save(&state));
+        self.end_flush(saved)
+    }
+
+    /// Processes all input, and returns the state if it must be saved. The next call must be [`Register::end_flush`].
+    pub(crate) fn begin_flush(&mut self) -> Option<Vec<u8>> {
         self.learn();
         if self.is_frozen || self.nodes().all(|(_, hello)| hello.stopping) {
             self.is_frozen = true;
@@ -221,8 +256,14 @@ impl Register {
             self.change_voters();
             self.run_raft();
         }
+        let stored = self.stored();
+        (stored != self.saved || self.failure.is_some()).then(|| json(&stored))
+    }
+
+    /// Takes the outcome of the save, if there was one, and returns the messages for each peer.
+    pub(crate) fn end_flush(&mut self, saved: Option<io::Result<()>>) -> Vec<(String, Message)> {
         let messages = std::mem::take(&mut self.outbox);
-        if !self.save(save) {
+        if saved.is_some_and(|outcome| !self.record_save(outcome)) {
             return Vec::new();
         }
         let mut outgoing = Vec::new();
@@ -516,17 +557,19 @@ impl Register {
         }
     }
 
-    fn save(&mut self, save: impl FnOnce(&[u8]) -> io::Result<()>) -> bool {
-        let stored = Stored {
+    fn stored(&self) -> Stored {
+        Stored {
             format: FORMAT,
             id: self.own.id,
             known: self.own.known.clone(),
             log: self.raft.store().clone(),
-        };
-        if stored == self.saved && self.failure.is_none() {
-            return true;
         }
-        let Err(error) = save(&json(&stored)) else {
+    }
+
+    /// Returns whether the save has succeeded.
+    fn record_save(&mut self, outcome: io::Result<()>) -> bool {
+        let Err(error) = outcome else {
+            let stored = self.stored();
             let voters = |stored: &Stored| stored.known.as_ref().map(|known| known.voters.clone());
             if let Some(voters) =
                 voters(&stored).filter(|now| Some(now) != voters(&self.saved).as_ref())

@@ -1,6 +1,7 @@
 //! Connects the writer record to membership, the peer port and the data directory.
 
 use std::io;
+use std::num::NonZeroUsize;
 use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,8 +13,9 @@ use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
 use basic_membership::replace::replace;
 use basic_membership::{Cluster, MemberState};
-use basic_writer::{Connect, Members, Register, Stream, Voter};
+use basic_writer::{Connect, Members, Register, Stream, Threads, Voter};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use crate::database::known_members;
 use crate::health::millis;
@@ -135,18 +137,32 @@ impl Ballot {
             connect,
         );
         let (handle, cluster) = (voter.clone(), cluster.clone());
+        let server = voter.clone();
+        let voting = async move {
+            tokio::select! {
+                () = stores::serve(incoming, |peer, stream| Some(server.clone().serve(peer, stream))) => {}
+                () = running => {}
+            }
+        };
         let task = async move {
             tokio::select! {
                 // A leader that knew no members would take the absent voters for gone.
                 biased;
                 () = stores::follow_members(&cluster, || voter.set_members(members(&cluster, records.as_ref()))) => {}
-                () = stores::serve(incoming, |peer, stream| Some(voter.clone().serve(peer, stream))) => {}
                 () = voter.watch_disks(disks) => {}
-                () = running => {}
+                () = on_own_thread(voting) => {}
             }
         };
         Ok((handle, task))
     }
+}
+
+/// A heartbeat then wakes one thread, and no other work of the agent delays it.
+async fn on_own_thread(voting: impl Future<Output = ()> + Send + 'static) {
+    let thread = Threads::new("voter", NonZeroUsize::MIN);
+    let mut task = JoinSet::new();
+    task.spawn_on(voting, &thread.next_runtime());
+    task.join_next().await;
 }
 
 /// The directories on whose disks a write depends.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 
 use super::checker::Violation;
-use super::{Data, Harm, Model, STEPS_PER_TICK, World, index, seconds};
+use super::{Data, Harm, Model, World, index, seconds};
 use crate::disk::{SLOW_MIN, STALL_MIN};
 use crate::driver::JOINT_STOP_WINDOW;
 use crate::record::Group;
@@ -247,9 +247,7 @@ impl<M: Model> World<M> {
                 removed: others(Membership::Removed),
             });
             agent.register.propose(agent.proposal.clone());
-            if self.steps.is_multiple_of(STEPS_PER_TICK) {
-                agent.register.tick(self.now);
-            }
+            agent.register.keep_time(self.now);
             let (disk, mut has_saved) = (&mut self.hosts[at].disk, false);
             let outgoing = agent.register.flush(|state| match disk.is_full {
                 true => Err(io::ErrorKind::StorageFull.into()),
