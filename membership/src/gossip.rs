@@ -183,7 +183,7 @@ impl Driver {
                 forget_after: config.dead_node_grace,
             }),
             stall: StallGuard::new(
-                tick_period(&config),
+                config.gossip_interval,
                 config.stall_threshold.min(thresholds.silence_min / 2),
                 config.stall_hold,
                 Instant::now(),
@@ -232,7 +232,8 @@ impl Driver {
     }
 
     async fn serve(&mut self) -> End {
-        let mut tick = interval(tick_period(&self.config));
+        // A changed key and a silent node do not wait for a tick: one is an event, and the other has a deadline.
+        let mut tick = interval(self.config.gossip_interval);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let key_changes = self.protocol.key_changes();
@@ -459,11 +460,6 @@ impl Driver {
 /// Gossip rounds of silence before a node can be marked failed. At the default interval this is 1.2
 /// s, which exceeds a 0.7 s stall plus one round before and after it.
 const SILENT_ROUNDS_MIN: u32 = 6;
-
-/// Two ticks per gossip round, so the added delay is at most half a round.
-fn tick_period(config: &Config) -> Duration {
-    config.gossip_interval / 2
-}
 
 /// Sleeps until `moment` and returns it. Never completes for `None`.
 async fn at(moment: Option<Instant>) -> Instant {

@@ -127,6 +127,7 @@ impl Placement {
     pub async fn run(self: Arc<Self>) {
         let renewing = async {
             loop {
+                let _ = self.lease.subscribe().wait_for(Lease::is_held).await;
                 self.update(Lease::renew);
                 sleep(RENEWAL_INTERVAL).await;
             }
@@ -245,10 +246,12 @@ impl Placement {
                         None => std::future::pending().await,
                     }
                 };
+                // Each attempt to renew the lease notifies its subscribers.
                 let expired = async {
-                    while self.update(|lease, now, quorum, _| lease.is_valid(now, quorum)) {
-                        sleep(RENEWAL_INTERVAL).await;
-                    }
+                    let is_over = |lease: &Lease| {
+                        !lease.is_valid(Instant::now().into_std(), &self.quorum.borrow())
+                    };
+                    let _ = self.lease.subscribe().wait_for(is_over).await;
                 };
                 tokio::select! {
                     () = self.ends(term) => {}
