@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::inputs::Inputs;
 use crate::quorum::Quorum;
 use crate::record::{Node, Phase, Record, Version};
+use crate::register::TICK;
 use crate::report::{Health, Position, Report, Reports};
 use crate::standbys::{Confirmation, Standbys};
 
@@ -39,6 +40,7 @@ pub struct Election<P> {
     waiting_for: BTreeSet<String>,
     source: Option<String>,
     is_needed: bool,
+    deadline: Option<Instant>,
 }
 
 enum Role<P> {
@@ -82,13 +84,15 @@ impl<P> Default for Election<P> {
             waiting_for: BTreeSet::new(),
             source: None,
             is_needed: false,
+            deadline: None,
         }
     }
 }
 
 impl<P: Position> Election<P> {
-    /// Advances the role. Call it after every change of its arguments, and ten times a second.
+    /// Advances the role. Call it after every change of its arguments, and at [`Election::deadline`].
     pub fn step(&mut self, now: Instant, quorum: &Quorum, reports: &Reports<P>) {
+        self.deadline = Some(now + TICK);
         let record = quorum.record.as_ref();
         self.submitted.take_if(|(submitted, at)| {
             Some(submitted.version) <= record.map(|record| record.version)
@@ -111,7 +115,16 @@ impl<P: Position> Election<P> {
         self.proposal = self.act(&inputs);
         self.source = inputs.source().map(|node| node.name.clone());
         self.is_needed = inputs.is_needed();
+        if self.is_at_rest(record) {
+            self.deadline = None;
+        }
         self.check_invariants(&inputs);
+    }
+
+    /// When the next step is due, even if its arguments stay the same. `None` while no timeout is running.
+    #[doc(hidden)]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadline
     }
 
     /// The goal of this node's store. A store that is to pursue another goal, or the same one in a
@@ -272,6 +285,18 @@ impl<P: Position> Election<P> {
             Role::Writer { standbys, .. } => standbys.confirmation(record),
             _ => Confirmation::ByOneOf(BTreeSet::new()),
         }
+    }
+
+    fn is_at_rest(&self, record: &Record) -> bool {
+        let has_timeout = match &self.role {
+            Role::Follower { vacant_since, .. } => vacant_since.is_some(),
+            Role::Writer { standbys, .. } => !standbys.is_at_rest(),
+            Role::Fencing { .. } | Role::Preparing { .. } => true,
+        };
+        !has_timeout
+            && record.phase == Phase::Open
+            && self.proposal().is_none()
+            && self.waiting_for.is_empty()
     }
 
     fn check_invariants(&self, inputs: &Inputs<'_, P>) {

@@ -142,7 +142,12 @@ impl<S: Store> Mesh<S> {
     ) -> io::Result<()> {
         while self.members.borrow().contains_key(peer) {
             let status = timeout(S::SILENCE_MAX, frame::read(&mut stream)).await??;
-            self.update(|view| view.peers_mut().insert(peer.to_owned(), status));
+            // Most statuses are heartbeats, from which nothing follows.
+            let mut is_new = true;
+            self.update_silently(|view| is_new = view.peers_mut().get(peer) != Some(&status));
+            if is_new {
+                self.update(|view| view.peers_mut().insert(peer.to_owned(), status));
+            }
             on_status(&self.view());
         }
         Ok(())

@@ -57,6 +57,8 @@ struct Progress<P> {
     since: Instant,
     /// The standby reached the previous target within the time allowed for an absence.
     keeps_up: bool,
+    /// The standby had all of the writer's data at the last step. Steps follow changes, so it has had it ever since.
+    has_all: bool,
 }
 
 impl<P: Position> Standbys<P> {
@@ -81,6 +83,11 @@ impl<P: Position> Standbys<P> {
             .map_or(Confirmation::NotRequired, Confirmation::ByOneOf)
     }
 
+    /// Whether the passing of time alone changes nothing.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.considered.is_none() && self.progress.values().all(|progress| progress.has_all)
+    }
+
     fn sets<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a BTreeSet<Node>> {
         let considered = self.considered.iter().map(|(set, _)| set);
         considered.chain(&self.proposed).chain([&record.standbys])
@@ -91,6 +98,9 @@ impl<P: Position> Standbys<P> {
         let record = inputs.record;
         if std::mem::replace(&mut self.revision, record.version.revision) != self.revision {
             (self.considered, self.proposed) = (None, BTreeSet::new());
+        }
+        if inputs.own.health == Health::Alone || inputs.own.position.is_none() {
+            (self.progress.values_mut()).for_each(|progress| progress.has_all = false);
         }
         if inputs.own.health == Health::Alone {
             self.considered = None;
@@ -135,8 +145,13 @@ impl<P: Position> Standbys<P> {
                     target: position.clone(),
                     since: now,
                     keeps_up: false,
+                    has_all: false,
                 });
             let reached = ready.and_then(|report| report.position.as_ref());
+            let has_all = reached.is_some_and(|reached| reached.covers(position));
+            if std::mem::replace(&mut progress.has_all, has_all) {
+                progress.since = now;
+            }
             if reached.is_some_and(|reached| reached.covers(&progress.target)) {
                 progress.keeps_up = now < progress.since + ABSENCE_MAX;
                 (progress.target, progress.since) = (position.clone(), now);
@@ -226,6 +241,46 @@ mod tests {
         );
         assert_eq!(step(5, 1, &required).0, None, "writes 1 to 4 did not wait");
         assert_eq!(step(9, 5, &required).0, Some(set));
+    }
+
+    #[test]
+    fn a_standby_gets_its_whole_time_after_a_rest() {
+        let (writer, standby) = (Node::new("w", 1), Node::new("s", 2));
+        let version = Version::founded(None, &writer, 1);
+        let mut quorum = Quorum::default();
+        quorum.voters.insert(writer.clone());
+        quorum.connected.insert(writer.clone());
+        let record = Record {
+            version,
+            writer,
+            standbys: BTreeSet::from([standby]),
+            phase: Phase::Open,
+        };
+        let report = |id, length| Report {
+            id: Some(id),
+            version: Some(version),
+            health: Health::Ready,
+            position: Some(End { term: 1, length }),
+            ..Report::default()
+        };
+        let (mut standbys, began) = (Standbys::new(), Instant::now());
+        let mut step = |elapsed, written| {
+            let reports = [("w".into(), report(1, written)), ("s".into(), report(2, 1))];
+            let reports = Reports::from(reports);
+            let inputs = Inputs {
+                now: began + elapsed,
+                quorum: &quorum,
+                record: &record,
+                reports: &reports,
+                own: &reports["w"],
+            };
+            (standbys.step(&inputs, false), standbys.is_at_rest())
+        };
+        assert_eq!(step(Duration::ZERO, 1), (None, true));
+        let rested = 10 * LAG_MAX;
+        assert_eq!(step(rested, 2), (None, false));
+        assert_eq!(step(rested + LAG_MAX / 2, 2), (None, false));
+        assert_eq!(step(rested + LAG_MAX, 2), (Some(BTreeSet::new()), false));
     }
 
     #[test]

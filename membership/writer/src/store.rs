@@ -41,7 +41,7 @@ pub trait Store: Send + Sync + 'static {
     /// change to the record that this node wants.
     fn act(&mut self, now: Instant, reports: Reports<Self::Position>) -> Option<Record>;
 
-    /// Runs one step of the state machine. Call it after every change, and ten times a second.
+    /// Runs one step of the state machine. Call it after every change, at [`Election::deadline`], and for the store's own timeouts.
     fn settle(&mut self, now: Instant) -> Option<Record> {
         let reports = self.observe(now);
         if let Some((election, quorum)) = self.election() {

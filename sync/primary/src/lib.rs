@@ -41,15 +41,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Member, Membership};
 use basic_writer::{Mesh, Threads, Voter, publish};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep_until, timeout};
 
 pub use admin::{examine, shell, uninstall};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
@@ -66,12 +66,13 @@ pub use process::server::{Launch, Launcher};
 #[doc(hidden)]
 pub use relay::container::Entrance;
 
+use self::relay::activity::Activity;
 use self::relay::{cancellation, clients, transport};
 use self::state::view::{Access, View};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// How often deadlines are checked.
+/// The interval of probes and retries.
 const TICK: Duration = Duration::from_millis(100);
 
 /// The settings of one node.
@@ -156,6 +157,7 @@ pub struct Primary(Arc<Shared>);
 struct Shared {
     config: Arc<Config>,
     connect: Connect,
+    connect_client: OnceLock<Connect>,
     launcher: Launcher,
     voter: Voter,
     store: Arc<pages::Store>,
@@ -167,6 +169,7 @@ struct Shared {
     serving: watch::Sender<Option<BTreeSet<String>>>,
     /// Counts what this node's server has sent to clients.
     traffic: AtomicU64,
+    activity: Activity,
     /// Counts the first write requests that this node's proxy has held for the SQLite files.
     writes: AtomicU64,
     threads: Threads,
@@ -197,17 +200,26 @@ impl Primary {
             capture_wanted: Notify::new(),
             config,
             connect,
+            connect_client: OnceLock::new(),
             launcher,
             voter,
             access,
             serving,
             traffic: AtomicU64::new(0),
+            activity: Activity::default(),
             writes: AtomicU64::new(0),
             threads: Threads::new("database-relay", transport::thread_count()),
             confirmations: cancellation::Confirmations::default(),
             remote_clients: Semaphore::new(transport::REMOTE_CLIENTS_MAX),
             queued_writes: Semaphore::new(transport::CLIENTS_MAX),
         }))
+    }
+
+    /// Sets another way to the peer's [`Primary::serve`], for the relay's clients only. A standby's connection must be
+    /// its own, because closing it fences the node.
+    #[doc(hidden)]
+    pub fn set_client_connector(&self, connect: Connect) {
+        self.0.connect_client.get_or_init(|| connect);
     }
 
     /// Runs the node until the future is dropped, which stops the server. Set the membership first.
@@ -291,13 +303,18 @@ impl Primary {
         self.update(|view| view.isolation = reason);
     }
 
-    /// Every update lets the deadlines pass. While a server responds, its probe makes one each tick.
+    /// Runs the state machine at the election's deadline, unless an update comes first.
     async fn pass_deadlines(&self) {
         let mut view = self.0.mesh.subscribe();
         loop {
-            let is_probed = self.0.config.has_server() && view.borrow().local.sample.is_some();
-            let limit = if is_probed { TICK * 3 / 2 } else { TICK };
-            if timeout(limit, view.changed()).await.is_err() {
+            let deadline = view.borrow_and_update().election.deadline();
+            let Some(deadline) = deadline else {
+                let _ = view.changed().await;
+                continue;
+            };
+            // Updates move the deadline, and may be frequent.
+            sleep_until(deadline.into()).await;
+            if self.view().election.deadline() == Some(deadline) {
                 self.update(|_| {});
             }
         }

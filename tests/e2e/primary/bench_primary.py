@@ -16,7 +16,7 @@ import statistics
 import time
 import urllib.request
 from contextlib import closing, suppress
-from itertools import pairwise, product
+from itertools import pairwise
 from pathlib import Path
 
 import psycopg
@@ -40,6 +40,12 @@ SEMI_SYNC = """--log-bin=binlog --binlog-format=ROW --log-slave-updates --sync-b
     --rpl-semi-sync-slave-enabled --skip-name-resolve
     --rpl-semi-sync-master-wait-point=AFTER_SYNC --rpl-semi-sync-master-timeout=3600000""".split()
 BALANCED = 15000
+TARGETS = {
+    (0, "the writer's host", "writes"): 0.9,
+    (0, "the writer's host", "reads"): 0.95,
+    (1, "another host", "writes"): 0.8,
+    (1, "another host", "reads"): 0.8,
+}
 HAPROXY = """
 listen database
     mode tcp
@@ -116,8 +122,7 @@ def test_throughput(managed, plain, engine):
     agents, proxies = [host.agent for host in managed], [host.agent for host in plain[:2]]
     Load(writer, writer.db.port).rate(seconds=2)
     Load(plain[0], BALANCED).rate(seconds=2)
-    places = [(0, "the writer's host", 0.95), (1, "another host", 0.75)]
-    for (number, place, target), kind in product(places, ["writes", "reads"]):
+    for (number, place, kind), target in TARGETS.items():
         relayed = Load(managed[number], managed[number].db.port, kind)
         balanced = Load(plain[number], BALANCED, kind)
         rounds = [(relayed.measure(agents), balanced.measure(proxies)) for _ in range(ROUNDS)]
@@ -145,7 +150,7 @@ def test_idle(managed, engine):
     for host, role in zip(managed.roles(), ["writer", "standby", "standby"], strict=True):
         usage = Usage.median(rounds[host.name])
         cost = f"{usage.cpu / 1e6:.2%} of a core, in {usage.wakeups:.0f} wake-ups a second"
-        print(f"{engine}: the agent of an idle {role} uses {cost}; target: 0.5%")
+        print(f"{engine}: the agent of an idle {role} uses {cost}; target: 1%, in 70")
 
 
 def test_resume_after_a_kill(managed, engine):

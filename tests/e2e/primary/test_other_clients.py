@@ -1,5 +1,6 @@
 """The server's clients other than one local app: other hosts, the socket, and every node's pool."""
 
+import os
 from contextlib import ExitStack, closing
 
 import psycopg
@@ -85,3 +86,29 @@ def test_a_login_that_only_the_agents_port_opens_is_reported(managed):
     host.settings["database"]["command"].append("--listen-addresses=")
     managed.start(*ITEMS, nodes=1)
     host.wait_problem("without a password as: postgres", "trust")
+
+
+@pytest.mark.engines("postgres")
+def test_the_clients_of_a_standby_share_connections_and_a_stalled_one_delays_no_other(managed):
+    managed.start(*ITEMS, nodes=2)
+    writer, standby, _ = managed
+
+    def to_writer():
+        return len(
+            standby.run("ss", "-Htn", "state", "established", "dst", writer.address).splitlines()
+        )
+
+    before, threads = to_writer(), os.cpu_count()
+    with ExitStack() as stack:
+        stalled = stack.enter_context(closing(standby.db.connect()))
+        rows = stalled.cursor().stream(
+            "SELECT n, repeat('x', 10000) FROM generate_series(1, 5000) n"
+        )
+        assert next(rows)[0] == 1
+        blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'ClientWrite'"
+        wait(lambda: writer.db.column(blocked) == [1])
+        for _ in range(20):
+            assert stack.enter_context(standby.db.session())("SELECT 1") == [(1,)]
+        # Calls between the agents come and go.
+        wait(lambda: to_writer() <= before + min(threads, 21))
+        assert [n for n, _ in rows] == list(range(2, 5001))

@@ -39,7 +39,7 @@ listen redis
     timeout client 1m
     timeout server 1m
     bind 127.0.0.1:{BALANCED}
-    server writer 127.0.0.1:{PLAIN}
+    server writer {{writer}}:{PLAIN}
 """
 
 
@@ -107,19 +107,21 @@ def rates(host, port, *confirmation):
     }
 
 
-def test_throughput(bare, directory):
+@pytest.mark.parametrize("place", [0, 1], ids=["on_the_writer", "on_another_host"])
+def test_throughput(bare, directory, place):
     replicate(bare)
-    (directory / "haproxy.cfg").write_text(HAPROXY)
-    start(bare[0], "haproxy", "-db", "-f", directory / "haproxy.cfg")
-    wait(call, bare[0], ("127.0.0.1", BALANCED), "PING")
-    balanced = rates(bare[0], BALANCED, "WAIT 1 0")
+    server = bare[0].address if place else "127.0.0.1"
+    (directory / "haproxy.cfg").write_text(HAPROXY.format(writer=server))
+    start(bare[place], "haproxy", "-db", "-f", directory / "haproxy.cfg")
+    wait(call, bare[place], ("127.0.0.1", BALANCED), "PING")
+    balanced = rates(bare[place], BALANCED, "WAIT 1 0")
     for host in bare:
         host.kill()
     add_redis(bare)
     bare.start()
-    writer = roles(bare)[0]
+    writer, client = roles(bare)[0], roles(bare)[place]
     before = writer.redis.status()["failover"]
-    relayed = rates(writer, writer.redis.port)
+    relayed = rates(client, client.redis.port)
     after = writer.redis.status()["failover"]
     assert (after["term"], len(after["standbys"])) == (before["term"], 2), after
     print()

@@ -4,6 +4,7 @@
 //! - [`routing`]: turns members into balancer endpoints and replication peers; `servers` does so for registered servers.
 //! - [`targets`]: the addresses to which an app's requests may go.
 //! - `tunnel`: connections to apps on other nodes, multiplexed over the peer port. [`relay`] is its server.
+//! - `multiplex`: one connection to the writer's agent for all clients of the database or of Redis.
 //! - `upstream`: connections to the local app, by host name, over TLS or over HTTP/2.
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `stores`: follows the members and accepts their connections, for the next four.
@@ -38,6 +39,7 @@ pub mod health;
 pub mod hold;
 pub mod isolation;
 pub mod locality;
+mod multiplex;
 pub mod namesake;
 pub mod pause;
 pub mod peers;

@@ -17,9 +17,10 @@ use basic_writer::Voter;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::{database, isolation, stores};
+use crate::{database, isolation, multiplex, stores};
 
 const METHOD: &str = "primary.1";
+const CLIENTS_METHOD: &str = "primary.clients.1";
 
 /// The settings of the server or the SQLite file; `None` unless the topology is `primary`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
@@ -93,6 +94,7 @@ pub struct OpenedPrimary {
     pub is_worse_successor: Arc<AtomicBool>,
     cluster: Cluster,
     incoming: mpsc::Receiver<Incoming>,
+    incoming_clients: mpsc::Receiver<Incoming>,
     /// A seed that must respond before this node may found a cluster.
     seed: Option<HostPort>,
     needs_app: bool,
@@ -109,6 +111,7 @@ impl OpenedPrimary {
     ) -> Option<Self> {
         let own = settings_for(settings, cluster.identity().id.as_str())?;
         let primary = Primary::new(own, voter, stores::connect(rpc.clone(), METHOD), launcher);
+        primary.set_client_connector(stores::connect_clients(rpc.clone(), CLIENTS_METHOD, METHOD));
         let seed = isolation::unmet_seed(settings, cluster);
         primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
         Some(Self {
@@ -116,6 +119,7 @@ impl OpenedPrimary {
             cluster: cluster.clone(),
             is_worse_successor: Arc::default(),
             incoming: rpc.accept(METHOD),
+            incoming_clients: rpc.accept(CLIENTS_METHOD),
             seed,
             needs_app: settings.run_on == RunOn::Writer,
         })
@@ -128,6 +132,7 @@ impl OpenedPrimary {
             is_worse_successor,
             cluster,
             incoming,
+            incoming_clients,
             seed,
             needs_app,
         } = self;
@@ -145,6 +150,11 @@ impl OpenedPrimary {
             stream.allow_unread_data().ok()?;
             Some(primary.clone().serve(peer, stream))
         });
+        let serving_clients = stores::serve_on(next_runtime, incoming_clients, |peer, socket| {
+            let primary = primary.clone();
+            let serve = move |stream| primary.clone().serve(peer.clone(), stream);
+            Some(multiplex::serve(socket, serve))
+        });
         let releasing = async {
             if let Some(seed) = seed {
                 isolation::await_seed(&seed, &cluster, own).await;
@@ -159,6 +169,7 @@ impl OpenedPrimary {
             () = stores::follow_members(&cluster, || primary.set_membership(current())) => {}
             () = releasing => {}
             () = serving => {}
+            () = serving_clients => {}
             () = reload_on_hangup(&primary) => {}
             () = primary.run() => {}
         }

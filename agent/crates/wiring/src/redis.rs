@@ -20,11 +20,12 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::voting::Ballot;
-use crate::{database, isolation, pause, stores};
+use crate::{database, isolation, multiplex, pause, stores};
 
 const FILE_NAME: &str = "redis-writer.json";
 const VOTES_METHOD: &str = "redis.votes.1";
 const METHOD: &str = "redis.1";
+const CLIENTS_METHOD: &str = "redis.clients.1";
 
 /// This node's part in the cluster's Redis. It does nothing in a cluster without one.
 #[derive(Clone, Debug, Default)]
@@ -99,9 +100,11 @@ impl RedisNode {
         ballot.disks.push(own.data_dir.clone());
         let (voter, voting) = ballot.open(&cluster, &rpc)?;
         let incoming = rpc.accept(METHOD);
-        let connect = stores::connect(rpc, METHOD);
+        let incoming_clients = rpc.accept(CLIENTS_METHOD);
+        let connect = stores::connect(rpc.clone(), METHOD);
         let own = self::settings(own, cluster.identity().id.as_str());
         let redis = Redis::new(own, voter.clone(), connect, launcher);
+        redis.set_client_connector(stores::connect_clients(rpc, CLIENTS_METHOD, METHOD));
         node.redis = Some(redis.clone());
         node.voter = Arc::new(voter.clone().into());
         let task = async move {
@@ -115,6 +118,13 @@ impl RedisNode {
                 stream.allow_unread_data().ok()?;
                 Some(redis.clone().serve(peer, stream))
             });
+            let next_runtime = || redis.next_runtime();
+            let serving_clients =
+                stores::serve_on(next_runtime, incoming_clients, |peer, socket| {
+                    let redis = redis.clone();
+                    let serve = move |stream| redis.clone().serve(peer.clone(), stream);
+                    Some(multiplex::serve(socket, serve))
+                });
             let discovering = async {
                 is_starting.notified().await;
                 if let Some(seed) = seed {
@@ -131,6 +141,7 @@ impl RedisNode {
                 () = pause::follow(records.clone(), voter) => {}
                 () = voting => {}
                 () = serving => {}
+                () = serving_clients => {}
                 () = redis.run(cluster_voter) => {}
             }
         };

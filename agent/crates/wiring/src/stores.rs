@@ -11,6 +11,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::multiplex;
+
 /// The roster has no signal.
 const ROSTER_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,6 +37,24 @@ pub(crate) fn connect(rpc: Rpc, method: &'static str) -> Connect {
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     })
+}
+
+/// Opens the connections of a relay's clients as streams of `shared_method`, or else with `method`.
+pub(crate) fn connect_clients(
+    rpc: Rpc,
+    shared_method: &'static str,
+    method: &'static str,
+) -> Connect {
+    let own = connect(rpc.clone(), method);
+    // A shared connection is always read. So its timeout stays, and replaces it soon after a partition.
+    let shared: Connect = Box::new(move |node, address| {
+        let rpc = rpc.clone();
+        Box::pin(async move {
+            let stream = rpc.open(&node, address, shared_method).await?;
+            Ok(Box::new(stream) as Box<dyn Stream>)
+        })
+    });
+    multiplex::connect(shared, own)
 }
 
 /// Serves each connection in a task, which ends when this is dropped.

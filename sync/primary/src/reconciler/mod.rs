@@ -34,6 +34,8 @@ use crate::{Primary, Result};
 /// A server that does not respond for this long is restarted.
 pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How much longer maintenance waits while the server is idle.
+const IDLE_MAINTENANCE_DELAY: Duration = Duration::from_secs(4);
 /// Crash recovery can take long, so a slow start is reported, but not ended.
 const START_NOTICE: Duration = Duration::from_secs(20);
 
@@ -339,6 +341,8 @@ impl Reconciler {
         let connection = server.connection();
         loop {
             sleep(MAINTENANCE_INTERVAL).await;
+            let in_use = self.primary.until(|view| !view.local.is_idle);
+            let _ = timeout(IDLE_MAINTENANCE_DELAY, in_use).await;
             let is_full = directory.is_full();
             let saved = directory.saved();
             let is_outdated = process::is_outdated(directory);

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use basic_sql::State;
 use futures_util::TryFutureExt as _;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::engine::connection::ReconnectingSession;
 use crate::reconciler::HANG_MAX;
@@ -15,6 +16,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A change of writer takes several observations in a row, so these come faster for a while.
 const TRANSITION_INTERVAL: Duration = Duration::from_millis(15);
 const TRANSITION_MAX: Duration = Duration::from_secs(3);
+/// The interval while nothing uses the server, and nothing changes. Its exit is noticed without the probe.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Primary {
     pub(crate) async fn probe(&self) {
@@ -59,8 +62,12 @@ impl Primary {
                 Ok(Ok(_)) => *responded = Instant::now(),
                 failure => tracing::debug!(?failure, "cannot observe the database server"),
             }
-            let interval = self.update(|view| {
+            let was_active = self.0.activity.take();
+            let (interval, is_idle) = self.update(|view| {
                 let observation = outcome.ok().and_then(Result::ok);
+                let is_unchanged = observation.as_ref().is_some_and(|seen| {
+                    view.local.current() == Some(seen) && seen.waiting.is_none()
+                });
                 // A stall does not depose a writer that no node can replace.
                 let is_alone = view.own.is_leading()
                     && view
@@ -81,16 +88,31 @@ impl Primary {
                 }
                 let is_changing = view.route() == Route::Pending
                     && Instant::now() < view.term_started + TRANSITION_MAX;
-                if is_changing {
+                let interval = if is_changing {
                     TRANSITION_INTERVAL
                 } else {
                     TICK
-                }
+                };
+                view.local.is_idle = is_unchanged && !was_active && is_at_rest(view);
+                (interval, view.local.is_idle)
             });
             if has_timed_out {
                 return;
             }
-            let _ = timeout(interval, self.until(|view| view.local.stamp != stamp)).await;
+            let is_due = |view: &View| view.local.stamp != stamp || is_idle && !is_at_rest(view);
+            tokio::select! {
+                () = self.until(is_due) => {}
+                () = self.0.activity.resumed(), if is_idle => {}
+                () = sleep(if is_idle { IDLE_INTERVAL } else { interval }) => {}
+            }
         }
     }
+}
+
+/// Whether no node waits for news of this node's server.
+fn is_at_rest(view: &View) -> bool {
+    view.election.deadline().is_none()
+        && view.own.state == State::Ready
+        && view.held.is_none()
+        && (view.own.is_leading() || view.own.applied == view.own.log)
 }

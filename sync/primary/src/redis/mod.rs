@@ -45,8 +45,8 @@ mod view;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use basic_sql::{Connect, Failover, Member, Report};
@@ -98,6 +98,7 @@ pub struct Redis(Arc<Shared>);
 struct Shared {
     config: Config,
     connect: Connect,
+    connect_client: OnceLock<Connect>,
     launcher: Launcher,
     voter: Voter,
     mesh: Arc<Mesh<View>>,
@@ -140,6 +141,7 @@ impl Redis {
             mesh: Mesh::new(view, Box::new(Instant::now), on_update),
             config,
             connect,
+            connect_client: OnceLock::new(),
             launcher,
             voter,
             access,
@@ -154,6 +156,13 @@ impl Redis {
         }))
     }
 
+    /// Sets another way to the peer's [`Redis::serve`], for the relay's clients only. A standby's connection must be
+    /// its own, because closing it fences the node.
+    #[doc(hidden)]
+    pub fn set_client_connector(&self, connect: Connect) {
+        self.0.connect_client.get_or_init(|| connect);
+    }
+
     /// Runs the node until the future is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.
     pub async fn run(&self, cluster: Option<Voter>) {
         let mut reconciler = JoinSet::new();
@@ -166,6 +175,12 @@ impl Redis {
             () = self.fetch_profiles() => {}
             () = clients::run(self) => {}
         }
+    }
+
+    /// The runtime that should own the next connection of a peer's clients.
+    #[doc(hidden)]
+    pub fn next_runtime(&self) -> tokio::runtime::Handle {
+        self.0.threads.next_runtime()
     }
 
     /// Updates the other nodes that are not witnesses, and whether this one is drained.

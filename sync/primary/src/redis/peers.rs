@@ -53,9 +53,12 @@ impl Redis {
 
     pub(super) async fn open(&self, node: &str, request: &Request) -> io::Result<Box<dyn Stream>> {
         let address = self.view().others.get(node).map(|member| member.address);
+        let is_client = matches!(request, Request::Client(_));
+        let connect = self.0.connect_client.get().filter(|_| is_client);
+        let connect = connect.unwrap_or(&self.0.connect);
         let opening = async {
             let address = address.ok_or(io::ErrorKind::NotFound)?;
-            let mut stream = (self.0.connect)(node.to_owned(), address).await?;
+            let mut stream = connect(node.to_owned(), address).await?;
             write(&mut stream, request).await?;
             if read(&mut stream).await? {
                 Ok(stream)
@@ -116,6 +119,7 @@ impl Redis {
     /// Fetches the writer's profile whenever it has changed. Never returns.
     pub(super) async fn fetch_profiles(&self) {
         loop {
+            self.until(|view| view.profile_source().is_some()).await;
             let source = self.view().profile_source().cloned();
             if let Some(source) = source {
                 let fetching = async {

@@ -62,7 +62,7 @@ impl Relay for Redis {
     }
 
     fn runtime(&self) -> Handle {
-        self.0.threads.next_runtime()
+        self.next_runtime()
     }
 
     async fn connect(&self) -> Result<Option<Upstream<UnixStream>>> {

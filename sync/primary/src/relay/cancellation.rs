@@ -73,7 +73,9 @@ impl Primary {
             }
         });
         let unanswered = self.0.confirmations.unanswered.clone();
+        let this = self.clone();
         let server = InspectReader::new(server, move |_: &[u8]| {
+            this.0.activity.note();
             let now = Instant::now();
             unanswered.lock().get_or_insert((now, now)).1 = now;
         });

@@ -95,7 +95,7 @@ impl Relay for Primary {
         let mut end = self.0.access.subscribe();
         let requesting = async {
             // Dropping the sending side passes the end on. The server's last words must still arrive.
-            let _ = Self::pass_requests(&guard, requests, to_server).await;
+            let _ = self.pass_requests(&guard, requests, to_server).await;
             std::future::pending().await
         };
         let responding = async {
@@ -211,6 +211,7 @@ impl Primary {
     ) -> Result<TcpStream> {
         let closed = || Error::new(Code::NoWriter, "this node is not the writer");
         let mut access = self.0.access.subscribe();
+        self.0.activity.note();
         tokio::select! {
             // If the wait fails, the connection's responses are still checked.
             _ = self.await_commits_in_flight() => {}
@@ -232,6 +233,7 @@ impl Primary {
 
     /// Forwards a client's requests to this node's server, until they end.
     async fn pass_requests(
+        &self,
         guard: &Guard,
         mut from: impl AsyncRead + Unpin,
         mut to: OwnedWriteHalf,
@@ -240,6 +242,7 @@ impl Primary {
         let port = to.local_addr()?.port();
         loop {
             let length = from.read(&mut buffer).await?;
+            self.0.activity.note();
             if length == 0 {
                 return Ok(());
             } else if guard.is_replica(port).await.map_err(io::Error::other)? {

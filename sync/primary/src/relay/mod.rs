@@ -1,5 +1,6 @@
 //! The connections of clients and standbys, which reach a server only through the agents.
 //!
+//! - `activity`: tells the probe that the server is in use.
 //! - `transport`: listeners, limits and copy loops.
 //! - `replication`, `peers`: a standby's connection to its source, and connections to other agents.
 //! - `cancellation`: holds a response that may depend on a commit which no standby has.
@@ -7,6 +8,7 @@
 //! - `container`: listeners inside the container that has the server's name.
 //! - `socket_login`, `database`: the database's part of that.
 
+pub(crate) mod activity;
 pub(crate) mod cancellation;
 pub(crate) mod clients;
 pub(crate) mod container;

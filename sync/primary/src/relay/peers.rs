@@ -19,6 +19,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_util::io::InspectReader;
 use tracing::debug;
 
 use super::replication;
@@ -74,9 +75,12 @@ impl Primary {
             .others
             .get(node)
             .map(|member| member.address);
+        let is_client = matches!(purpose, Purpose::Client | Purpose::OutsideClient(_));
+        let connect = self.0.connect_client.get().filter(|_| is_client);
+        let connect = connect.unwrap_or(&self.0.connect);
         let opening = async {
             let mut stream =
-                (self.0.connect)(node.to_owned(), address.ok_or(io::ErrorKind::NotFound)?).await?;
+                connect(node.to_owned(), address.ok_or(io::ErrorKind::NotFound)?).await?;
             write(&mut stream, &Request { term, purpose }).await?;
             let response: Result<()> = read(&mut stream).await?;
             Ok::<_, io::Error>(response.map(|()| stream))
@@ -116,7 +120,11 @@ impl Primary {
                     .await
                     .map_err(io::Error::other)?;
                 match engine {
-                    Some(engine) => replication::join_source(local, remote, engine).await,
+                    Some(engine) => {
+                        let remote =
+                            InspectReader::new(remote, move |_: &[u8]| this.0.activity.note());
+                        replication::join_source(local, Box::new(remote), engine).await
+                    }
                     None => transport::join(Box::new(local), remote).await,
                 }
             })

@@ -113,6 +113,8 @@ pub(crate) struct Local {
     pub(crate) connection_limit: ConnectionLimit,
     /// The last observation of the server timed out.
     pub(crate) is_silent: bool,
+    /// Nothing used the server before the last observation, and nothing had changed.
+    pub(crate) is_idle: bool,
     pub(crate) oldest: Log,
     pub(crate) failure: Option<Error>,
     /// Why the server does not follow its source, although it should.
@@ -312,7 +314,10 @@ impl Store for View {
                 } else {
                     Startup::Routed
                 };
-                self.startup = self.startup.max(reached);
+                if reached > self.startup {
+                    self.startup = reached;
+                    self.own = self.describe();
+                }
             }
         }
         self.check_invariants();

@@ -1,0 +1,137 @@
+//! Carries the clients of a relay on one connection to the writer's agent. Their queries then share TLS records and
+//! system calls, and a new client needs no handshake.
+//!
+//! - `connection`: the frames, and the task that sends and receives them.
+//! - `stream`: one client's bytes, and their flow control.
+//!
+//! The HTTP tunnel uses HTTP/2 for the same purpose. A query is so small that an HTTP/2 frame costs as much as the
+//! sharing saves.
+//!
+//! A connection begins as a call without arguments, so an agent that lacks the method refuses it. Each client then
+//! gets a connection of its own.
+
+mod connection;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_sql::{Connect, Stream};
+use basic_writer::frame::{read, write};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::{self, Handle};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+use tracing::debug;
+
+use self::connection::Connection;
+
+/// How long an agent that has refused the method is not asked again. It may be starting, or about to be upgraded.
+const REFUSAL_TIME: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Each thread has its own connection to a node and drives it, so a query never crosses threads.
+type Key = (runtime::Id, String, SocketAddr);
+
+struct Pool {
+    shared: Connect,
+    own: Connect,
+    slots: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<Slot>>>>,
+}
+
+#[derive(Default)]
+enum Slot {
+    #[default]
+    Empty,
+    Open(Arc<Connection>),
+    RefusedUntil(Instant),
+}
+
+/// Opens streams on connections from `shared`, which must lead to [`serve`]. `own` is the fallback for older agents.
+pub(crate) fn connect(shared: Connect, own: Connect) -> Connect {
+    let pool = Arc::new(Pool {
+        shared,
+        own,
+        slots: Mutex::default(),
+    });
+    Box::new(move |node, address| Arc::clone(&pool).open(node, address))
+}
+
+/// Serves each stream of a peer's connection in a task, until the connection ends.
+pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
+    mut socket: impl Stream,
+    serve: impl Fn(Box<dyn Stream>) -> F,
+) {
+    let mut streams = JoinSet::new();
+    let serving = async move {
+        timeout(REQUEST_TIMEOUT, read::<()>(&mut socket)).await??;
+        write(&mut socket, &Ok::<(), String>(())).await?;
+        let accept = |stream| {
+            while streams.try_join_next().is_some() {}
+            streams.spawn(serve(Box::new(stream)));
+        };
+        Connection::new().run(socket, accept).await
+    };
+    let outcome = serving.await;
+    debug!(?outcome, "the connection of a peer's clients has ended");
+}
+
+impl Pool {
+    fn open(
+        self: Arc<Self>,
+        node: String,
+        address: SocketAddr,
+    ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move {
+            let slot = self.slot((Handle::current().id(), node.clone(), address));
+            let mut slot = slot.lock().await;
+            if !slot.is_current() {
+                *slot = self.negotiate(node.clone(), address).await?;
+            }
+            if let Slot::Open(connection) = &*slot {
+                return Ok(Box::new(connection.open()?) as Box<dyn Stream>);
+            }
+            drop(slot);
+            (self.own)(node, address).await
+        })
+    }
+
+    fn slot(&self, key: Key) -> Arc<tokio::sync::Mutex<Slot>> {
+        let mut slots = self.slots.lock();
+        slots.retain(|_, slot| {
+            Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|it| it.is_current())
+        });
+        Arc::clone(slots.entry(key).or_default())
+    }
+
+    async fn negotiate(&self, node: String, address: SocketAddr) -> io::Result<Slot> {
+        let mut socket = (self.shared)(node, address).await?;
+        write(&mut socket, &()).await?;
+        if read::<Result<(), String>>(&mut socket).await?.is_err() {
+            return Ok(Slot::RefusedUntil(Instant::now() + REFUSAL_TIME));
+        }
+        let connection = Connection::new();
+        let running = Arc::clone(&connection).run(socket, drop);
+        tokio::spawn(async move {
+            let outcome = running.await;
+            debug!(?outcome, %address, "the connection of this node's clients has ended");
+        });
+        Ok(Slot::Open(connection))
+    }
+}
+
+impl Slot {
+    fn is_current(&self) -> bool {
+        match self {
+            Self::Empty => false,
+            Self::Open(connection) => !connection.has_ended(),
+            Self::RefusedUntil(time) => Instant::now() < *time,
+        }
+    }
+}
