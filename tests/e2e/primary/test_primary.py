@@ -174,6 +174,24 @@ def test_confirmed_commits_survive_leftover_settings_and_a_power_cut(managed, en
     assert writer.store.saved() == [] and writer.store.data_dir.stat().st_ino == inode
 
 
+def test_a_standby_whose_server_would_behave_differently_is_reported(managed, engine):
+    is_postgres = engine == "postgres"
+    first, second = managed[:2]
+    # The two servers have one time zone under different names.
+    zone = "--timezone=Etc/GMT" if is_postgres else "--default-time-zone=+00:00"
+    first.settings["database"]["command"].append(zone)
+    second.settings["database"]["command"].append(zone.split("=")[0] + "=+0:00")
+    other = "--bytea-output=escape" if is_postgres else "--group-concat-max-len=77"
+    second.settings["database"]["command"].append(other)
+    managed.start(*ITEMS, nodes=2)
+    problem = second.wait_problem("settings differ", "'escape'" if is_postgres else "'77'")
+    assert problem.count("instead of") == 1, problem
+    if not is_postgres:
+        first.db.sql("SET GLOBAL time_zone = '-05:30', GLOBAL event_scheduler = ON")
+        second.wait_problem("'+00:00' instead of '-05:30'", "event_scheduler is 'off'")
+    assert "settings differ" not in str(first.replica()["problems"])
+
+
 def test_adopt_backup_and_restore(managed, engine):
     writer, joiner, _ = managed
     pair, items = managed[:2], "SELECT name, amount FROM items"

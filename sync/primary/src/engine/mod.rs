@@ -2,11 +2,13 @@
 //!
 //! - `postgres`, `mysql`, `settings`: the implementations of [`Engine`] and [`Session`].
 //! - `connection`: the agent's own session.
+//! - `behavior`: the settings that all nodes' servers should share.
 //! - `logins`, `hba`, `connection_limit`: what relaying changes for the server's clients.
 //! - `script`, `log_stream`, `unpacker`, `accounts`: the formats in which an engine writes and reads backups.
 //! - `guard`, `confirmed_log`, `file_events`: the evidence on which the writer's relay holds a client's bytes.
 
 pub(crate) mod accounts;
+pub(crate) mod behavior;
 pub(crate) mod confirmed_log;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
@@ -34,6 +36,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::directory::Directory;
 use crate::data::history::{Lineage, Log};
+use crate::engine::behavior::Behavior;
 use crate::engine::confirmed_log::FilePosition;
 use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::log_stream::{Files, LogCursor, Sink};
@@ -308,6 +311,8 @@ pub(crate) trait Session: Send + Sync {
     async fn quiesce(&self) -> Result<bool>;
     /// Runs the periodic checks, trims the log, and restores the settings. Fails with [`Code::Invalid`] if they cannot be restored.
     async fn maintenance(&self, lineage: &Lineage) -> Result<Maintenance>;
+    /// The settings with which a new client of this server would begin.
+    async fn behavior(&self) -> Result<Behavior>;
     /// What a change of writer would lose or break.
     async fn warnings(&self) -> Result<Vec<Error>>;
     /// The names of the server's databases, other than the engine's own.

@@ -36,6 +36,7 @@ pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How much longer maintenance waits while the server is idle.
 const IDLE_MAINTENANCE_DELAY: Duration = Duration::from_secs(4);
+const BEHAVIOR_INTERVAL: Duration = Duration::from_secs(5);
 /// Crash recovery can take long, so a slow start is reported, but not ended.
 const START_NOTICE: Duration = Duration::from_secs(20);
 
@@ -339,6 +340,7 @@ impl Reconciler {
     async fn keep_up(&self, server: &Server) -> Error {
         let directory = server.engine.directory();
         let connection = server.connection();
+        let mut behavior_due = Instant::now();
         loop {
             sleep(MAINTENANCE_INTERVAL).await;
             let in_use = self.primary.until(|view| !view.local.is_idle);
@@ -386,7 +388,20 @@ impl Reconciler {
             {
                 return error;
             }
+            if Instant::now() >= behavior_due {
+                behavior_due = Instant::now() + BEHAVIOR_INTERVAL;
+                self.read_behavior(&connection).await;
+            }
         }
+    }
+
+    async fn read_behavior(&self, connection: &ReconnectingSession) {
+        let reading = connection.with(|session| async move { session.behavior().await });
+        let behavior = reading
+            .await
+            .inspect_err(|error| debug!(%error, "cannot read the database server's settings"));
+        self.primary
+            .update(|view| view.local.behavior = behavior.ok().map(Arc::new));
     }
 }
 

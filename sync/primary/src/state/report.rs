@@ -6,6 +6,7 @@ use std::time::Duration;
 use basic_sql::{Code, Error, Failover, NodeReport, Plan, Report, State, Topology};
 
 use crate::Config;
+use crate::engine::behavior;
 use crate::state::view::{Route, View};
 
 const BACKLOG_NOTICE: Duration = Duration::from_secs(5);
@@ -70,6 +71,10 @@ impl View {
         if self.own.is_leading() {
             let nodes = self.expected().count() + 1;
             problems.extend(local.connection_limit.problem(&self.config, nodes));
+        } else if let Some(own) = &local.behavior {
+            let writer = self.record().and_then(|record| self.leader(record));
+            let writers = writer.and_then(|writer| writer.behavior.as_ref());
+            problems.extend(writers.and_then(|writers| behavior::difference(own, writers)));
         }
         if local.is_outdated && local.port.is_some() {
             let message =

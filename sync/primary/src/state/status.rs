@@ -1,6 +1,7 @@
 //! What a node streams to its peers, as JSON, and what the state machine learns from it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basic_sql::{Error, State};
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::data::directory::Former;
 use crate::data::history::{Lineage, Log, Position};
 use crate::engine::Contents;
+use crate::engine::behavior::Behavior;
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// A peer that is silent for this long counts as disconnected.
@@ -59,6 +61,9 @@ pub(crate) struct Status {
     /// SQLite only: the proxy's last ticket, and on the writer the tickets that are durable.
     pub(crate) ticket: u64,
     pub(crate) acknowledged: BTreeMap<String, u64>,
+    /// Only a writer reports it, and each standby compares its own. An older agent does neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) behavior: Option<Arc<Behavior>>,
     pub(crate) problems: Vec<Error>,
 }
 

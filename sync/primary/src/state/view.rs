@@ -12,6 +12,7 @@ use basic_writer::{
 use crate::Config;
 use crate::data::directory::{Directory, Member};
 use crate::data::history::{Log, Position};
+use crate::engine::behavior::Behavior;
 use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::guard::Guard;
 use crate::engine::{Contents, Engine, Observation};
@@ -111,6 +112,7 @@ pub(crate) struct Local {
     pub(crate) is_outdated: bool,
     pub(crate) is_saturated: bool,
     pub(crate) connection_limit: ConnectionLimit,
+    pub(crate) behavior: Option<Arc<Behavior>>,
     /// The last observation of the server timed out.
     pub(crate) is_silent: bool,
     /// Nothing used the server before the last observation, and nothing had changed.
@@ -245,6 +247,7 @@ impl Local {
         self.promoted = None;
         self.backlog = Backlog::default();
         self.guard = None;
+        self.behavior = None;
         self.has_reset_log = false;
         self.service = Service::Serving;
         self.processes = Processes::Permitted;
@@ -687,6 +690,7 @@ impl View {
             keeps_open: self.keeps_open(leading),
             ticket: self.requests.ticket,
             acknowledged: self.requests.acknowledged.clone(),
+            behavior: local.behavior.clone().filter(|_| leading),
             problems: failure.into_iter().chain(self.local_problems()).collect(),
         }
     }

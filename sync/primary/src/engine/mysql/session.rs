@@ -15,6 +15,7 @@ use super::standby::ACCOUNT;
 use super::{Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
 use crate::Result;
 use crate::data::history::{Lineage, Log};
+use crate::engine::behavior::Behavior;
 use crate::engine::confirmed_log::FilePosition;
 use crate::engine::connection_limit::{self, ConnectionLimit};
 use crate::engine::logins::{self, Transport};
@@ -31,6 +32,13 @@ pub(super) const UNLOGGED_SESSIONS: &str = "SELECT processlist_id FROM performan
     AND thread_id NOT IN (SELECT thread_id FROM performance_schema.user_variables_by_thread WHERE variable_name = 'basic_agent')";
 const EVENTS: &str =
     "SELECT event_schema, event_name, status, definer FROM information_schema.events";
+/// The variables of [`Behavior`]. Each version has one of the two names for the isolation level.
+const BEHAVIOR: &str = "SHOW GLOBAL VARIABLES WHERE variable_name IN ('sql_mode', 'character_set_server', 'collation_server', \
+    'tx_isolation', 'transaction_isolation', 'lower_case_table_names', 'max_allowed_packet', 'group_concat_max_len', \
+    'explicit_defaults_for_timestamp', 'ft_min_word_len', 'innodb_ft_min_token_size', 'event_scheduler')";
+const ZONE_OFFSETS: &str = "SELECT DISTINCT REPLACE(CONCAT('+', \
+    TIME_FORMAT(TIMEDIFF(CONVERT_TZ(noon, '+00:00', @@global.time_zone), noon), '%H:%i')), '+-', '-') \
+    FROM (SELECT TIMESTAMP '2025-01-15 12:00:00' AS noon UNION SELECT TIMESTAMP '2025-07-15 12:00:00') AS days ORDER BY 1";
 
 pub(super) struct Connection {
     pub(super) engine: Mysql,
@@ -443,6 +451,18 @@ impl Session for Connection {
             oldest,
             ..Maintenance::default()
         })
+    }
+
+    async fn behavior(&self) -> Result<Behavior> {
+        let variables = self.table::<2>(BEHAVIOR).await?.into_iter();
+        let mut behavior = Behavior::from_iter(variables.map(|[name, value]| (name, value)));
+        let offsets = self.column(ZONE_OFFSETS).await?;
+        behavior.insert("time_zone".to_owned(), offsets.join("/"));
+        if self.engine.runs_events {
+            // The agent keeps it off until the server is the writer.
+            behavior.insert("event_scheduler".to_owned(), "ON".to_owned());
+        }
+        Ok(behavior)
     }
 
     async fn warnings(&self) -> Result<Vec<Error>> {

@@ -11,11 +11,12 @@ use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
-use super::{Postgres, identifier, standby_name, write_standbys};
+use super::{Postgres, identifier, literal, standby_name, write_standbys};
 use crate::data::history::{Lineage, Log};
+use crate::engine::behavior::Behavior;
 use crate::engine::connection_limit::{self, ConnectionLimit};
 use crate::engine::logins::{self, Transport};
-use crate::engine::settings::{self, Rule};
+use crate::engine::settings::{self, Product, Rule};
 use crate::engine::{Maintenance, Observation, Session, advice, login_failed};
 use crate::{Config, Result};
 
@@ -43,6 +44,12 @@ const SATURATED: &str = "SELECT count(*) >= current_setting('max_connections')::
 const SILENCERS: &str = "SELECT name FROM pg_settings WHERE name = 'log_destination' AND setting !~* 'stderr|csvlog|jsonlog' \
     OR name = 'log_min_messages' AND (setting ~ 'error|log|fatal|panic' \
     OR EXISTS (SELECT FROM pg_db_role_setting WHERE array_to_string(setconfig, ',') ~* 'log_min_messages='))";
+/// `NAME=VALUE` for [`Behavior`]. A value of this session's role or database hides the server's, and is left out.
+const BEHAVIOR: &str = "SELECT name || '=' || CASE WHEN name <> 'TimeZone' THEN setting ELSE \
+    (SELECT string_agg(DISTINCT to_char(noon, 'TZH:TZM'), '/') FROM unnest('{2025-01-15 12:00Z, 2025-07-15 12:00Z}'::timestamptz[]) AS noon) END \
+    FROM pg_settings WHERE source IN ('default', 'environment variable', 'configuration file', 'command line') \
+    AND name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'bytea_output', 'default_text_search_config', \
+    'standard_conforming_strings', 'shared_preload_libraries', 'ssl')";
 pub(super) const DATABASES: &str =
     "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
 pub(super) const TABLES: &str =
@@ -281,6 +288,22 @@ impl Session for Connection {
             hides_warnings: !self.column(SILENCERS).await?.is_empty(),
             ..Maintenance::default()
         })
+    }
+
+    async fn behavior(&self) -> Result<Behavior> {
+        let mut values = self.column(BEHAVIOR).await?;
+        if matches!(self.engine.product(), Product::Postgres(15..)) {
+            // A library that sorts differently misses rows in the indexes that the writer has built.
+            let collations = format!(
+                "SELECT 'the collation version=' || pg_database_collation_actual_version(oid) FROM pg_database WHERE datname = {}",
+                literal(self.engine.config.endpoint().name)
+            );
+            values.extend(self.column(&collations).await?);
+        }
+        let pairs = values.iter().filter_map(|it| it.split_once('='));
+        Ok(pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect())
     }
 
     async fn warnings(&self) -> Result<Vec<Error>> {

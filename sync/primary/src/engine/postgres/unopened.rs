@@ -17,6 +17,7 @@ use super::session::Connection;
 use super::{LOCK_FILE, Postgres, STANDBY_SIGNAL, parse_lsn};
 use crate::Result;
 use crate::data::history::{Lineage, Log};
+use crate::engine::behavior::Behavior;
 use crate::engine::{LOOPBACK, Maintenance, Observation, Session};
 
 /// An ordinary start takes less, and a standby that receives a log changes its files sooner.
@@ -145,6 +146,10 @@ impl Session for Unopened {
     }
 
     async fn maintenance(&self, _: &Lineage) -> Result<Maintenance> {
+        unopened()
+    }
+
+    async fn behavior(&self) -> Result<Behavior> {
         unopened()
     }
 
