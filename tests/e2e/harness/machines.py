@@ -61,11 +61,14 @@ class Machine:
             [pid] = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
         return int(pid)
 
+    def enter(self):
+        """The prefix of a command that runs in the machine, as root."""
+        enter = ("nsenter", "--target", str(self.init()), "--all", "--root", "--wd")
+        return (*enter, "env", "-i", "PATH=/usr/sbin:/usr/bin", "LC_ALL=C.UTF-8")
+
     def sh(self, script, code=0):
         """Runs a script as root."""
-        enter = ("nsenter", "--target", self.init(), "--all", "--root", "--wd")
-        clean = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "LC_ALL=C.UTF-8")
-        return run(*enter, *clean, "sh", "-ec", script, code=code)
+        return run(*self.enter(), "sh", "-ec", script, code=code)
 
     def write(self, path, text):
         self.sh(f"printf %s {shlex.quote(text)} | install -D -m 644 /dev/stdin {path}")

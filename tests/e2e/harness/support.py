@@ -29,6 +29,8 @@ PORTS = range(_FIRST, _FIRST + _SHARE)
 _cursor = itertools.count(os.getpid() * 97)
 MIB = 1 << 20
 NGINX = shutil.which("nginx") or "/usr/sbin/nginx"
+# These findings describe the machine that runs the test.
+MACHINE_FINDINGS = ("stalled", "disk-nearly-full", "file-limit")
 
 
 def free_ports(count=1):
@@ -186,10 +188,9 @@ def request(port, path, body=None, headers=None, method=None, timeout=TIMEOUT):
 
 
 def cluster_findings(port):
-    """An agent's findings, without those that describe the machine that runs the test."""
-    ignored = ("stalled", "disk-nearly-full", "file-limit")
+    """An agent's findings, without `MACHINE_FINDINGS`."""
     findings = request(port, "/v1/status").json()["findings"]
-    return [each for each in findings if each["code"] not in ignored]
+    return [each for each in findings if each["code"] not in MACHINE_FINDINGS]
 
 
 def wait_no_findings(port):

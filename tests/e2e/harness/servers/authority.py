@@ -81,18 +81,21 @@ class Server(ThreadingHTTPServer):
 class Authority(ExitStack):
     """Every name resolves to a port that leads to the running nodes in turn, as DNS would."""
 
-    def __init__(self, directory, nodes):
+    def __init__(self, directory, nodes, address="127.0.0.1"):
+        """The agents reach the gateway at `address`."""
         super().__init__()
         self.directory = directory
         self.nodes = nodes
         self.turn = itertools.count()
+        self.address = address
         self.port = free_ports()
+        self.url = f"https://{address}:{self.port}/dir"
         self.acme = free_ports()
         self.management = free_ports()
         self.http = free_ports()
         self.dns = free_ports()
         self.zone = free_ports()
-        self.cert, self.key = self_signed(directory, "acme", "IP:127.0.0.1")
+        self.cert, self.key = self_signed(directory, "acme", f"IP:{address}")
         self.pebble = Process(directory / "pebble.log")
         # `fault(path, response)` may delay a successful response; `refusal(path)` replaces one.
         self.fault = self.refusal = lambda *_: None
@@ -102,7 +105,7 @@ class Authority(ExitStack):
             node.http = free_ports()
             node.settings["proxy"].update(
                 http_listen=f"127.0.0.1:{node.http}",
-                acme_directory=f"https://127.0.0.1:{self.port}/dir",
+                acme_directory=self.url,
                 acme_ca_file=str(self.cert),
                 acme_email="ops@example.test",
             )
@@ -154,7 +157,7 @@ class Authority(ExitStack):
     def open_gateway(self):
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(self.cert, self.key)
-        self.gateway = Server(("127.0.0.1", self.port), self.forward, tls)
+        self.gateway = Server((self.address, self.port), self.forward, tls)
 
     def point(self, domain, address):
         request(self.zone, "/clear-a", {"host": domain}).expect(200)

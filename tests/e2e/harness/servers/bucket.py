@@ -1,4 +1,4 @@
-"""A bucket in memory on loopback, as strict as the providers' documentation says they are.
+"""A bucket in memory, as strict as the providers' documentation says they are.
 
 Like Amazon S3 with Object Lock, it refuses an upload without a correct Content-MD5. It checks the
 id of the access key, and no signature: SeaweedFS does that in the long runs.
@@ -20,10 +20,10 @@ from harness.support import free_ports
 class Bucket(ThreadingHTTPServer):
     """With `in_host`, it refuses its name in the path, as Alibaba's OSS does."""
 
-    def __init__(self, in_host=False):
-        super().__init__(("127.0.0.1", free_ports()), Requests)
+    def __init__(self, in_host=False, address="127.0.0.1"):
+        super().__init__((address, free_ports()), Requests)
         self.in_host = in_host
-        self.url = f"http://{'localhost' if in_host else '127.0.0.1'}:{self.server_port}"
+        self.url = f"http://{'localhost' if in_host else address}:{self.server_port}"
         self.access_keys = {"first"}
         # The content and the time of each object.
         self.objects = {}
