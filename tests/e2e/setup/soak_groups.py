@@ -161,7 +161,10 @@ def test_a_failed_set_up_restores_every_unit_and_crontab_and_the_next_names_the_
     drop_in(machine, "shop-worker", "User=shop", "[Unit]", f"Requires={database}")
     drop_in(machine, "shared-worker", "User=shop", "Environment=ALSO=/srv/blog/queue")
     drop_in(machine, "login", "[Unit]", f"Requires={database}")
-    units = "blog login shop-worker shared-worker shop-task.timer"
+    target = "[Unit]\nWants=shop-worker.service\n[Install]\nWantedBy=multi-user.target\n"
+    machine.write("/etc/systemd/system/shop.target", target)
+    machine.sh("systemctl enable shop.target")
+    units = "blog login shop-worker shared-worker shop-task.timer shop.target"
     machine.sh(f"systemctl start {units}")
     state = f"""systemctl show -p Id,ActiveState,UnitFileState {units}
         cd /var/spool/cron/crontabs; cat shop /etc/cron.d/shop; stat -c '%U %G %a' shop"""
@@ -183,6 +186,11 @@ def test_a_failed_set_up_restores_every_unit_and_crontab_and_the_next_names_the_
     machine.sh("rm -f /var/log/shop/mail; basic-agent jobs run shop")
     wait(lambda: machine.sh("cat /var/log/shop/mail") == "good morning\n50% off\n")
     assert machine.sh("stat -c '%U %a' /var/log/shop/mail") == "shop 644\n"
+
+    assert machine.sh("systemctl show -P UnitFileState shop.target") == "disabled\n"
+    machine.sh("systemctl enable shop.target")
+    wait(lambda: "shop.target is enabled" in str(report(machine, "status")["findings"]))
+    machine.sh("systemctl disable shop.target")
 
     install_timer(machine, "later", 30, "User=shop\nExecStart=/bin/true")
     named = ["/etc/cron.d/shop", "later.timer", "shared-worker.service"]

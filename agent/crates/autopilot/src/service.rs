@@ -1,8 +1,9 @@
 //! One thing that the agent launches: the app, a service or a job. They differ only in their settings.
 //!
 //! This file launches, restarts and stops it. `checks` probes it, `units` keeps its systemd units in order,
-//! `container` prepares its containers, and `report` describes it.
+//! `boot` finds what else starts those, `container` prepares its containers, and `report` describes it.
 
+mod boot;
 mod checks;
 mod container;
 mod report;

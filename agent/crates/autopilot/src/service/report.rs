@@ -209,6 +209,12 @@ impl Service {
     fn problem(&self, problem: Problem, process: ProcessState) -> Option<Finding> {
         let node = &self.context.node;
         let title = self.title();
+        let at_boot = || {
+            let fact = format!(
+                "{title} would start on {node} at boot, although only the writer may run it"
+            );
+            Finding::warning(Kind::UnitEnabled, fact)
+        };
         Some(match problem {
             Problem::RunsOnStandby(_) if process != ProcessState::Stopped => return None,
             Problem::RunsOnStandby(cause) => {
@@ -229,11 +235,13 @@ impl Service {
                         self.table()
                     ))
             }
+            Problem::StartedAtBoot { unit, starter } => at_boot()
+                .cause(format!("{starter} is enabled, and starts {unit}"))
+                .evidence(format!("`systemctl list-dependencies --reverse {unit}` on that host"))
+                .next(format!("remove that dependency there, or run `systemctl disable {starter}` if nothing else needs it"))
+            ,
             Problem::UnitEnabled { unit, cause } => {
-                let fact = format!(
-                    "{title} would start on {node} at boot, although only the writer may run it"
-                );
-                Finding::warning(Kind::UnitEnabled, fact)
+                at_boot()
                     .cause(format!(
                         "its unit is enabled, and the agent cannot disable it: {cause}"
                     ))

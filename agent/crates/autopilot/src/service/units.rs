@@ -12,7 +12,7 @@ use basic_os::unit::{Properties, Quiet, Unit};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::Service;
+use super::{Service, boot};
 
 /// How often the agent checks that nobody has removed, enabled or started a unit.
 const GUARD_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,6 +33,7 @@ pub(super) enum Problem {
     RunsOnStandby(String),
     UnitMissing(String),
     UnitEnabled { unit: String, cause: String },
+    StartedAtBoot { unit: String, starter: String },
 }
 
 /// The run of a unit that was seen last.
@@ -202,9 +203,12 @@ impl Service {
         let unit = Unit::find(name).await;
         let mut is_active = false;
         let mut is_enabled = false;
+        let mut starters = Vec::new();
         let names = Vec::from_iter(unit.names());
         for &part in &names {
-            let found = Properties::of(part, "LoadState,ActiveState,UnitFileState").await?;
+            let wanted = "LoadState,ActiveState,UnitFileState,WantedBy,RequiredBy";
+            let found = Properties::of(part, wanted).await?;
+            starters.extend(boot::starters_in(&found));
             let state = found.get("LoadState");
             if part == name && state != "loaded" {
                 return Err(io::Error::other(format!(
@@ -221,8 +225,11 @@ impl Service {
             );
             unit.stop(self.stop_timeout().await).await;
         }
-        if !is_enabled || !self.is_on_writer() {
+        if !self.is_on_writer() {
             return Ok(None);
+        } else if !is_enabled {
+            starters.retain(|it| !names.contains(&it.as_str()));
+            return boot::inspect(name, starters).await;
         }
         let Err(error) = unit.disable().await else {
             warn!(

@@ -2,6 +2,7 @@
 
 mod bystanders;
 mod crontab;
+mod targets;
 mod verify;
 
 use std::fs::{self, DirBuilder};
@@ -33,7 +34,7 @@ use crate::{Operator, block_on, containers, preflight, recover, shown};
 pub struct Chores {
     plan: Plan,
     undo: Undo,
-    /// The units of the services and the app, with their sockets and timers.
+    /// The units of the services and the app, with their sockets, timers and targets.
     app_units: Vec<String>,
     /// Other units that stop with those or with the servers'.
     bystanders: Vec<String>,
@@ -94,7 +95,8 @@ impl Chores {
                     .is_some_and(|it| recover::is_standby_site_again(it, node)),
         };
         let own = settings.process.unit.as_deref().map(units::with_sockets);
-        let app_units = [plan.service_units.clone(), own.unwrap_or_default()].concat();
+        let mut app_units = [plan.service_units.clone(), own.unwrap_or_default()].concat();
+        app_units.extend(targets::find(&app_units, &plan.server_units));
         let bystanders = bystanders::find(&app_units, &plan.server_units)?;
         if let Some(recovery) = request.recovery() {
             if let Some(unit) = (app_units.iter().chain(&plan.server_units)).next()
