@@ -13,7 +13,7 @@ import pytest
 from harness.cluster import hosts_of
 from harness.steps.releases import Shop
 from harness.stores import primary_store
-from harness.support import REPOSITORY, parallel, run, wait
+from harness.support import REPOSITORY, holds, parallel, run, wait
 
 
 @pytest.fixture
@@ -32,14 +32,14 @@ def reports_only_the_deployment(host):
 def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
     first, second, _ = shop.hosts
     with shop.visitors(first, second):
-        holds = [host.directory / "hold-v2" for host in shop.hosts]
-        parallel(Path.touch, holds)
+        gates = [host.directory / "hold-v2" for host in shop.hosts]
+        parallel(Path.touch, gates)
         with ThreadPoolExecutor() as pool:
             command = pool.submit(second.cli, "deploy v2")
             try:
                 wait(lambda: all(map(reports_only_the_deployment, shop.hosts)))
             finally:
-                parallel(Path.unlink, holds)
+                parallel(Path.unlink, gates)
             assert command.result() == "v2 is deployed\n"
         shop.wait_version("v2")
         assert "no such tag" in first.cli("deploy bad-update", code=1)
@@ -89,6 +89,25 @@ def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
     assert "shop/release.py" in writer.cli("status")
     writer.cli("drain", writer.name)
     wait(lambda: shop.hosts.roles()[0] is current)
+
+
+@pytest.mark.engines("sqlite")
+def test_a_deployment_waits_for_a_running_job(shop):
+    writer, standby, _ = shop.hosts.roles()
+    hold = writer.directory / "hold-report"
+    hold.touch()
+    wait(writer.cli, "jobs run report")
+    wait(lambda: writer.runs("report")[0]["outcome"] == "running")
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(standby.cli, "deploy v2")
+        try:
+            wait(lambda: "waiting for the job report" in str(shop.history(standby)))
+            # A handover would stop the run after 3 s.
+            holds(lambda: writer.runs("report")[0]["outcome"] == "running", 4)
+        finally:
+            hold.unlink()
+        assert command.result() == "v2 is deployed\n"
+    assert [each["outcome"] for each in standby.runs("report")] == ["succeeded"]
 
 
 def test_the_manuals_update_scripts_install_any_version(directory):

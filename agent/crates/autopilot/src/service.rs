@@ -12,7 +12,7 @@ mod units;
 use std::collections::VecDeque;
 use std::io::{self, Write as _};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::autopilot::{ProcessState, ServiceKind};
 use basic_agent_config::{
@@ -72,6 +72,8 @@ struct State {
     rounds: u64,
     /// It has a schedule, which this node follows.
     is_due_here: bool,
+    /// When the scheduled run that is in progress began.
+    run_began: Option<SystemTime>,
     unit_run: Option<UnitRun>,
     problem: Option<Problem>,
 }
@@ -169,6 +171,7 @@ impl Service {
                 round: None,
                 rounds: 0,
                 is_due_here: false,
+                run_began: None,
                 unit_run: None,
                 problem: None,
             }),
@@ -196,6 +199,11 @@ impl Service {
 
     pub(crate) fn has_schedule(&self) -> bool {
         self.has_schedule
+    }
+
+    /// When its scheduled run began, if one is in progress on this node.
+    pub(crate) fn run_began(&self) -> Option<SystemTime> {
+        self.state.borrow().run_began
     }
 
     pub(crate) fn is_on_writer(&self) -> bool {
@@ -326,13 +334,19 @@ impl Service {
 
     /// Launches it, and returns once it has exited or `stop` has ended it.
     pub(crate) async fn run_once(&self, stop: &CancellationToken) -> Ending {
+        if self.has_schedule {
+            self.update(|state| state.run_began = Some(SystemTime::now()));
+        }
         let ending = match stop.run_until_cancelled(self.prepare()).await {
             Some(Ok(launch)) if !stop.is_cancelled() => self.spawn(launch, stop).await,
             Some(Err(error)) => Ending::NotStarted(error),
             _ => Ending::Stopped(None),
         };
         if self.has_schedule {
-            self.update(|state| state.enter(ProcessState::Stopped));
+            self.update(|state| {
+                state.enter(ProcessState::Stopped);
+                state.run_began = None;
+            });
         }
         ending
     }

@@ -289,7 +289,7 @@ impl Supervisor {
         self.status()
     }
 
-    fn all(&self) -> impl Iterator<Item = &Arc<Service>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services
             .iter()
             .chain(self.jobs.get().into_iter().flatten())

@@ -14,6 +14,7 @@ UPDATE = """#!/bin/sh -e
 while [ -e "../hold-$1" ]; do sleep 0.1; done
 echo "VERSION = '$1'" >release.py
 """
+REPORT = "while [ -e ../hold-report ]; do sleep 0.1; done"
 
 
 class Shop:
@@ -39,6 +40,10 @@ class Shop:
                 "path": str(variables),
                 "restart": True,
                 "observe": "200ms",
+            }
+            host.settings["jobs.report"] = {
+                "command": ["sh", "-c", REPORT],
+                "schedule": "0 0 29 2 *",
             }
             host.settings["deploy"] = {
                 "update": [str(update)],

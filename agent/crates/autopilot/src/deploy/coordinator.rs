@@ -1,5 +1,6 @@
 //! Moves the cluster to a new version one node at a time, and judges how that version serves.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
@@ -228,6 +229,9 @@ impl Run {
         if has_migration && !migrates_after_handover {
             self.migrate(first).await?;
         }
+        if let Some(writer) = rest.last().filter(|_| moves_writer) {
+            self.await_jobs(writer).await?;
+        }
         self.baseline = self.responses(&nodes).await.since(at_start);
         self.begin_to_judge(first).await;
         if migrates_after_handover {
@@ -343,6 +347,28 @@ impl Run {
         self.note(format!("starting {} on {node}", self.record.version))
             .await?;
         self.call(node, Step::Activate).await
+    }
+
+    /// A handover would interrupt the writer's scheduled runs. Only each job's first run is awaited, because jobs
+    /// that overlap may never leave a pause.
+    async fn await_jobs(&mut self, writer: &str) -> Result<(), String> {
+        let began = Instant::now();
+        let mut awaited = BTreeMap::new();
+        while began.elapsed() < self.config.timeout {
+            let runs = self.fitness(writer).await.unwrap_or_default().runs;
+            for (job, run) in &runs {
+                if !awaited.contains_key(job) {
+                    awaited.insert(job.clone(), *run);
+                    self.note(format!("waiting for the job {job} on {writer}"))
+                        .await?;
+                }
+            }
+            if runs.iter().all(|(job, run)| awaited[job] != *run) {
+                break;
+            }
+            sleep(JUDGING_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// A standby that has just returned to the rotation may need a moment to qualify.

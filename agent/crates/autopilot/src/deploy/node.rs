@@ -1,5 +1,6 @@
 //! One node's part: the steps that a coordinator asks for, and the return to the current deployment.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub(super) struct Fitness {
     pub(super) problem: Option<String>,
     /// The id of the deployment that it has installed completely.
     pub(super) installed: Option<String>,
+    /// The jobs and timers that are in the middle of a scheduled run, and when each began.
+    pub(super) runs: BTreeMap<String, SystemTime>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -142,6 +145,9 @@ impl Deployments {
         let settings = &self.parts.settings;
         let supervisor = self.parts.apps.supervisor();
         let is_withdrawn = supervisor.context.withdrawal.borrow().is_some();
+        let runs = supervisor
+            .all()
+            .filter_map(|it| Some((it.name.clone(), it.run_began()?)));
         Fitness {
             is_passive: settings.node.is_witness() || !supervisor.is_started(),
             is_busy: self.is_coordinating.load(SeqCst) || self.is_migrating.load(SeqCst),
@@ -151,6 +157,7 @@ impl Deployments {
             is_outdated: self.problem.lock().is_some(),
             problem: None,
             installed,
+            runs: runs.collect(),
         }
     }
 
