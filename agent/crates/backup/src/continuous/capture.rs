@@ -68,6 +68,18 @@ impl Mark {
     pub(super) fn follows(&self, other: &Self) -> bool {
         self.run == other.run && self.uptime > other.uptime
     }
+
+    /// Records that the stream has all changes to files before `complete_at`.
+    pub(super) fn date_files(&mut self, complete_at: i64) {
+        let is_near = self.time - complete_at <= MARK_DISTANCE_MAX;
+        // The database of this round may refer to files that an earlier round's batch lacks, however short the delay.
+        if !is_near || Some(complete_at) < self.began {
+            self.files_at = Some(complete_at);
+        }
+        if is_near {
+            self.began = self.began.min(Some(complete_at));
+        }
+    }
 }
 
 /// Decides when a piece is complete. No IO.
@@ -308,5 +320,28 @@ mod tests {
         assert_eq!(pieces(&[5]), [8, 23, 38]);
         assert_eq!(pieces(&[5, 7]), [8, 10, 25, 40]);
         assert_eq!(pieces(&Vec::from_iter(1..=40))[..4], [4, 7, 10, 13]);
+    }
+
+    #[test]
+    fn a_mark_names_files_that_are_older_than_its_database() {
+        let dated = |complete_at| {
+            let mut mark = Mark {
+                began: Some(10_000),
+                time: 10_100,
+                database: LogCursor::default(),
+                files: None,
+                omits_redis: false,
+                files_at: None,
+                misdated_backups: Vec::new(),
+                run: 0,
+                uptime: Duration::ZERO,
+            };
+            mark.date_files(complete_at);
+            (mark.began, mark.files_at)
+        };
+        assert_eq!(dated(10_000), (Some(10_000), None));
+        assert_eq!(dated(10_050), (Some(10_000), None));
+        assert_eq!(dated(8_000), (Some(8_000), Some(8_000)));
+        assert_eq!(dated(1_000), (Some(10_000), Some(1_000)));
     }
 }

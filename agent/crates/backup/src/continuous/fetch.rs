@@ -144,7 +144,7 @@ impl Storage {
         let mark = run.mark.clone();
         let behind = mark.files_at.map(Timestamp::from_millisecond).transpose();
         let behind = behind.map_err(other)?.map(|time| {
-            format!("changes to files after {time:.0}, which were still being uploaded")
+            format!("changes to files after {time:.0}, which were still being uploaded; the database is newer and may refer to them")
         });
         Ok(Fetched {
             moment: Timestamp::from_millisecond(mark.began.unwrap_or(mark.time)).map_err(other)?,

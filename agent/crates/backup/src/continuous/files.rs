@@ -14,7 +14,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
 
 use super::capture::{Cutter, Mark};
-use super::pieces::MARK_DISTANCE_MAX;
 use super::uploader::Uploader;
 use super::{Continuous, Part, now};
 use crate::safety::all_share_chunks;
@@ -137,11 +136,7 @@ impl<'a> Files<'a> {
             return false;
         };
         mark.files = Some(self.cursor.clone());
-        if mark.time - complete_at > MARK_DISTANCE_MAX {
-            mark.files_at = Some(complete_at);
-        } else {
-            mark.began = mark.began.min(Some(complete_at));
-        }
+        mark.date_files(complete_at);
         true
     }
 }
