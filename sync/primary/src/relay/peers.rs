@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
 use tracing::debug;
 
@@ -26,7 +26,7 @@ use super::replication;
 use super::transport::{self, accept_for};
 use crate::data::history::Log;
 use crate::state::status::SILENCE_MAX;
-use crate::{Primary, Result};
+use crate::{Primary, Result, TICK};
 
 /// Connections that one standby or copy may have to its source.
 const TUNNELS_MAX: usize = 32;
@@ -131,11 +131,19 @@ impl Primary {
         };
         loop {
             tokio::select! {
+                biased;
+                Some(outcome) = tunnels.next() => {
+                    debug!(?outcome, node, "a replication connection has ended");
+                    // The source may have died. MySQL reconnects at once, and after a failure only a second later.
+                    // So that attempt stays in the backlog, where the next source's tunnel finds it.
+                    if engine.is_some() {
+                        sleep(TICK).await;
+                    }
+                }
                 accepted = accept_for(&runtime, listener.accept()), if tunnels.len() < TUNNELS_MAX => match accepted {
                     Ok((local, _)) => tunnels.push(carry(local)),
                     Err(error) => return Error::new(Code::Other, format!("cannot accept a local connection: {error}")),
                 },
-                Some(outcome) = tunnels.next() => debug!(?outcome, node, "a replication connection has ended"),
             }
         }
     }
