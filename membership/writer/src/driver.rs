@@ -44,6 +44,8 @@ pub type Connect =
 /// Replaces the stored state, atomically and durably.
 pub type Save = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 
+type Outcomes = mpsc::Receiver<io::Result<()>>;
+
 /// The handle of a running register. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Voter {
@@ -193,7 +195,11 @@ impl Voter {
         }
     }
 
-    async fn run(&self, mut register: Register, mut save: Save, mut queue: mpsc::Receiver<Event>) {
+    async fn run(&self, mut register: Register, save: Save, mut queue: mpsc::Receiver<Event>) {
+        let (states, mut outcomes) = match save_on_thread(save) {
+            Ok(channels) => channels,
+            Err(error) => return tracing::error!(%error, "cannot start the voter thread"),
+        };
         let (mut subscribers, mut events) = (BTreeMap::new(), Vec::new());
         loop {
             if let Some(due) = register.next_tick() {
@@ -218,10 +224,11 @@ impl Voter {
             register.keep_time(now);
             let mut saved = None;
             if let Some(state) = register.begin_flush() {
-                let Ok(returned) = spawn_blocking(move || (Some(save(&state)), save)).await else {
+                let _ = states.send(state).await;
+                saved = outcomes.recv().await;
+                if saved.is_none() {
                     return;
-                };
-                (saved, save) = returned;
+                }
             }
             subscribers.retain(|_, sender| !sender.is_closed());
             for (peer, message) in register.end_flush(saved) {
@@ -282,4 +289,17 @@ impl Voter {
         }
         Ok(())
     }
+}
+
+/// Saves each state that is sent, and returns the outcome. The connections are served while the disk is slow.
+fn save_on_thread(mut save: Save) -> io::Result<(mpsc::Sender<Vec<u8>>, Outcomes)> {
+    let (sender, mut states) = mpsc::channel::<Vec<u8>>(1);
+    let (outcomes, receiver) = mpsc::channel(1);
+    let thread = std::thread::Builder::new().name("voter".to_owned());
+    thread.spawn(move || {
+        while let Some(state) = states.blocking_recv() {
+            let _ = outcomes.blocking_send(save(&state));
+        }
+    })?;
+    Ok((sender, receiver))
 }

@@ -159,7 +159,7 @@ impl Ballot {
 
 /// A heartbeat then wakes one thread, and no other work of the agent delays it.
 async fn on_own_thread(voting: impl Future<Output = ()> + Send + 'static) {
-    let thread = Threads::new("voter", NonZeroUsize::MIN);
+    let thread = Threads::new("votes", NonZeroUsize::MIN);
     let mut task = JoinSet::new();
     task.spawn_on(voting, &thread.next_runtime());
     task.join_next().await;
