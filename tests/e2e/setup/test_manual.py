@@ -213,6 +213,11 @@ class Team:
         assert "mistake" in Client(host, PROXY).send("GET", "/state").json()["rows"]
 
         type_in(host, page.example("10m ago", {"10m ago": moment}))
+        # `status` warns of the replaced data until the operator deletes it.
+        wait(lambda: "main.before-restore-" in json.dumps(problems(host)))
+        wait(lambda: len(report(host, "database writer")["failover"]["standbys"]) == 2)
+        for each in self.hosts:
+            type_in(each, "sudo sh -c 'rm -rf /var/lib/postgresql/*/main.*'")
         self._check("rolled-back")
 
     def add_https(self):
