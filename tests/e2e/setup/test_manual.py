@@ -214,10 +214,10 @@ class Team:
 
         type_in(host, page.example("10m ago", {"10m ago": moment}))
         # `status` warns of the replaced data until the operator deletes it.
-        wait(lambda: "main.before-restore-" in json.dumps(problems(host)))
+        wait(lambda: "main.saved-" in json.dumps(problems(host)))
         wait(lambda: len(report(host, "database writer")["failover"]["standbys"]) == 2)
         for each in self.hosts:
-            type_in(each, "sudo sh -c 'rm -rf /var/lib/postgresql/*/main.*'")
+            type_in(each, "sudo sh -c 'rm -rf /var/lib/postgresql/*/main.saved-*'")
         self._check("rolled-back")
 
     def add_https(self):
@@ -359,6 +359,7 @@ class Team:
             wait(lambda host=host: host.sh("ls /srv/shop/media").split() == orders)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres")
 @pytest.mark.usefixtures("engine")
 def test_a_team_follows_the_manual(boot, bucket, authority):
