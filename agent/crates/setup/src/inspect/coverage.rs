@@ -8,6 +8,7 @@ use basic_agent_api_types::exact::{self, Kind};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
+use basic_os::paths::{self, Intent};
 use http::header::HOST;
 
 use super::app::{App, Hidden, Usage};
@@ -277,7 +278,9 @@ impl Inspector {
         // A link is copied, but not the files to which it leads.
         let tops = covered.directories.iter().flat_map(|it| children(it));
         for link in tops.filter(|it| it.is_symlink() && covered.copies(it)) {
-            roots.add(&link, "a replicated directory links to it", false);
+            if let Ok(target) = paths::canonicalize(&link, Intent::Read) {
+                roots.add(&target, "a replicated directory links to it", false);
+            }
         }
         let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
             covered.contains(path)
@@ -522,7 +525,7 @@ impl Covered {
         Self {
             code,
             directories: directories
-                .filter_map(|path| path.canonicalize().ok())
+                .filter_map(|path| paths::canonicalize(path, Intent::Read).ok())
                 .collect(),
             ignore: settings.directories.ignore.clone(),
             trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
