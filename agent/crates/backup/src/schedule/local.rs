@@ -91,9 +91,11 @@ impl Local {
         begun(taken);
         let name = self.name(taken);
         let partial = format!("{}.backup.partial", self.node);
-        let mut file = draft(&self.directory.join(partial))?;
+        // The directory's owner could put a link in its place at any time.
+        let directory = paths::directory(&self.directory, Intent::Write)?;
+        let mut file = draft(&directory.join(partial))?;
         let omitted = self.write(file.as_file_mut(), contents)?;
-        persist(file, &self.directory.join(&name))?;
+        persist(file, &directory.join(&name))?;
         note_misdated(&self.directory, taken)?;
         info!(name, "scheduled backup completed");
         if !omitted.is_empty() {
