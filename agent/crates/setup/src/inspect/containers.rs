@@ -52,9 +52,9 @@ pub(super) fn unknown_servers(settings: &Settings) -> Vec<Finding> {
     uncovered.map(finding).collect()
 }
 
-/// The newest container of each service that has run here, and when its first one started. What it has written stays
-/// on this host after a restart or a handover, and so must the finding.
-pub(super) type Seen = BTreeMap<String, (Container, SystemTime)>;
+/// The mounts of the newest container of each service that has run here, and when its first one started. What it has
+/// written stays on this host after a restart or a handover, and so must the finding.
+pub(super) type Seen = BTreeMap<String, (Vec<MountPoint>, SystemTime)>;
 
 /// The findings about a node's project. Each has the subject that dismisses it.
 pub(super) async fn findings(
@@ -79,13 +79,22 @@ pub(super) async fn findings(
     let own = BTreeSet::from_iter(running.iter().flat_map(|(_, it)| it.addresses()));
     let project = compose.project().await?;
     let mut findings = uncovered_volumes(compose, settings).await?;
+    seen.retain(|name, _| placed.contains_key(name.as_str()));
+    for (name, (mounts, _)) in &mut *seen {
+        let declared = project.services.get(name).map(|it| &it.volumes);
+        // A standby has no container that would show a change of the project.
+        mounts.retain(|mount| {
+            let mut writable = declared.into_iter().flatten().filter(|it| !it.read_only);
+            mount.r#type != "bind" || writable.any(|it| it.target == mount.destination)
+        });
+    }
     for (name, container) in &running {
         if placed.contains_key(name.as_str()) {
             findings.extend(outside_servers(name, container, &own));
             let process = Process::of(container.state.pid.cast_unsigned());
             let first = seen.get(name).map(|(_, started)| *started);
             if let Some(started) = first.or(process.and_then(|it| it.start_time())) {
-                seen.insert(name.clone(), (container.clone(), started));
+                seen.insert(name.clone(), (container.mounts.clone(), started));
             }
             findings.extend(in_layer(
                 name,
@@ -102,9 +111,9 @@ pub(super) async fn findings(
             );
         }
     }
-    for (name, (container, started)) in &*seen {
-        findings.extend(in_mounts(name, container, *started, settings));
-        findings.extend(single_files(name, container, *started));
+    for (name, (mounts, started)) in &*seen {
+        findings.extend(in_mounts(name, mounts, *started, settings));
+        findings.extend(single_files(name, mounts, *started));
     }
     let mut subjects = BTreeSet::new();
     findings.retain(|it| subjects.insert(it.subject.clone()));
@@ -176,7 +185,7 @@ async fn uncovered_volumes(compose: &Compose, settings: &Settings) -> io::Result
 }
 
 /// The mounted files that have been written since a container's start. Only a directory can be replicated.
-fn single_files(name: &str, container: &Container, started: SystemTime) -> Vec<Finding> {
+fn single_files(name: &str, mounts: &[MountPoint], started: SystemTime) -> Vec<Finding> {
     let is_written = |mount: &&MountPoint| {
         let file = mount.source.metadata().ok().filter(|it| it.is_file());
         mount.is_writable
@@ -193,12 +202,7 @@ fn single_files(name: &str, container: &Container, started: SystemTime) -> Vec<F
         .evidence("it has been written since the container started")
         .next("mount its directory instead; or, if only you change it, mount it with :ro")
     };
-    container
-        .mounts
-        .iter()
-        .filter(is_written)
-        .map(finding)
-        .collect()
+    mounts.iter().filter(is_written).map(finding).collect()
 }
 
 fn covered_paths(settings: &Settings) -> Vec<PathBuf> {
@@ -214,7 +218,7 @@ fn covered_paths(settings: &Settings) -> Vec<PathBuf> {
 /// The directories in a container's mounts that have been written since its start.
 fn in_mounts(
     name: &str,
-    container: &Container,
+    mounts: &[MountPoint],
     started: SystemTime,
     settings: &Settings,
 ) -> Vec<Finding> {
@@ -222,8 +226,7 @@ fn in_mounts(
     let is_skipped =
         |path: &Path| covered.iter().any(|it| path.starts_with(it)) || volumes::is_disposable(path);
     let mut directories = BTreeMap::new();
-    for mount in container
-        .mounts
+    for mount in mounts
         .iter()
         .filter(|it| it.is_writable && it.source.is_absolute())
     {

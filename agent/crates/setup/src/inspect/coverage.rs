@@ -10,6 +10,8 @@ use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
 use basic_os::paths::{self, Intent};
 use http::header::HOST;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::app::{App, Hidden, Usage};
 use super::files::Files;
@@ -32,6 +34,8 @@ const REMEMBERED_MAX: usize = 1000;
 /// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
 const CONFLICTS: &str = "conflicts";
 const LOCKS: &str = "locks";
+/// In the data directory.
+const WRITTEN_FILE: &str = "written-files.json";
 
 /// Inspects one node's app, again and again.
 ///
@@ -41,14 +45,23 @@ const LOCKS: &str = "locks";
 pub struct Inspector {
     settings: Settings,
     compose: Option<Compose>,
-    containers: containers::Seen,
     known: Option<Known>,
     /// The other programs whose state is the app's.
     siblings: Vec<Known>,
     neighbors: Vec<Neighbor>,
     units: Catalog,
+    written: Written,
+    /// What the file has.
+    saved: Written,
+}
+
+/// The evidence of files that only this node has. They outlast the app's process and the agent's.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Written {
+    containers: containers::Seen,
     /// A written file of each directory that was reported.
-    reported: Vec<PathBuf>,
+    directories: BTreeMap<PathBuf, PathBuf>,
 }
 
 #[derive(Debug)]
@@ -102,15 +115,18 @@ impl Inspector {
     /// Like [`Inspector::new`], from [`Settings`].
     #[doc(hidden)]
     pub fn of(settings: Settings) -> Self {
+        let stored = basic_os::paths::read(settings.node.data_dir.join(WRITTEN_FILE));
+        let saved: Written =
+            serde_json::from_slice(&stored.unwrap_or_default()).unwrap_or_default();
         Self {
             compose: Compose::of(&settings),
-            containers: containers::Seen::new(),
             settings,
             known: None,
             siblings: Vec::new(),
             neighbors: Vec::new(),
             units: Catalog::default(),
-            reported: Vec::new(),
+            written: saved.clone(),
+            saved,
         }
     }
 
@@ -121,7 +137,7 @@ impl Inspector {
     pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
         if let Some(compose) = self.compose.as_ref().filter(|it| it.config.app.is_some()) {
             // A thread of its own, because the caller may be within a runtime.
-            let (settings, seen) = (&self.settings, &mut self.containers);
+            let (settings, seen) = (&self.settings, &mut self.written.containers);
             let finding = || crate::block_on(containers::findings(compose, settings, seen));
             let found = std::thread::scope(|scope| scope.spawn(finding).join());
             let Ok(Ok(Ok(findings))) = found else {
@@ -137,7 +153,8 @@ impl Inspector {
         let mut known = refreshed.map_or_else(|| self.find(), Ok)?;
         let servers = Server::all(&sockets::streams());
         let covered = Covered::new(&self.settings);
-        let mut earlier = std::mem::take(&mut self.reported);
+        let mut earlier =
+            Vec::from_iter(std::mem::take(&mut self.written.directories).into_values());
         earlier.retain(|path| path.exists() && !covered.contains(path));
         known.sample(&servers);
         let mut findings = self.state_of(&known, &covered, &earlier);
@@ -156,6 +173,28 @@ impl Inspector {
         self.siblings = siblings;
         self.known = Some(known);
         Ok(findings)
+    }
+
+    /// The warnings about directories that the app has written here earlier, for when it cannot be inspected.
+    pub(super) fn remembered(&self) -> Vec<Finding> {
+        let covered = Covered::new(&self.settings);
+        let left = self.written.directories.iter();
+        left.filter(|(_, file)| file.exists() && !covered.contains(file))
+            .map(|(path, file)| with_dismissal(directory(path, file, covered.takes_for_code(file))))
+            .collect()
+    }
+
+    /// Keeps the evidence of written files for the agent's next run.
+    pub(super) fn save(&mut self) {
+        if self.written == self.saved {
+            return;
+        }
+        self.saved = self.written.clone();
+        let path = self.settings.node.data_dir.join(WRITTEN_FILE);
+        let text = serde_json::to_vec(&self.written).map_err(std::io::Error::from);
+        if let Err(error) = text.and_then(|text| basic_os::atomic::replace(&path, &text)) {
+            warn!(%error, "cannot note which of the app's files are not replicated");
+        }
     }
 
     /// Returns a warning for each unit, crontab and service of the app that the agent does not run. Call it after
@@ -288,8 +327,9 @@ impl Inspector {
         // What the app wrote before its last start is still on this node alone.
         files.written.extend(earlier.iter().cloned());
         let directories = written_directories(&files, &roots);
-        self.reported
-            .extend(directories.values().take(FINDINGS_MAX).map(PathBuf::from));
+        let reported = directories.iter().take(FINDINGS_MAX);
+        (self.written.directories)
+            .extend(reported.map(|(path, file)| (path.to_path_buf(), file.to_path_buf())));
         let databases = files.databases.iter().map(|path| self.database(path));
         let connections = usage
             .connections
@@ -553,4 +593,46 @@ impl Covered {
 
 fn identity(path: &Path) -> Option<(u64, u64)> {
     path.metadata().ok().map(|it| (it.dev(), it.ino()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use basic_agent_config::Sources;
+
+    use super::*;
+
+    #[test]
+    fn a_written_directory_is_reported_after_a_restart_until_it_is_replicated_or_gone() {
+        let host = tempfile::tempdir().unwrap();
+        let [data_dir, uploads] = ["agent", "uploads"].map(|name| {
+            let path = host.path().canonicalize().unwrap().join(name);
+            fs::create_dir(&path).unwrap();
+            path
+        });
+        let start = |more: &str| {
+            let file = host.path().join("agent.toml");
+            fs::write(&file, format!("node.data_dir = {data_dir:?}\n{more}")).unwrap();
+            let sources = Sources {
+                file: Some(file),
+                ..Sources::default()
+            };
+            Inspector::of(Config::load(&sources).unwrap().settings())
+        };
+        let picture = uploads.join("a.png");
+        fs::write(&picture, "").unwrap();
+        let mut first = start("");
+        first.written.directories = [(uploads.clone(), picture.clone())].into();
+        first.save();
+
+        assert_eq!(
+            start("").remembered()[0].subject.as_deref(),
+            uploads.to_str()
+        );
+        let replicated = start(&format!("app.directories = [{uploads:?}]"));
+        assert!(replicated.remembered().is_empty());
+        fs::remove_file(picture).unwrap();
+        assert!(start("").remembered().is_empty());
+    }
 }

@@ -110,13 +110,15 @@ fn inspect(inspector: &mut Inspector) -> Inspection {
     match inspector.inspect() {
         Ok(findings) => inspection.findings = findings,
         Err(hidden) => {
+            inspection.findings = inspector.remembered();
             if hidden == Hidden::Container {
-                inspection.findings = inspector.beside_container();
+                inspection.findings.extend(inspector.beside_container());
             }
             inspection.skipped = Some(hidden.to_string());
             inspection.next = hidden.remedy().map(str::to_owned);
         }
     }
+    inspector.save();
     inspection.findings.extend(inspector.unmanaged());
     inspection.at = Some(rfc3339(SystemTime::now()));
     inspection
