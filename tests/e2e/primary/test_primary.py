@@ -189,7 +189,29 @@ def test_a_standby_whose_server_would_behave_differently_is_reported(managed, en
     if not is_postgres:
         first.db.sql("SET GLOBAL time_zone = '-05:30', GLOBAL event_scheduler = ON")
         second.wait_problem("'+00:00' instead of '-05:30'", "event_scheduler is 'off'")
+    else:
+        rules = second.store.data_dir / "pg_hba.conf"
+        rules.write_text(rules.read_text() + "\nhost all reports 10.9.0.0/16 md5\n")
+        second.own().db.sql("ALTER SYSTEM SET default_transaction_isolation = serializable")
+        second.wait_problem("pg_hba.conf", "'serializable' instead of 'read committed'")
     assert "settings differ" not in str(first.replica()["problems"])
+
+
+@pytest.mark.engines("postgres")
+def test_risks_outside_the_apps_tables_are_reported(managed):
+    host = managed[0]
+    host.store.create(*ITEMS, "CREATE DATABASE queue")
+    with host.store.by_hand() as db:
+        db.sql("CREATE UNLOGGED TABLE jobs (id INT)", database="queue")
+        db.sql(
+            "CREATE DATABASE moved TEMPLATE template0 "
+            "LOCALE_PROVIDER icu ICU_LOCALE 'en' ENCODING 'UTF8' COLLATION_VERSION '1.0'"
+        )
+    host.settings["database"]["command"] += ["--archive-mode=on", "--archive-command=true"]
+    managed.start(nodes=1)
+    host.wait_problem("unlogged tables", ": some in the database queue\n")
+    host.wait_problem("can miss rows: moved\n")
+    host.wait_problem("a gap in that archive")
 
 
 def test_adopt_backup_and_restore(managed, engine):

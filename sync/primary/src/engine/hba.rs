@@ -20,6 +20,8 @@ pub(super) struct OutsideRules {
     stand_ins: BTreeMap<Ipv4Addr, IpNet>,
     /// The numbers of the lines that cannot be applied as they are written.
     pub(super) lost: Vec<String>,
+    /// A short hash of all rules for the app's TCP connections, by which nodes compare them.
+    pub(super) digest: Option<String>,
 }
 
 #[derive(Debug)]
@@ -36,16 +38,25 @@ impl OutsideRules {
     pub(super) fn parse(text: &str) -> Self {
         let mut this = Self::default();
         let mut record = String::new();
+        let mut hasher = blake3::Hasher::new();
         for (index, line) in text.lines().enumerate() {
             if let Some(start) = line.strip_suffix('\\') {
                 record.push_str(start);
                 continue;
             }
             record.push_str(line);
-            if !this.add(&fields(&std::mem::take(&mut record))) {
+            let fields = fields(&std::mem::take(&mut record));
+            if !this.add(&fields) {
                 this.lost.push((index + 1).to_string());
             }
+            if let [kind, databases, ..] = fields.as_slice()
+                && kind.starts_with("host")
+                && databases != "replication"
+            {
+                hasher.update((fields.join(" ") + "\n").as_bytes());
+            }
         }
+        this.digest = Some(hasher.finalize().to_hex()[..8].to_owned());
         this
     }
 
@@ -240,5 +251,14 @@ mod tests {
         ];
         assert_eq!(applied(text, "10.1.1.1"), expected);
         assert_eq!(OutsideRules::parse(text).lost, ["1", "2", "4", "5"]);
+    }
+
+    #[test]
+    fn the_digest_covers_only_what_decides_the_logins_of_apps() {
+        let digest = |text: &str| OutsideRules::parse(text).digest;
+        let plain = digest("host all all 127.0.0.1/32 md5");
+        let padded = "# Apps\nlocal all all peer\nhost\tall  all 127.0.0.1/32 md5 # note\r\nhost replication all 10.0.0.2/32 md5";
+        assert_eq!(digest(padded), plain);
+        assert_ne!(digest("host all all 127.0.0.1/32 trust"), plain);
     }
 }

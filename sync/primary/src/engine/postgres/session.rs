@@ -50,6 +50,15 @@ const BEHAVIOR: &str = "SELECT name || '=' || CASE WHEN name <> 'TimeZone' THEN 
     FROM pg_settings WHERE source IN ('default', 'environment variable', 'configuration file', 'command line') \
     AND name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'bytea_output', 'default_text_search_config', \
     'standard_conforming_strings', 'shared_preload_libraries', 'ssl')";
+/// The same for the settings that [`OPTIONS`] overrides, from the server's files.
+const HIDDEN_BEHAVIOR: &str = "WITH files AS (SELECT lower(name) AS name, setting, seqno FROM pg_file_settings) \
+    SELECT name || '=' || coalesce((SELECT setting FROM files WHERE files.name = known.name ORDER BY seqno DESC LIMIT 1), boot_val) \
+    FROM pg_settings AS known WHERE name IN ('search_path', 'default_transaction_isolation', 'statement_timeout', 'lock_timeout')";
+/// Only an unlogged relation has an initialization fork. A connection would block `CREATE DATABASE ... TEMPLATE`.
+const UNLOGGED_DATABASES: &str = "SELECT 'some in the database ' || datname FROM pg_database \
+    WHERE EXISTS (SELECT FROM pg_ls_dir('base/' || oid, true, false) AS file WHERE right(file, 5) = '_init')";
+const OTHER_COLLATIONS: &str = "SELECT datname FROM pg_database \
+    WHERE NOT datistemplate AND datname <> 'postgres' AND datcollversion <> pg_database_collation_actual_version(oid) LIMIT 20";
 pub(super) const DATABASES: &str =
     "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
 pub(super) const TABLES: &str =
@@ -121,6 +130,25 @@ impl Connection {
             connection_limit::own_limits(config, &limited),
         ];
         Ok(warnings.into_iter().flatten().collect())
+    }
+
+    async fn unlogged_tables(&self) -> Result<Vec<String>> {
+        let own = format!("{TABLES} 'u' ORDER BY 1 LIMIT 20");
+        let name = literal(self.engine.config.endpoint().name);
+        let others = format!("{UNLOGGED_DATABASES} AND datname <> {name} ORDER BY 1 LIMIT 20");
+        Ok([self.app_column(&own).await?, self.column(&others).await?].concat())
+    }
+
+    /// Reports indexes that were built with another collation library, as after a recovery on a newer system.
+    async fn collation_warning(&self) -> Result<Option<Error>> {
+        if !matches!(self.engine.product(), Product::Postgres(15..)) {
+            return Ok(None);
+        }
+        Ok(advice(
+            &self.column(OTHER_COLLATIONS).await?,
+            "this host sorts text with another library than the one that built these databases' indexes, so queries can miss rows",
+            "in each, run REINDEX DATABASE, and then ALTER DATABASE ... REFRESH COLLATION VERSION",
+        ))
     }
 
     async fn app_column(&self, sql: &str) -> Result<Vec<String>> {
@@ -292,6 +320,9 @@ impl Session for Connection {
 
     async fn behavior(&self) -> Result<Behavior> {
         let mut values = self.column(BEHAVIOR).await?;
+        values.extend(self.column(HIDDEN_BEHAVIOR).await?);
+        let rules = self.engine.account.lock().outside.digest.clone();
+        values.extend(rules.map(|digest| format!("the digest of pg_hba.conf={digest}")));
         if matches!(self.engine.product(), Product::Postgres(15..)) {
             // A library that sorts differently misses rows in the indexes that the writer has built.
             let collations = format!(
@@ -308,9 +339,7 @@ impl Session for Connection {
 
     async fn warnings(&self) -> Result<Vec<Error>> {
         let unlogged = advice(
-            &self
-                .app_column(&format!("{TABLES} 'u' ORDER BY 1 LIMIT 20"))
-                .await?,
+            &self.unlogged_tables().await?,
             "unlogged tables are empty after a change of writer",
             "if their rows matter, run ALTER TABLE ... SET LOGGED",
         );
@@ -340,11 +369,27 @@ impl Session for Connection {
             "keep stderr in log_destination, and log_min_messages at warning or below, without a value for a role or database",
         )
         .map(|advice| Error { code: Code::Hint, ..advice });
-        Ok([unlogged, tablespaces, local, slots, silencers]
-            .into_iter()
-            .flatten()
-            .chain(self.login_warnings().await?)
-            .collect())
+        let archiving = "SELECT 'archive_mode = on' WHERE current_setting('archive_mode') = 'on'";
+        let archiving = advice(
+            &self.column(archiving).await?,
+            "only the writer archives its log, so a change of writer can leave a gap in that archive",
+            "use the agent's continuous backup, or take a base backup after each change of writer",
+        )
+        .map(|advice| Error { code: Code::Hint, ..advice });
+        let collations = self.collation_warning().await?;
+        Ok([
+            unlogged,
+            collations,
+            tablespaces,
+            local,
+            slots,
+            silencers,
+            archiving,
+        ]
+        .into_iter()
+        .flatten()
+        .chain(self.login_warnings().await?)
+        .collect())
     }
 
     async fn databases(&self) -> Result<BTreeSet<String>> {
