@@ -18,9 +18,10 @@ use tokio::time::{sleep, timeout};
 use crate::data::history::Log;
 use crate::engine::{self, Contents};
 use crate::relay::peers::Purpose;
+use crate::state::access::Route;
 use crate::state::report::empty_plan;
 use crate::state::status::Role;
-use crate::state::view::{Adoption, Goal, Route, Shutdown, Startup, View};
+use crate::state::view::{Adoption, Goal, Shutdown, Startup, View};
 use crate::{Config, Primary, Result, TICK, pages};
 
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -68,7 +68,8 @@ pub use relay::container::Entrance;
 
 use self::relay::activity::Activity;
 use self::relay::{cancellation, clients, transport};
-use self::state::view::{Access, View};
+use self::state::access::Access;
+use self::state::view::View;
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -13,9 +13,10 @@ use basic_sql::{Code, Error};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::state::access::Route;
 use crate::state::requests::Tickets;
 use crate::state::status::Status;
-use crate::state::view::{Route, View};
+use crate::state::view::View;
 use crate::{Primary, Result};
 
 /// How long a response waits for a standby, or for the vote that drops it.

@@ -20,9 +20,10 @@ use crate::data::history::{Lineage, Log};
 use crate::engine::{Contents, Observation};
 use crate::reconciler::control_loop::{self, different_data, random};
 use crate::relay::peers::Purpose;
+use crate::state::local::{Sample, Service};
 use crate::state::replacement::{FilesDecision, FilesFacts};
 use crate::state::requests::{Capture, Tickets};
-use crate::state::view::{Goal, Sample, Service, View};
+use crate::state::view::{Goal, View};
 use crate::{Config, Primary, Result, TICK};
 
 const STATE_FILE: &str = "pages.json";

@@ -17,8 +17,9 @@ use crate::engine::connection::ReconnectingSession;
 use crate::engine::guard::Guard;
 use crate::engine::{Contents, Engine};
 use crate::reconciler::control_loop::random;
+use crate::state::local::{Processes, Service};
 use crate::state::status::Role;
-use crate::state::view::{Processes, Service, View};
+use crate::state::view::View;
 use crate::{Result, TICK};
 
 /// Clients that have been silent for this long are between requests. A handover waits for such a pause.

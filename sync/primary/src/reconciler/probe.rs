@@ -8,7 +8,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::engine::connection::ReconnectingSession;
 use crate::reconciler::HANG_MAX;
-use crate::state::view::{Route, Sample, Service, View};
+use crate::state::access::Route;
+use crate::state::local::{Sample, Service};
+use crate::state::view::View;
 use crate::{Primary, TICK};
 
 /// A server that takes longer for a look loses the writer's role.

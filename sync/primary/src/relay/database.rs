@@ -20,7 +20,7 @@ use super::transport::{
 };
 use crate::engine::guard::Guard;
 use crate::relay::peers::{Purpose, connect_local, connect_local_from};
-use crate::state::view::{Access, Route};
+use crate::state::access::{Access, Route};
 use crate::{Primary, Result};
 
 impl Relay for Primary {

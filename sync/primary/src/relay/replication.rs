@@ -13,7 +13,7 @@ use tokio_util::codec::LengthDelimitedCodec;
 
 use crate::engine::Engine;
 use crate::relay::transport::{BUFFER_BYTES, forward};
-use crate::state::view::Access;
+use crate::state::access::Access;
 
 /// Joins this node's standby to its source. Whatever a standby with a relay log sends waits until that log is synced.
 pub(crate) async fn join_source(

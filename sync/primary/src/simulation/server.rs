@@ -15,8 +15,10 @@ use crate::Config;
 use crate::data::directory::Member;
 use crate::data::history::{Lineage, Log};
 use crate::engine::{Contents, Observation};
+use crate::state::access::{Access, Route};
+use crate::state::local::{Sample, Service};
 use crate::state::replacement::{Decision, Obstacle, ServerFacts};
-use crate::state::view::{Access, Adoption, Goal, Pursuit, Route, Sample, Service, View};
+use crate::state::view::{Adoption, Goal, Pursuit, View};
 
 pub(super) type World = basic_writer::simulation::World<Node>;
 type Agent = basic_writer::simulation::Agent<Node>;

@@ -7,7 +7,8 @@ use basic_sql::{Code, Error, Failover, NodeReport, Plan, Report, State, Topology
 
 use crate::Config;
 use crate::engine::behavior;
-use crate::state::view::{Route, View};
+use crate::state::access::Route;
+use crate::state::view::View;
 
 const BACKLOG_NOTICE: Duration = Duration::from_secs(5);
 

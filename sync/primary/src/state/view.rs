@@ -12,51 +12,10 @@ use basic_writer::{
 use crate::Config;
 use crate::data::directory::{Directory, Member};
 use crate::data::history::{Log, Position};
-use crate::engine::behavior::Behavior;
-use crate::engine::connection_limit::ConnectionLimit;
-use crate::engine::guard::Guard;
-use crate::engine::{Contents, Engine, Observation};
-use crate::state::backlog::Backlog;
+use crate::state::access::{Access, Route};
+use crate::state::local::{Local, Processes, Sample, Service};
 use crate::state::requests::Requests;
 use crate::state::status::{Candidacy, Role, Status};
-
-/// One observation, with what was in force before it was made.
-#[derive(Clone, Debug)]
-pub(crate) struct Sample {
-    pub(crate) stamp: Stamp,
-    pub(crate) observation: Observation,
-}
-
-/// The settings that the reconciler has applied.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Stamp {
-    /// Every change raises it, so a sample from before a change that was undone is still stale.
-    pub(crate) generation: u64,
-    /// The term that the reconciler has entered. No connection of an earlier term confirms a write.
-    pub(crate) fence: Option<Version>,
-    pub(crate) confirmation: Confirmation,
-}
-
-/// How far a writer has got with its clients.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Service {
-    #[default]
-    Serving,
-    /// The clients' connections are closed, and the successor is getting the rest of the log.
-    Closing,
-    Closed,
-}
-
-/// How far a server's handover has got with the processes that run only on the writer.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Processes {
-    #[default]
-    Permitted,
-    /// They must stop, and the server stays open so that they can finish their work.
-    Stopping,
-    /// The handover no longer waits for them.
-    Dismissed,
-}
 
 /// The state that the reconciler works towards.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,48 +42,6 @@ pub(crate) struct Pursuit {
     id: u64,
 }
 
-/// The state of this node's server, as set by the reconciler and the probe.
-#[derive(Default)]
-pub(crate) struct Local {
-    pub(crate) engine: Option<Arc<dyn Engine>>,
-    pub(crate) has_snapshots: bool,
-    pub(crate) contents: Option<Contents>,
-    pub(crate) member: Option<Member>,
-    /// The server's private port, once it accepts connections.
-    pub(crate) port: Option<u16>,
-    pub(crate) stamp: Stamp,
-    /// The last observation, or `None` while the server does not respond.
-    pub(crate) sample: Option<Sample>,
-    pub(crate) backlog: Backlog,
-    /// The writer's log was reset, and its lineage does not say so yet.
-    pub(crate) has_reset_log: bool,
-    /// The relay's checks of the server's responses, once the server is the writer.
-    pub(crate) guard: Option<Arc<Guard>>,
-    /// The term in which the running server was made writable.
-    pub(crate) promoted: Option<Version>,
-    /// The standbys whose confirmations the relay passes on.
-    pub(crate) confirmers: Confirmation,
-    pub(crate) service: Service,
-    pub(crate) processes: Processes,
-    pub(crate) is_copying: bool,
-    pub(crate) is_full: bool,
-    /// The running server's program has been replaced.
-    pub(crate) is_outdated: bool,
-    pub(crate) is_saturated: bool,
-    pub(crate) connection_limit: ConnectionLimit,
-    pub(crate) behavior: Option<Arc<Behavior>>,
-    /// The last observation of the server timed out.
-    pub(crate) is_silent: bool,
-    /// Nothing used the server before the last observation, and nothing had changed.
-    pub(crate) is_idle: bool,
-    pub(crate) oldest: Log,
-    pub(crate) failure: Option<Error>,
-    /// Why the server does not follow its source, although it should.
-    pub(crate) interruption: Option<Error>,
-    pub(crate) warnings: Vec<Error>,
-    pub(crate) saved: Vec<String>,
-}
-
 /// An operator's `adopt`, until it has ended.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Adoption {
@@ -139,36 +56,6 @@ pub(crate) struct Rollback {
     /// The term that the rollback ends.
     pub(crate) term: Option<Version>,
     pub(crate) outcome: tokio::sync::oneshot::Sender<Result<(), Error>>,
-}
-
-/// The state that each relayed connection watches. It changes rarely.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Access {
-    /// Where a new request goes.
-    pub(crate) route: Route,
-    /// Where a new database connection goes. It differs while a handover waits for requests or processes.
-    pub(crate) database_route: Route,
-    /// The current term. Connections of other terms must end.
-    pub(crate) term: Option<Version>,
-    /// The term in which this node's server may respond to clients, and its port.
-    pub(crate) serving: Option<(Version, u16)>,
-    /// The processes that run only on the writer may run on this node.
-    pub(crate) permits_processes: bool,
-    /// The relay must hold the server's responses.
-    pub(crate) holding: bool,
-    pub(crate) confirmers: Confirmation,
-    /// The peers whose status arrives.
-    pub(crate) peers: BTreeSet<String>,
-}
-
-/// Where a new client goes.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) enum Route {
-    /// A writer is about to open.
-    #[default]
-    Pending,
-    Open(String),
-    Refused(Error),
 }
 
 /// How far this node has come since its agent started.
@@ -218,47 +105,6 @@ pub(crate) struct View {
     /// The names of the SQLite files in the app's directories.
     pub(crate) found_files: Arc<Vec<String>>,
     pub(crate) startup: Startup,
-}
-
-impl Access {
-    /// Whether that standby's confirmation lets a commit return.
-    pub(crate) fn may_confirm(&self, node: &str) -> bool {
-        match &self.confirmers {
-            Confirmation::ByOneOf(nodes) => nodes.iter().any(|member| member.name == node),
-            other => *other == Confirmation::NotRequired,
-        }
-    }
-}
-
-impl Local {
-    /// The last observation, if nothing has changed since it began.
-    pub(crate) fn current(&self) -> Option<&Observation> {
-        let sample = self
-            .sample
-            .as_ref()
-            .filter(|sample| sample.stamp == self.stamp);
-        sample.map(|sample| &sample.observation)
-    }
-
-    /// Resets all that belongs to one run of the server, which closes its clients' connections.
-    pub(crate) fn forget_server(&mut self) {
-        self.port = None;
-        self.sample = None;
-        self.promoted = None;
-        self.backlog = Backlog::default();
-        self.guard = None;
-        self.behavior = None;
-        self.has_reset_log = false;
-        self.service = Service::Serving;
-        self.processes = Processes::Permitted;
-        self.confirmers = Confirmation::default();
-        self.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
-    }
-
-    pub(crate) fn restamp(&mut self, change: impl FnOnce(&mut Stamp)) {
-        self.stamp.generation += 1;
-        change(&mut self.stamp);
-    }
 }
 
 impl Store for View {
@@ -727,6 +573,7 @@ impl View {
 mod tests {
     use super::*;
     use crate::data::history::Lineage;
+    use crate::engine::Observation;
 
     /// A writer that is promoted, while the record does not say so yet.
     fn promoted_writer(now: Instant) -> View {
