@@ -1,4 +1,4 @@
-//! Notices an app that keeps changing rows on a node other than the writer. No IO.
+//! Notices an app that keeps changing rows on a node other than the writer, or in the standby of a link. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -50,16 +50,25 @@ impl StrayWrites {
         (!tables.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
     }
 
-    pub(super) fn problem(&self, now: Instant) -> Option<Error> {
+    pub(super) fn problem(&self, now: Instant, is_linked_standby: bool) -> Option<Error> {
         let is_reported =
             |(bursts, last): &(u32, Instant)| *bursts >= BURSTS_MIN && now < *last + MEMORY;
         let tables = self.bursts.iter().filter(|(_, seen)| is_reported(seen));
         let tables = Vec::from_iter(tables.map(|(table, _)| table.as_str()).take(20)).join(", ");
+        if tables.is_empty() {
+            return None;
+        } else if is_linked_standby {
+            let message = format!(
+                "its cluster is the standby of a link, but its app keeps changing {tables}, so the two clusters' rows can differ"
+            );
+            let next = "turn this cluster's cron jobs and workers off until it is promoted; add a table that is meant to be local to [database] exclude";
+            return Some(Error::new(Code::Advice, message).next(next));
+        }
         let message = format!(
             "it is not the writer, but its app keeps changing {tables}, so work may run twice and updates may be lost"
         );
         let next = "move background work to [jobs], mark a GET that writes with [routes] access = \"write\", or set [app] run_on = \"writer\" or [database] topology = \"primary\"; add a table that is meant to be local to [database] exclude";
-        (!tables.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
+        Some(Error::new(Code::Advice, message).next(next))
     }
 }
 
@@ -77,17 +86,19 @@ mod tests {
             );
         }
         for minute in 0..3 {
-            assert_eq!(strays.problem(start), None);
+            assert_eq!(strays.problem(start, true), None);
             strays.note(
                 ["queue".to_owned()].into(),
                 start + Duration::from_secs(60 * minute),
             );
         }
-        let problem = strays.problem(start + BURST).unwrap();
+        let problem = strays.problem(start + BURST, false).unwrap();
         assert!(
             problem.message.contains("keeps changing queue,"),
             "{problem}"
         );
-        assert_eq!(strays.problem(start + 2 * MEMORY), None);
+        let linked = strays.problem(start + BURST, true).unwrap();
+        assert!(linked.message.contains("standby of a link"), "{linked}");
+        assert_eq!(strays.problem(start + 2 * MEMORY, false), None);
     }
 }

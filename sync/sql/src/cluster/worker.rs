@@ -533,7 +533,8 @@ impl Worker {
             .collect();
         problems.extend(self.database.view().vote_problem());
         problems.extend(self.ids.problem.clone());
-        problems.extend(self.strays.problem(now));
+        let is_linked_standby = self.database.view().own.standby;
+        problems.extend(self.strays.problem(now, is_linked_standby));
         problems.extend(self.strays.keyless_problem(now));
         problems.extend(self.journal.problems());
         problems.extend(self.unused_problem());

@@ -135,6 +135,15 @@ pub(crate) trait Engine: Send {
     }
     fn catalog(&mut self) -> Result<Catalog>;
 
+    /// The database's scheduled events that are enabled.
+    fn events(&mut self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+    /// The server's other databases in which this one's clients have sessions now. Administrators do not count.
+    fn neighbouring_databases(&mut self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Frees the space of deleted entries, where the engine is slow to.
     fn vacuum_outbox(&mut self, _truncate: bool) -> Result<()> {
         Ok(())

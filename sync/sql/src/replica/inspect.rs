@@ -114,7 +114,8 @@ impl Replica {
         let gaps = replicated.flat_map(|local| local.gaps.iter().cloned());
         let problems = self.catalog.tables.iter().filter_map(problem);
         let problems = problems.chain(gaps).chain(self.unfenced_multisets());
-        problems.chain(self.object_problems()).collect()
+        let problems = problems.chain(self.object_problems());
+        problems.chain(self.left_out_problems()).collect()
     }
 
     pub(super) fn excludes(&self, label: &str) -> bool {

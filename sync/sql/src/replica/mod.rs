@@ -27,6 +27,7 @@ mod inspect;
 mod install;
 mod join;
 mod keyless;
+mod left_out;
 mod merge;
 mod migrate;
 mod node_local;

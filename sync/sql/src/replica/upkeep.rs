@@ -31,6 +31,7 @@ pub(crate) struct Upkeep {
     pub(crate) written_multisets: BTreeSet<String>,
     /// The number of withheld rows, unless it has changed since it was counted.
     pub(super) conflict_count: Option<u64>,
+    pub(super) left_out: super::left_out::LeftOut,
 }
 
 impl Replica {

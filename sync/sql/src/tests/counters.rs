@@ -105,6 +105,11 @@ pub(super) fn a_sequence_inside_a_default_moves_with_the_rows(server: &Server) {
     }
     let rows = nodes[0].query("SELECT code, debit FROM t ORDER BY id");
     assert_eq!(rows, "A-1,-1 A-2,-2 A-3,-3");
+    assert_eq!(nodes[0].replica.problems(), []);
+    nodes[0].sql("ALTER TABLE t ALTER code SET DEFAULT nextval('a') || '-' || nextval('b')");
+    nodes[0].replica.read_catalog().unwrap();
+    let problem = nodes[0].replica.problems().remove(0);
+    assert!(problem.message.contains("several sequences"), "{problem}");
 }
 
 pub(super) fn a_new_writer_reuses_no_id(server: &Server) {

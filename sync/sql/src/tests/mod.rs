@@ -86,6 +86,7 @@ scenarios! {
     neighbours::installing_triggers_causes_no_deadlock: mariadb;
     neighbours::server_limits_do_not_apply_to_the_agent: mysql;
     neighbours::a_key_that_the_stride_fills_is_named: mysql, postgres;
+    neighbours::events_and_the_apps_other_databases_are_named: mysql, postgres;
     neighbours::vacuum_causes_no_comparison: sqlite;
     neighbours::a_new_column_is_committed_before_its_rows: postgres;
     neighbours::dumps_and_publications_work: postgres;

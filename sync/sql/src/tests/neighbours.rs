@@ -1,9 +1,11 @@
 //! The agent does not harm the application, and works with ordinary server settings.
 
-use std::time::Duration;
+use std::any::Any;
+use std::time::{Duration, Instant};
 
 use super::lab::{Server, app, converge, pull};
 use crate::Code;
+use crate::engine::Dialect;
 
 const TABLE: &str = "CREATE TABLE t (id AUTO, n INT); INSERT INTO t (n) VALUES (1), (2)";
 
@@ -116,4 +118,49 @@ pub(super) fn a_dropped_scratch_table_stays_dropped(server: &Server) {
         nodes.map(|node| node.replica.catalog.tables.len()),
         [0, 0, 1]
     );
+}
+
+pub(super) fn events_and_the_apps_other_databases_are_named(server: &Server) {
+    let mut node = server.node(TABLE);
+    let queue = server.node("");
+    let foreign = server.node("");
+    let create = server.pick(
+        "CREATE USER shop@'127.0.0.1', blog@'127.0.0.1'; GRANT SELECT ON *.* TO shop@'127.0.0.1', blog@'127.0.0.1'",
+        "CREATE USER shop; CREATE USER blog",
+        "",
+    );
+    node.sql(create);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let _sessions = [("shop", &node), ("shop", &queue), ("blog", &foreign)].map(|(user, of)| {
+        let url = &of.config.url;
+        let place = format!("{user}@{}:{}/{}", url.host, url.port, url.name);
+        runtime.block_on(open_session(url.dialect, &place))
+    });
+    let events =
+        "SET GLOBAL event_scheduler = ON; CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DO DO 1";
+    node.sql(server.pick(events, "SELECT 1", ""));
+    node.replica.find_left_out(Instant::now()).unwrap();
+    let problems = node.replica.problems().into_iter();
+    let named = problems.map(|it| it.message.rsplit(": ").next().unwrap().to_owned());
+    let mut expected = server.pick(vec!["nightly"], vec![], vec![]);
+    expected.push(&queue.config.url.name);
+    assert_eq!(Vec::from_iter(named), expected);
+}
+
+/// A session that, unlike the agent's, needs no privilege and has no mark.
+async fn open_session(dialect: Dialect, place: &str) -> Box<dyn Any> {
+    if dialect == Dialect::Postgres {
+        let url = format!("postgres://{place}");
+        Box::new(
+            tokio_postgres::connect(&url, tokio_postgres::NoTls)
+                .await
+                .unwrap(),
+        )
+    } else {
+        let url = format!("mysql://{place}?prefer_socket=false");
+        Box::new(mysql_async::Conn::from_url(url).await.unwrap())
+    }
 }

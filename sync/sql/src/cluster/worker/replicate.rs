@@ -128,7 +128,9 @@ impl Worker {
             take(&mut upkeep.written_multisets),
         );
         let view = self.database.view();
-        if view.own.writer().is_some() && !view.is_writer() && !view.config.writes_anywhere {
+        if view.own.standby {
+            self.strays.note(tables, now);
+        } else if view.own.writer().is_some() && !view.is_writer() && !view.config.writes_anywhere {
             self.strays.note(tables, now);
             if !was_writer && !view.is_deposed() {
                 self.strays.note_keyless(keyless, now);
@@ -360,7 +362,11 @@ impl Worker {
             ID_TOLERANCE
         };
         drop(view);
+        let now = self.now();
         let replica = self.replica()?;
+        if let Err(error) = replica.find_left_out(now) {
+            tracing::debug!(%error, "cannot list the server's events and sessions");
+        }
         if is_upgraded {
             replica.note_upgraded()?;
         }

@@ -88,6 +88,27 @@ impl Engine for Mysql {
         catalog::fingerprint(self)
     }
 
+    fn events(&mut self) -> Result<Vec<String>> {
+        let sql = "SELECT event_name FROM information_schema.events \
+            WHERE event_schema = DATABASE() AND status = 'ENABLED' AND @@event_scheduler = 'ON' ORDER BY 1";
+        Ok(self
+            .select(sql, &[])?
+            .iter()
+            .map(|[it]| it.text())
+            .collect())
+    }
+
+    fn neighbouring_databases(&mut self) -> Result<Vec<String>> {
+        let sql = "SELECT user, db, db = DATABASE() FROM information_schema.processlist \
+            WHERE db NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys') AND user <> 'root' \
+            AND IS_USED_LOCK(CONCAT('basic_agent_connection_', id)) IS NULL";
+        let sessions = self.select(sql, &[])?;
+        let (own, others): (Vec<_>, Vec<_>) = sessions.iter().partition(|[_, _, it]| it.is_true());
+        let others = others.into_iter();
+        let of_app = others.filter(|[user, ..]| own.iter().any(|[own, ..]| own == user));
+        Ok(of_app.map(|[_, database, _]| database.text()).collect())
+    }
+
     fn may_have_run_ddl(&mut self) -> Result<bool> {
         let is_ddl = |name: &str| {
             name == "Com_truncate" || (name.ends_with("_table") && !name.contains("show"))

@@ -129,6 +129,12 @@ impl Engine for Postgres {
                     "set the sequence with setval() on a node before it becomes the writer",
                 );
             }
+            if let Some(column) = local.table.columns.iter().find(uses_several_sequences) {
+                local.add_gap(
+                    &format!("the default of column {} uses several sequences, and other nodes follow only one", column.name),
+                    "use one sequence in each default, or topology \"primary\"",
+                );
+            }
             catalog.insert(local);
         }
         for [sequence, is_replicated] in self.select(include_str!("sequences.sql"), &[])? {
@@ -161,6 +167,14 @@ impl Engine for Postgres {
             .filter_map(|local| local.table.owner.clone())
             .collect();
         Ok(catalog)
+    }
+
+    fn neighbouring_databases(&mut self) -> Result<Vec<String>> {
+        let sql = "WITH apps AS (SELECT usename, datname FROM pg_stat_activity JOIN pg_roles ON oid = usesysid \
+            WHERE NOT rolsuper AND application_name NOT IN ('basic-agent', 'psql', 'pg_dump')) \
+            SELECT DISTINCT datname::text FROM apps WHERE datname NOT IN (current_database(), 'postgres') \
+            AND usename IN (SELECT usename FROM apps WHERE datname = current_database())";
+        self.texts(sql, &[])
     }
 
     fn vacuum_outbox(&mut self, truncate: bool) -> Result<()> {
@@ -409,6 +423,14 @@ impl Postgres {
             .map(Value::text)
             .collect())
     }
+}
+
+fn uses_several_sequences(column: &&Column) -> bool {
+    let calls = column
+        .default
+        .iter()
+        .flat_map(|it| it.split("nextval(").skip(1));
+    BTreeSet::from_iter(calls.filter_map(|call| call.split("::regclass").next())).len() > 1
 }
 
 fn capture_function(table: &Table) -> String {
