@@ -124,3 +124,19 @@ def test_status_reports_backups_that_have_stopped_with_their_node(agents, direct
     first.settings["backup"] = {"dir": str(directory / "backups")}
     first.start()
     wait(lambda: "have stopped" not in second.cli("status"))
+
+
+@pytest.mark.engines("postgres")
+def test_a_database_that_every_backup_omits_is_a_finding(managed, directory):
+    host = managed[0]
+    host.settings["backup"] = {"dir": str(directory / "backups")}
+    managed.start(*DEPENDENT, "CREATE DATABASE queue", nodes=1)
+
+    def causes():
+        return [it["cause"] for it in host.findings() if it["kind"] == "backup-incomplete"]
+
+    wait(lambda: causes() == ["the database queue on the same server"])
+    host.settings["app"]["dismiss"] = causes()
+    host.write_config()
+    host.cli("reload")
+    assert causes() == []

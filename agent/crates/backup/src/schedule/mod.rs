@@ -3,6 +3,7 @@
 mod cluster;
 mod contents;
 mod local;
+mod omissions;
 mod remote;
 
 use std::future::pending;
@@ -514,22 +515,7 @@ impl Monitored for Backups {
             .evidence(format!("{} earlier backups remain", history.files.len()))
             .next("free up space or correct [backup]; the agent retries automatically")
         });
-        let mut omissions = history
-            .files
-            .iter()
-            .filter_map(|kept| kept.omitted.as_ref());
-        let newest = omissions
-            .next()
-            .filter(|newest| omissions.any(|older| older.len() < newest.len()));
-        let incomplete = newest.map(|omitted| {
-            Finding::warning(
-                Kind::BackupIncomplete,
-                "the newest backup omits more than an earlier one",
-            )
-            .about(&self.about.node)
-            .cause(omitted.join("; "))
-            .next("remove the cause; until then the agent keeps the earlier backup")
-        });
+        let incomplete = self.incomplete(&history.files);
         let unpruned = history.unpruned.iter().map(|(_, error)| {
             Finding::warning(Kind::BackupsNotPruned, "expired backups are not deleted")
                 .about(&self.about.node)

@@ -252,7 +252,7 @@ pub(crate) static WIPES: Key<Wipes> = Key::new(
 pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
     id("dismiss"),
     Initial::Default(""),
-    "State of the app that need not be replicated, and is not reported: paths, server addresses, \"locks\" or \"conflicts\". Each finding names its entry.",
+    "State of the app that need not be replicated or backed up, and is not reported, such as paths or addresses. Each finding names its entry.",
 );
 
 pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
