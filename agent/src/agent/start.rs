@@ -131,6 +131,7 @@ impl Agent {
             budget: &traffic.budget,
             balancer: &traffic.balancer,
             proxy_metrics: proxy.metrics(),
+            untrusted_forwarder: proxy.untrusted_forwarder(),
             files: &files,
         };
         let features = features::start(&context, &mut tasks).await?;

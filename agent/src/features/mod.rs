@@ -65,6 +65,7 @@ pub(crate) struct Context<'a> {
     pub(crate) transfers: &'a Arc<Semaphore>,
     pub(crate) balancer: &'a Balancer,
     pub(crate) proxy_metrics: &'a Arc<ProxyMetrics>,
+    pub(crate) untrusted_forwarder: basic_balancer::UntrustedForwarder,
     pub(crate) files: &'a Files,
 }
 

@@ -1,6 +1,7 @@
 //! Reports on certificates and the maintenance mode, and follows the shared file that replaces the error page and the
 //! routes to which the proxy responds itself.
 
+use basic_agent_wiring::forwarding::Forwarding;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,6 +25,11 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     features.monitored.push(certificates.clone());
     features.monitored.push(maintenance.clone());
     features.monitored.push(context.budget.clone());
+    features.monitored.push(Arc::new(Forwarding::new(
+        context.core.cluster.identity().id.as_str(),
+        context.untrusted_forwarder.clone(),
+        context.reloader.loaded(),
+    )));
     if let Some(acme) = certificates.acme() {
         let reloader = context.reloader.clone();
         acme.serve_checks(HostChecks {

@@ -88,6 +88,12 @@ impl Client {
                 .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"))
     }
 
+    /// Its address, if it has sent an `X-Forwarded-For` that the proxy replaces.
+    pub(super) fn untrusted_forwarder(&self, fields: &Fields<'_, '_>) -> Option<IpAddr> {
+        let is_replaced = !self.is_trusted && fields.has(Field::XForwardedFor);
+        is_replaced.then(|| self.address.parse().ok())?
+    }
+
     /// The HTTP version of `request`.
     pub(super) fn version(&self, request: &Request<'_, '_>) -> &'static str {
         if request.is_http10 {

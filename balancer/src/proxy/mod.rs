@@ -45,6 +45,7 @@ mod trace;
 mod transfer;
 mod transport;
 mod tunnel;
+mod untrusted;
 mod upload;
 mod upstream;
 mod worker;
@@ -67,6 +68,7 @@ pub use self::ports::Ports;
 pub use self::site::{Https, Site};
 pub use self::spool::Spool;
 pub(crate) use self::trace::parse_traceparent;
+pub use self::untrusted::UntrustedForwarder;
 
 use self::acceptor::{Limits, PeerWorker};
 use self::access_log::AccessLog;
@@ -220,6 +222,7 @@ impl Proxy {
         let mut running = RunningProxy {
             local_addr: self.local_addr,
             routes: routes.clone(),
+            untrusted: UntrustedForwarder::default(),
             metrics: Arc::new(ProxyMetrics {
                 routes: self.config.routes.iter().map(RouteCounters::new).collect(),
                 ..ProxyMetrics::default()
@@ -273,6 +276,7 @@ impl Proxy {
                 routes: routes.clone(),
                 timeouts: Arc::clone(&running.timeouts),
                 ports: self.ports.clone(),
+                untrusted: running.untrusted.clone(),
                 limits: limits.clone(),
                 spool: self.spool.clone(),
                 load: own.load,
@@ -290,6 +294,7 @@ impl Proxy {
 /// A running proxy. Dropping it stops it immediately and aborts requests in flight.
 #[derive(Debug)]
 pub struct RunningProxy {
+    untrusted: UntrustedForwarder,
     local_addr: SocketAddr,
     routes: Routes,
     metrics: Arc<ProxyMetrics>,
@@ -326,6 +331,12 @@ pub struct Drained {
 }
 
 impl RunningProxy {
+    /// A client that seems to be a load balancer, but is not trusted.
+    #[doc(hidden)]
+    pub fn untrusted_forwarder(&self) -> UntrustedForwarder {
+        self.untrusted.clone()
+    }
+
     /// The listening address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr

@@ -37,6 +37,7 @@ use super::site::{self, Https};
 use super::spool::Spool;
 use super::timeouts::{SWEEP_INTERVAL, Sweep};
 use super::trace::Randoms;
+use super::untrusted::UntrustedForwarder;
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::{ProxyConfig, Timeouts};
 use crate::error_page::ErrorPage;
@@ -70,6 +71,7 @@ pub(super) struct Context {
     pub(super) own_responses: OwnResponses,
     /// Read again whenever `lifecycle` signals.
     pub(super) ports: Ports,
+    pub(super) untrusted: UntrustedForwarder,
     pub(super) limits: Limits,
     pub(super) spool: Option<Arc<Spool>>,
     /// Its own open connections.
@@ -102,6 +104,7 @@ pub(super) struct Worker {
     pub(super) resources: Arc<ResourceBudget>,
     pub(super) spool: Option<Arc<Spool>>,
     ports: Ports,
+    untrusted: UntrustedForwarder,
     /// A copy of what `ports` says about HTTPS.
     https: RefCell<Option<Https>>,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
@@ -125,6 +128,7 @@ impl Worker {
             resources: Arc::clone(&context.limits.resources),
             spool: context.spool.clone(),
             ports: context.ports.clone(),
+            untrusted: context.untrusted.clone(),
             https: RefCell::default(),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),
@@ -187,6 +191,9 @@ impl Worker {
                 && let Some(https) = &*self.https.borrow()
             {
                 site_response = https.response(request, client).map(Box::new);
+            }
+            if let Some(address) = client.untrusted_forwarder(&request.fields) {
+                self.untrusted.note(address, Instant::now());
             }
             if let Some(tracer) = &self.tracer {
                 let sent = request.fields.only(Field::Traceparent);

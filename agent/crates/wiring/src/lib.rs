@@ -19,6 +19,7 @@
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
 //! - [`adoption`]: replaces a new node's own data with the cluster's.
 //! - [`witnesses`]: remembers which absent members have no database.
+//! - `forwarding`: reports a load balancer that the proxy does not trust.
 //! - [`health`]: announces probe results as gossip metadata.
 //! - [`namesake`]: checks whether a joining node's id is in use.
 //! - [`choices`]: gives a joining node this one's settings.
@@ -35,6 +36,8 @@ pub mod choices;
 pub mod database;
 pub mod directories;
 pub mod error;
+#[doc(hidden)]
+pub mod forwarding;
 pub mod health;
 pub mod hold;
 pub mod isolation;
