@@ -74,6 +74,7 @@ def test_changes_reach_every_node_and_broken_ones_fail_no_request(nginx):
     wait(lambda: "config-aborted" in n2.get("/v1/status").text)
 
     n3.agent.kill(signal.SIGTERM)
+    n3.config.with_name("site.conf").write_text(site("edited"))
     publish(n1, site("v2"), "--wait 0s")
     publish(n1, site("v3"), "--wait 0s")
     publish(n1, site("v4"))
@@ -84,6 +85,11 @@ def test_changes_reach_every_node_and_broken_ones_fail_no_request(nginx):
     with repeating(is_current):
         n3.start()
         nginx.wait_ready()
+    [kept] = nginx.directory.glob("*/.site.conf.edited")
+    assert (kept.parent, kept.read_text()) == (n3.config.parent, site("edited"))
+    assert "a local edit of" in n3.get("/v1/status").text
+    kept.unlink()
+    assert "a local edit of" not in n3.get("/v1/status").text
 
 
 def test_gray_release_is_promoted_or_aborted(nginx):

@@ -111,6 +111,8 @@ impl Delivery {
 
 impl Courier {
     fn start(self) -> impl Future<Output = ()> {
+        let path = self.settings.path.clone();
+        self.files.0.delivered.insert(self.id.clone(), path);
         let name = self.settings.path.to_string_lossy();
         let mut follower = self
             .files
@@ -281,6 +283,7 @@ impl Courier {
             .await
             .is_ok_and(|health| health.is_healthy());
         drop(probe);
+        self.keep_edit(&released.version).await?;
         let (content, secret) = (released.content.clone(), released.secret);
         self.on_disk(move |swap| swap.begin(&content, secret))
             .await?;
@@ -314,6 +317,24 @@ impl Courier {
         })
         .await?;
         self.on_disk(Swap::commit).await.map(|()| deferred)
+    }
+
+    /// Saves a file that is none of the cluster's versions. The file from before the first version is kept anyway.
+    async fn keep_edit(&self, version: &str) -> Result<(), Failure> {
+        let (files, id) = (self.files.clone(), self.id.clone());
+        let Ok(history) = files.load(&id) else {
+            return Ok(());
+        };
+        let is_first = history.is_first(version);
+        let is_known = move |content: &[u8]| {
+            let mut versions = history.0.iter().filter(|it| it.size == content.len());
+            versions.any(|it| files.content(&id, it).is_ok_and(|it| it == content))
+        };
+        self.on_disk(move |swap| match is_first && !swap.has_original() {
+            true => Ok(()),
+            false => swap.keep_edit(is_known),
+        })
+        .await
     }
 
     /// The app may be unhealthy until the timeout, as in a restart. It must then stay healthy.

@@ -71,6 +71,8 @@ struct Shared {
     editing: [Mutex<()>; 64],
     /// One file is applied at a time, so that a failure is blamed on the right one.
     applying: Mutex<()>,
+    /// Where this node writes each file that it delivers.
+    delivered: DashMap<FileId, std::path::PathBuf>,
     vetoes: DashMap<FileId, Box<Veto>>,
     /// The released [`Files::signal_app_with`] sets it late.
     signal_app: OnceLock<Box<SignalApp>>,
@@ -122,6 +124,7 @@ impl Files {
             claims: DashMap::new(),
             editing: std::array::from_fn(|_| Mutex::new(())),
             applying: Mutex::new(()),
+            delivered: DashMap::new(),
             vetoes: DashMap::new(),
             signal_app: signal_app.map(OnceLock::from).unwrap_or_default(),
             counters: monitor::Counters::default(),

@@ -10,6 +10,7 @@ use basic_agent_api_types::rfc3339;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 
 use super::Files;
+use super::swap::Swap;
 
 /// How long after its publication an automatically aborted version is reported.
 const ABORT_SHOWN: Duration = Duration::from_secs(3600);
@@ -33,6 +34,15 @@ impl Monitored for Files {
                 findings.push(Finding::error(Kind::ConfigNotApplied, format!("the released version of {id} is not applied"))
                     .about(self.node()).cause(error).evidence(format!("reported by the listener {name}"))
                     .next(format!("fix the cause or publish a new version; see `basic-agent config listeners {id}`")));
+            }
+        }
+        for file in &self.0.delivered {
+            let (id, path) = file.pair();
+            if let Some(copy) = Swap::new(path).ok().and_then(|it| it.kept_edit()) {
+                findings.push(Finding::warning(Kind::ConfigConflict, format!("a local edit of {} was overwritten", path.display()))
+                    .about(self.node()).cause(format!("the file is a copy of the shared file {id}"))
+                    .evidence(format!("the edit is kept beside it as {copy}"))
+                    .next(format!("publish what you need of it with `basic-agent config set {id}`, and delete {copy}")));
             }
         }
         let recent = rfc3339(SystemTime::now() - ABORT_SHOWN);

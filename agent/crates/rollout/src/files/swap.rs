@@ -3,7 +3,7 @@
 //! The old file stays beside it as `.NAME.previous` until the change is committed. The leading dot keeps it out of
 //! patterns such as `conf.d/*`. A file's first version can be aborted later still, and the cluster then has no version
 //! to return to, so the file that it replaced is kept as `.NAME.original`. The empty files `.NAME.absent` and
-//! `.NAME.created` stand for these two if there was no file.
+//! `.NAME.created` stand for these two if there was no file. A local edit is kept as `.NAME.edited`.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -58,6 +58,23 @@ impl Swap {
         self.write(&self.target(), content, access)
     }
 
+    /// Keeps a copy of the file, unless its content `is_known`.
+    pub(super) fn keep_edit(&self, is_known: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+        match optional(self.read())? {
+            Some(old) if !self.is_unfinished() && !is_known(&old.content) => {
+                self.write(&self.sibling("edited"), &old.content, old.access)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The name of the copy that [`Swap::keep_edit`] has made, if it still exists.
+    pub(super) fn kept_edit(&self) -> Option<String> {
+        let path = self.sibling("edited");
+        let name = path.file_name()?.display().to_string();
+        path.exists().then_some(name)
+    }
+
     pub(super) fn commit(&self) -> io::Result<()> {
         optional(fs::remove_file(self.sibling("previous")))?;
         optional(fs::remove_file(self.sibling("absent"))).map(drop)
@@ -65,10 +82,14 @@ impl Swap {
 
     /// Keeps the old file of the unfinished change for [`Swap::revert`], unless an older one is kept.
     pub(super) fn keep_original(&self) -> io::Result<()> {
-        if !self.sibling("original").exists() && !self.sibling("created").exists() {
+        if !self.has_original() {
             self.rename([("previous", "original"), ("absent", "created")])?;
         }
         Ok(())
+    }
+
+    pub(super) fn has_original(&self) -> bool {
+        self.sibling("original").exists() || self.sibling("created").exists()
     }
 
     pub(super) fn discard_original(&self) -> io::Result<()> {
