@@ -298,11 +298,15 @@ def test_a_write_among_code_files_is_reported(host):
 
 def test_what_a_replicated_directory_does_not_protect_is_reported(host, directory):
     data, disk = host.shop.home / "data", directory / "disk"
-    host.shop.install("data/index/", "data/queues/")
+    host.shop.install("data/index/", "data/queues/", "data/media/")
     disk.mkdir()
-    (data / "videos").symlink_to(disk)
+    (data / "media/videos").symlink_to(disk)
     host.shop.start("""
-write('data/videos/2025/a'); db = database('data/shop.db'); db.execute('PRAGMA journal_mode = WAL')
+import mmap, os
+write('data/counters'); os.setxattr('data/counters', 'user.checksum', b'1')
+with open('data/counters', 'r+b') as file: file.truncate(8); mapped = mmap.mmap(file.fileno(), 8)
+write('data/media/videos/2025/a')
+db = database('data/shop.db'); db.execute('PRAGMA journal_mode = WAL')
 names = 'users.db', 'index/MANIFEST-000002', 'queues/MANIFEST-000002', 'upload.part'
 files = [open(f'data/{name}', 'w') for name in names]
 fcntl.flock(files[0], fcntl.LOCK_EX)""")
@@ -313,7 +317,8 @@ fcntl.flock(files[0], fcntl.LOCK_EX)""")
     host.shop.start_agent()
     findings = wait(lambda: host.shop.inspection()["findings"] or False)
     subjects = [finding["subject"] for finding in findings]
-    assert subjects == [str(path) for path in (data / "index", data / "users.db", disk / "2025")]
+    paths = data / "counters", data / "index", data / "users.db", disk / "2025"
+    assert subjects == [*map(str, paths), "attributes"]
 
 
 def assert_refused(host, *words, command=("init",), **options):

@@ -235,6 +235,13 @@ impl App {
         let mut inodes = HashSet::new();
         for process in &self.family {
             usage.directories.extend(process.directory());
+            for path in process.mapped_files() {
+                // SQLite rebuilds the index of its log.
+                if path.is_file() && !names::file_name(&path).ends_with("-shm") {
+                    let store = names::embedded_store(&path).unwrap_or(&path);
+                    usage.stores.insert(store.to_owned());
+                }
+            }
             for descriptor in process.descriptors().unwrap_or_default() {
                 inodes.extend(descriptor.socket());
                 let path = &descriptor.target;

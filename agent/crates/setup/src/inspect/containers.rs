@@ -10,9 +10,10 @@ use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, MountPoint};
 use basic_agent_compose::server::Server;
-use basic_agent_config::Settings;
+use basic_agent_config::{RunOn, Settings};
 
 use super::coverage::unreplicated;
+use super::neighbors::MEMCACHED;
 use super::process::Process;
 use super::service::Service;
 use super::sockets::{self, Address};
@@ -79,6 +80,15 @@ pub(super) async fn findings(
     let own = BTreeSet::from_iter(running.iter().flat_map(|(_, it)| it.addresses()));
     let project = compose.project().await?;
     let mut findings = uncovered_volumes(compose, settings).await?;
+    let is_cache =
+        |name: &str| (project.services.get(name)).is_some_and(|it| it.product() == MEMCACHED);
+    let on_all = placed.iter().filter(|(_, run_on)| **run_on == RunOn::All);
+    findings.extend(on_all.filter(|(name, _)| is_cache(name)).map(|(name, _)| {
+        unreplicated(format!("the cache in the service {name}"))
+            .subject(name)
+            .evidence("each node runs its own memcached, which keeps entries that another node has changed")
+            .next("use Redis, or one memcached for all nodes, or set [app] run_on = \"writer\"")
+    }));
     seen.retain(|name, _| placed.contains_key(name.as_str()));
     for (name, (mounts, _)) in &mut *seen {
         let declared = project.services.get(name).map(|it| &it.volumes);

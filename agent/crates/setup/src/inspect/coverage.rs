@@ -18,9 +18,10 @@ use super::files::Files;
 use super::marks::Marks;
 use super::neighbors::{self, Neighbor};
 use super::process::Process;
-use super::roots::{Account, Roots, children};
+use super::roots::{Account, Roots};
 use super::service::{Connection, Server, Service};
 use super::sockets::{self, Address};
+use super::uncopied::Uncopied;
 use super::units::Catalog;
 use super::{containers, crontab, names, unmanaged};
 use crate::systemd::units::unit_of;
@@ -34,6 +35,8 @@ const REMEMBERED_MAX: usize = 1000;
 /// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
 const CONFLICTS: &str = "conflicts";
 const LOCKS: &str = "locks";
+/// The subject of the finding about extended attributes.
+const ATTRIBUTES: &str = "attributes";
 /// In the data directory.
 const WRITTEN_FILE: &str = "written-files.json";
 
@@ -50,6 +53,7 @@ pub struct Inspector {
     siblings: Vec<Known>,
     neighbors: Vec<Neighbor>,
     units: Catalog,
+    uncopied: Uncopied,
     written: Written,
     /// What the file has.
     saved: Written,
@@ -125,6 +129,7 @@ impl Inspector {
             siblings: Vec::new(),
             neighbors: Vec::new(),
             units: Catalog::default(),
+            uncopied: Uncopied::default(),
             written: saved.clone(),
             saved,
         }
@@ -157,6 +162,7 @@ impl Inspector {
             Vec::from_iter(std::mem::take(&mut self.written.directories).into_values());
         earlier.retain(|path| path.exists() && !covered.contains(path));
         known.sample(&servers);
+        self.uncopied = Uncopied::search(&covered.directories, |path| covered.copies(path));
         let mut findings = self.state_of(&known, &covered, &earlier);
         let mut siblings = self.siblings(&known);
         for sibling in &mut siblings {
@@ -170,6 +176,7 @@ impl Inspector {
             findings.extend(own);
         }
         findings.extend(self.stateful_neighbors());
+        findings.extend(self.uncopied.with_attributes.as_deref().map(attributes));
         self.siblings = siblings;
         self.known = Some(known);
         Ok(findings)
@@ -314,12 +321,8 @@ impl Inspector {
             usage,
         } = known;
         let mut roots = Roots::of(app, account.as_ref(), usage);
-        // A link is copied, but not the files to which it leads.
-        let tops = covered.directories.iter().flat_map(|it| children(it));
-        for link in tops.filter(|it| it.is_symlink() && covered.copies(it)) {
-            if let Ok(target) = paths::canonicalize(&link, Intent::Read) {
-                roots.add(&target, "a replicated directory links to it", false);
-            }
+        for target in &self.uncopied.linked {
+            roots.add(target, "a replicated directory links to it", false);
         }
         let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
             covered.contains(path)
@@ -503,6 +506,18 @@ fn open_store(path: &Path) -> Finding {
         .subject(path.display())
         .evidence("the app keeps it open for writing")
         .next("if the app can rebuild it, add it to [app] ignore; otherwise let the app use SQLite or a database server")
+}
+
+fn attributes(example: &Path) -> Finding {
+    let finding = Finding::warning(
+        Code::DataDiffers,
+        "the extended attributes of the app's files are not replicated",
+    )
+    .cause("other nodes and backups get only the files' content, owner, mode and time")
+    .subject(ATTRIBUTES)
+    .evidence(format!("{} has some", example.display()))
+    .next("let the app keep that data in files or in its database");
+    with_dismissal(finding)
 }
 
 pub(super) fn unreplicated(what: String) -> Finding {

@@ -9,6 +9,7 @@
 //! - `containers`, `volumes`: the containers of a Compose project, and what they can write.
 //! - [`service`]: the database servers and Redis at the other end of those connections.
 //! - [`roots`], [`files`]: the directories that may be the app's, and what it has written there.
+//! - `uncopied`: what replicated directories hold, and their copies lack.
 //! - [`names`]: the conventions of file and program names on which those rest.
 //! - [`coverage`]: which of that state no setting covers. `unmanaged`: which of those programs the agent does not run.
 //! - [`periodic`]: repeats that comparison while the agent runs.
@@ -27,6 +28,7 @@ pub mod process;
 pub mod roots;
 pub mod service;
 pub mod sockets;
+mod uncopied;
 pub(crate) mod units;
 pub(crate) mod unmanaged;
 pub(crate) mod volumes;

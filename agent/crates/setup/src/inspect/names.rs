@@ -275,8 +275,16 @@ pub fn is_database(path: &Path) -> bool {
 /// The embedded key-value store or database, other than SQLite's, to which an open file belongs by its name.
 pub(crate) fn embedded_store(path: &Path) -> Option<&Path> {
     let name = file_name(path);
-    // LevelDB, RocksDB and Pebble have a numbered manifest, Badger a value log, and LMDB one data file.
-    if name.starts_with("MANIFEST-0") || name == "data.mdb" || has_extension(path, &["vlog"]) {
+    // The files of LMDB, and the locks of Lucene's, Xapian's and Tantivy's indexes.
+    let names = [
+        "data.mdb",
+        "lock.mdb",
+        "write.lock",
+        "flintlock",
+        ".tantivy-writer.lock",
+    ];
+    // LevelDB, RocksDB and Pebble have a numbered manifest, and Badger a value log.
+    if names.contains(&name) || name.starts_with("MANIFEST-0") || has_extension(path, &["vlog"]) {
         return path.parent();
     }
     (name.ends_with(".mv.db") || has_extension(path, &["bolt", "boltdb", "duckdb"])).then_some(path)

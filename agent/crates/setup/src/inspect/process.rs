@@ -161,6 +161,15 @@ impl Process {
         words.iter().any(|word| maps.contains(word))
     }
 
+    /// The files that it has mapped into memory for writing. No event reports their changes.
+    pub(crate) fn mapped_files(&self) -> Vec<PathBuf> {
+        let maps = self.read("maps");
+        let shared = maps.lines().filter(|line| line.contains(" rw-s "));
+        shared
+            .filter_map(|line| Some(line[line.find(" /")? + 1..].into()))
+            .collect()
+    }
+
     pub(crate) fn descriptors(&self) -> io::Result<Vec<Descriptor>> {
         let mut descriptors = Vec::new();
         for entry in fs::read_dir(self.path("fd"))?.take(DESCRIPTORS_MAX) {

@@ -1,0 +1,65 @@
+//! What replicated directories hold, and their copies lack.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+
+use basic_os::paths::{self, Intent};
+
+use super::files::{DIRECTORY_ENTRIES_MAX, ENTRIES_MAX};
+
+/// An app that uses extended attributes sets them on most files, so a sample finds them.
+const SAMPLED_FILES_MAX: usize = 200;
+/// Browsers, desktops and file servers set these, and no app needs them.
+const INCIDENTAL_ATTRIBUTES: [&str; 3] = ["user.xdg.", "user.com.", "user.DOSATTRIB"];
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Uncopied {
+    /// The directories to which links lead. A link is copied, but not its target.
+    pub(super) linked: Vec<PathBuf>,
+    /// A file with an extended attribute of the app's.
+    pub(super) with_attributes: Option<PathBuf>,
+}
+
+impl Uncopied {
+    /// Searches breadth first, and only where `is_copied` holds.
+    pub(super) fn search(directories: &[PathBuf], is_copied: impl Fn(&Path) -> bool) -> Self {
+        let mut found = Self::default();
+        let mut queue = VecDeque::from_iter(directories.iter().cloned());
+        let mut entry_count = 0;
+        let mut file_count = 0;
+        while let Some(directory) = queue.pop_front().filter(|_| entry_count < ENTRIES_MAX) {
+            let entries = paths::read_dir(&directory).into_iter().flatten().flatten();
+            for entry in entries.take(DIRECTORY_ENTRIES_MAX) {
+                entry_count += 1;
+                let path = directory.join(entry.file_name());
+                match entry.file_type() {
+                    Ok(kind) if kind.is_dir() && is_copied(&path) => queue.push_back(path),
+                    Ok(kind) if kind.is_symlink() && path.is_dir() && is_copied(&path) => {
+                        found
+                            .linked
+                            .extend(paths::canonicalize(&path, Intent::Read));
+                    }
+                    Ok(kind) if kind.is_file() && file_count < SAMPLED_FILES_MAX => {
+                        file_count += 1;
+                        if has_attributes(&path) && is_copied(&path) {
+                            found.with_attributes.get_or_insert(path);
+                        }
+                    }
+                    _ => {}
+                }
+            }
+        }
+        found
+    }
+}
+
+fn has_attributes(path: &Path) -> bool {
+    let mut buffer = [0; 4096];
+    let length = rustix::fs::llistxattr(path, &mut buffer[..]).unwrap_or(0);
+    let is_own = |name: &str| {
+        name.starts_with("user.") && !INCIDENTAL_ATTRIBUTES.iter().any(|it| name.starts_with(it))
+    };
+    String::from_utf8_lossy(&buffer[..length])
+        .split('\0')
+        .any(is_own)
+}
