@@ -120,6 +120,7 @@ async fn thirty_simultaneous_failures_among_a_hundred_are_detected_exactly() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long: scripts/soak scale runs it"]
 async fn ten_minutes_of_twenty_per_cent_loss_fail_no_member() {
     let plan = Plan {
         loss: 0.2,

@@ -359,7 +359,7 @@ class Team:
             wait(lambda host=host: host.sh("ls /srv/shop/media").split() == orders)
 
 
-@pytest.mark.soak
+@pytest.mark.alone
 @pytest.mark.engines("postgres")
 @pytest.mark.usefixtures("engine")
 def test_a_team_follows_the_manual(boot, bucket, authority):

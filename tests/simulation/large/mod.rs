@@ -226,6 +226,7 @@ fn check(run: &Run) {
 }
 
 #[test]
+#[ignore = "long: scripts/soak simulation runs it"]
 fn a_write_reaches_hundreds_of_replicas_at_a_constant_cost_for_each() {
     let size = from_environment("SIMULATION_SIZE").unwrap_or(SIZE);
     let mesh = full_mesh(128);
@@ -243,6 +244,7 @@ fn a_write_reaches_hundreds_of_replicas_at_a_constant_cost_for_each() {
 /// Garbage collection works in a large cluster, where the census spreads each replica's status. All
 /// replicas have written, so a vector has an entry for each.
 #[test]
+#[ignore = "long: scripts/soak simulation runs it"]
 fn deletions_on_many_replicas_are_garbage_collected_by_all() {
     let size = from_environment("SIMULATION_SIZE").unwrap_or(COUNTED);
     let size = usize::try_from(size).expect("a size");
