@@ -26,6 +26,8 @@ pub(super) struct Conversation {
     pub(super) to_client: Outbox,
     /// The client has closed its side.
     pub(super) has_ended: bool,
+    /// The client has ended while a handover held its commands.
+    has_ended_in_handover: bool,
     dialogue: Dialogue<Tag>,
     state: State,
     cursors: Cursors,
@@ -91,6 +93,8 @@ impl Conversation {
             blocked.phase = Phase::Cancellable;
         }
         self.has_all_messages &= stage.is_draining();
+        self.has_ended_in_handover |=
+            self.has_ended && (stage != Stage::Open || self.own_commands > 0);
         self.pass_replies()?;
         self.send_own_commands(stage, now)?;
         self.pass_commands(stage, now)
@@ -150,6 +154,7 @@ impl Conversation {
         self.replies = Splitter::default();
         self.is_resubscribing = previous.is_subscribed();
         self.has_all_messages = false;
+        self.has_ended_in_handover |= self.has_ended;
         let mut commands = Splitter::of_commands();
         commands.push(&self.state.transfer(previous.subscriptions()));
         while let Some(command) = commands.next_piece() {
@@ -316,11 +321,17 @@ impl Conversation {
         if self.state.send(command) {
             self.send_own(DISCARD, Tag::Abort);
         } else if let Some(blocking) = Blocking::of(command, now) {
+            // The command could pop an element that was pushed after the client had left, and nobody would receive it.
+            let phase = if self.has_ended_in_handover && !self.state.has_transaction() {
+                Phase::Cancelled
+            } else {
+                self.send(command, Tag::Blocking);
+                Phase::Sent
+            };
             self.blocked = Some(Blocked {
                 command: blocking,
-                phase: Phase::Sent,
+                phase,
             });
-            self.send(command, Tag::Blocking);
         } else if let Some(scan) = self.cursors.unmark(command) {
             self.send(whole(&scan), Tag::Scan);
         } else {

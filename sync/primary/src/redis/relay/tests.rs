@@ -446,6 +446,24 @@ fn a_blocked_command_is_repeated_unless_it_has_popped() {
 }
 
 #[test]
+fn a_held_blocking_command_is_dropped_once_its_client_has_left() {
+    let table = [
+        ("INCR a; BRPOP queue 0; INCR b", "INCR a"),
+        ("MULTI; BRPOP queue 0", "MULTI; BRPOP queue 0"),
+    ];
+    for (held, sent) in table {
+        let mut client = Client::after("PING", "+PONG\r\n");
+        client.enter(Stage::Draining);
+        assert_eq!(client.send(held), "");
+        client.conversation.note_input(false);
+        assert_eq!(client.hand_over(), "");
+        assert_eq!(client.enter(Stage::Open), sent);
+        assert_eq!(client.enter(Stage::Open), "");
+        assert!(client.conversation.is_exhausted());
+    }
+}
+
+#[test]
 fn a_repeated_command_gets_the_rest_of_its_timeout() {
     let table = [
         ("BRPOP a b 5", Some("BRPOP a b 3.000")),
