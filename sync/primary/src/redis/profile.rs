@@ -34,7 +34,7 @@ pub(super) struct Profile {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Memory {
-    /// This node's own configuration at the last start.
+    /// This node's own configuration at the last start. Its users are those of any later `ACL SAVE` or `ACL LOAD`.
     configured: Settings,
     pub(super) effective: Settings,
     /// The names that were edited in that configuration, until the writer agrees or this node is the writer.
@@ -116,6 +116,22 @@ pub(super) fn without_default_flag(rules: &str) -> String {
     rules.replace(" sanitize-payload", "")
 }
 
+/// Counts the successful `ACL SAVE` and `ACL LOAD` commands in the reply to `INFO commandstats`.
+pub(super) fn count_acl_file_commands(statistics: &str) -> u64 {
+    let successes = |line: &str| {
+        let (command, fields) = line.split_once(':')?;
+        let field = |name: &str| {
+            let value = fields.split(',').find_map(|it| it.strip_prefix(name))?;
+            value.parse::<u64>().ok()
+        };
+        if !matches!(command, "cmdstat_acl|save" | "cmdstat_acl|load") {
+            return None;
+        }
+        field("calls=")?.checked_sub(field("failed_calls=")?)
+    };
+    statistics.lines().filter_map(successes).sum()
+}
+
 impl Profile {
     pub(super) fn new(settings: Settings, scripts: Vec<String>) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -146,6 +162,16 @@ impl Memory {
             }
         }
         self.configured = configured;
+    }
+
+    /// Notes that the server's ACL file has the users in effect, so that the next start does not take them for an edit.
+    pub(super) fn note_acl_file(&mut self) {
+        let previous = self.configured.clone();
+        for name in previous.differences(&self.effective) {
+            if name.starts_with(USER) {
+                self.configured.copy(name, &self.effective);
+            }
+        }
     }
 
     /// Treats the whole configuration as edited.

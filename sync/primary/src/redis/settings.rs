@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basic_sql::{Code, Error};
 
-use super::profile::{Memory, PATTERNS, Profile, Settings};
+use super::profile::{Memory, PATTERNS, Profile, Settings, count_acl_file_commands};
 use super::session::Session;
 use super::{blocking, files, server};
 use crate::Result;
@@ -25,6 +25,8 @@ pub(super) struct Keeper {
     is_cache: bool,
     /// The edits have been compared with a writer's values.
     has_followed: bool,
+    /// How often the server had saved or loaded its ACL file at the last check.
+    acl_file_commands: u64,
 }
 
 impl Keeper {
@@ -52,6 +54,7 @@ impl Keeper {
             refused: Vec::new(),
             is_cache: false,
             has_followed: false,
+            acl_file_commands: 0,
         })
     }
 
@@ -78,7 +81,13 @@ impl Keeper {
     /// Returns the values of the writer's server, which clients may have changed.
     pub(super) async fn lead(&mut self, session: &mut Session) -> Result<Settings> {
         self.memory.edited.clear();
+        let count = count_acl_file_commands(&session.call(&["INFO", "commandstats"]).await?);
         self.apply(session, None).await?;
+        // `CONFIG RESETSTAT` lowers the count.
+        if std::mem::replace(&mut self.acl_file_commands, count) != count && count > 0 {
+            self.memory.note_acl_file();
+            self.store().await?;
+        }
         Ok(self.memory.effective.clone())
     }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::files;
 use super::position::{Mark, Position, Stored};
-use super::profile::{Memory, Settings};
+use super::profile::{Memory, Settings, count_acl_file_commands};
 use super::session::Info;
 use super::terms::Terms;
 use super::view::{Observation, View};
@@ -219,6 +219,25 @@ fn the_clusters_values_survive_a_restart_unless_the_configuration_was_edited() {
     }
     memory.follow(&values("maxmemory,9,hz,20"));
     assert_eq!(memory.follow(&writer), writer, "the writer has agreed once");
+}
+
+#[test]
+fn a_user_that_the_server_has_saved_stays_deleted_after_a_restart() {
+    let without = Settings::parse("hz\n10", "").with_log();
+    let with = Settings::parse("hz\n10", "user temporary on nopass +@all").with_log();
+    let mut memory = Memory::default();
+    memory.restart(without.clone());
+    memory.effective = with.clone();
+    memory.note_acl_file();
+    memory.effective = memory.follow(&without);
+    memory.restart(with);
+    assert_eq!(memory.follow(&without), without);
+
+    let statistics = "# Commandstats\r\n\
+        cmdstat_get:calls=9,usec=4,rejected_calls=0,failed_calls=0\r\n\
+        cmdstat_acl|load:calls=1,usec=3,rejected_calls=0,failed_calls=1\r\n\
+        cmdstat_acl|save:calls=3,usec=7,rejected_calls=5,failed_calls=1\r\n";
+    assert_eq!(count_acl_file_commands(statistics), 2);
 }
 
 #[test]
