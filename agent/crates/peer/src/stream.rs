@@ -65,6 +65,17 @@ impl PeerStream {
         Ok(())
     }
 
+    /// Lets the kernel take little that it cannot send yet, so that the caller decides what leaves next.
+    ///
+    /// # Errors
+    /// The other side has closed the socket.
+    #[doc(hidden)]
+    pub fn limit_unsent_data(&self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        SockRef::from(self.tls.get_ref().0.get_ref()).set_tcp_notsent_lowat(32 << 10)?;
+        Ok(())
+    }
+
     /// Registers the socket with the current runtime, so that its events do not cross threads.
     ///
     /// # Errors

@@ -151,6 +151,7 @@ impl OpenedPrimary {
             Some(primary.clone().serve(peer, stream))
         });
         let serving_clients = stores::serve_on(next_runtime, incoming_clients, |peer, socket| {
+            socket.limit_unsent_data().ok()?;
             let primary = primary.clone();
             let serve = move |stream| primary.clone().serve(peer.clone(), stream);
             Some(multiplex::serve(socket, serve))

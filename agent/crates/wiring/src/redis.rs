@@ -121,6 +121,7 @@ impl RedisNode {
             let next_runtime = || redis.next_runtime();
             let serving_clients =
                 stores::serve_on(next_runtime, incoming_clients, |peer, socket| {
+                    socket.limit_unsent_data().ok()?;
                     let redis = redis.clone();
                     let serve = move |stream| redis.clone().serve(peer.clone(), stream);
                     Some(multiplex::serve(socket, serve))

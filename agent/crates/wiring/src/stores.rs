@@ -51,6 +51,7 @@ pub(crate) fn connect_clients(
         let rpc = rpc.clone();
         Box::pin(async move {
             let stream = rpc.open(&node, address, shared_method).await?;
+            stream.limit_unsent_data()?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     });

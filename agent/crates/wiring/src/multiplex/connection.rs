@@ -5,20 +5,20 @@
 //! ```
 //!
 //! Numbers are big-endian. Only the side that has connected opens streams. A stream may have [`WINDOW`] bytes that
-//! its reader has not taken, so the connection is always read, and a stalled stream delays no other. A small
-//! response waits behind at most one window of each large one.
+//! its reader has not taken, so the connection is always read, and a stalled stream delays no other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::Waker;
 
 use parking_lot::Mutex;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
 };
 
+use super::output::Output;
 use super::stream::Multiplexed;
 
 /// Both sides assume this value. It allows 100 MB/s at a round-trip time of 2.5 ms.
@@ -52,13 +52,6 @@ pub(super) struct State {
     pub(super) output: Output,
     last_id: u64,
     has_ended: bool,
-}
-
-/// The frames that wait for the socket. The streams' windows bound their data.
-#[derive(Default)]
-pub(super) struct Output {
-    frames: Vec<u8>,
-    sender: Option<Waker>,
 }
 
 /// The state of one stream, for as long as this side holds it.
@@ -124,16 +117,7 @@ impl Connection {
     async fn send(&self, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
         let mut batch = Vec::new();
         loop {
-            poll_fn(|context| {
-                let output = &mut self.state.lock().output;
-                if output.frames.is_empty() {
-                    output.sender = Some(context.waker().clone());
-                    return Poll::Pending;
-                }
-                std::mem::swap(&mut batch, &mut output.frames);
-                Poll::Ready(())
-            })
-            .await;
+            poll_fn(|context| self.state.lock().output.poll_batch(context, &mut batch)).await;
             socket.write_all(&batch).await?;
             socket.flush().await?;
             batch.clear();
@@ -221,17 +205,6 @@ impl Kind {
     }
 }
 
-impl Output {
-    /// `length` is at most [`WINDOW`].
-    pub(super) fn push(&mut self, id: u64, kind: Kind, length: usize, data: &[u8]) {
-        let [.., high, middle, low] = length.to_be_bytes();
-        self.frames.extend_from_slice(&id.to_be_bytes());
-        (self.frames).extend_from_slice(&[kind as u8, high, middle, low]);
-        self.frames.extend_from_slice(data);
-        wake(&mut self.sender);
-    }
-}
-
 impl Entry {
     fn add_input(&mut self, data: &[u8]) -> io::Result<()> {
         if self.taken + self.input.len() + data.len() > WINDOW {
@@ -256,7 +229,7 @@ impl Entry {
     }
 }
 
-fn wake(waker: &mut Option<Waker>) {
+pub(super) fn wake(waker: &mut Option<Waker>) {
     if let Some(waker) = waker.take() {
         waker.wake();
     }

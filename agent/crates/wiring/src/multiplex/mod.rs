@@ -2,6 +2,7 @@
 //! system calls, and a new client needs no handshake.
 //!
 //! - `connection`: the frames, and the task that sends and receives them.
+//! - `output`: the order in which they leave.
 //! - `stream`: one client's bytes, and their flow control.
 //!
 //! The HTTP tunnel uses HTTP/2 for the same purpose. A query is so small that an HTTP/2 frame costs as much as the
@@ -11,6 +12,7 @@
 //! gets a connection of its own.
 
 mod connection;
+mod output;
 mod stream;
 #[cfg(test)]
 mod tests;

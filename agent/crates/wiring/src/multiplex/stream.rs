@@ -8,7 +8,8 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::connection::{Connection, Entry, Kind, Output, WINDOW};
+use super::connection::{Connection, Entry, Kind, WINDOW};
+use super::output::{FRAME_BYTES_MAX, Output};
 
 /// The reader gives credit in steps of this size, so that small messages need no frames for it.
 const CREDIT_BYTES_MIN: usize = WINDOW / 4;
@@ -84,7 +85,10 @@ impl AsyncWrite for Multiplexed {
                 entry.writer = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            let length = bytes.len().min(WINDOW - entry.in_flight);
+            let length = bytes
+                .len()
+                .min(FRAME_BYTES_MAX)
+                .min(WINDOW - entry.in_flight);
             entry.in_flight += length;
             output.push(self.id, Kind::Data, length, &bytes[..length]);
             Poll::Ready(Ok(length))

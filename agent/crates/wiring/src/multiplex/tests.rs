@@ -121,6 +121,27 @@ async fn a_result_that_is_not_read_takes_one_window_and_delays_no_other_client()
 }
 
 #[tokio::test]
+async fn a_small_response_overtakes_large_ones() {
+    let mut peers = Peers::new();
+    let mut large = Vec::new();
+    for _ in 0..8 {
+        large.push(peers.stream().await);
+    }
+    let (mut near, mut far) = peers.stream().await;
+    for (_, far) in &mut large {
+        far.write_all(&vec![7; WINDOW])
+            .now_or_never()
+            .unwrap()
+            .unwrap();
+    }
+    far.write_u8(1).await.unwrap();
+    soon(near.read_u8()).await.unwrap();
+    let mut buffer = vec![0; WINDOW];
+    let arrived = (large.iter_mut()).filter_map(|(near, _)| near.read(&mut buffer).now_or_never());
+    assert!(arrived.map(Result::unwrap).sum::<usize>() < WINDOW / 2);
+}
+
+#[tokio::test]
 async fn the_last_words_of_a_dropped_stream_arrive() {
     let mut peers = Peers::new();
     for is_shut in [true, false] {
