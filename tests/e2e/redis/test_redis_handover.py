@@ -7,7 +7,7 @@ import pytest
 
 from harness import faults
 from harness.caches import Refused, add_redis, hand_over, roles
-from harness.support import parallel, repeating, wait, wait_no_findings
+from harness.support import holds, parallel, repeating, wait, wait_no_findings
 
 SLOW = """local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end
 local stop = now() + ARGV[1] while now() < stop do end return 1"""
@@ -153,3 +153,37 @@ def test_after_an_outage_redis_resumes_without_one_standby(agents, is_cache):
     late.start()
     roles(agents)
     wait_no_findings(writer.api)
+
+
+def test_a_failover_pops_nothing_for_a_worker_that_has_left(agents):
+    add_redis(agents)
+    agents.start()
+    writer, second, third = roles(agents)
+    second.redis("RPUSH", "jobs", "first")
+    writer.agent.kill()
+    # The relay holds the connection, because the others have yet to replace the writer.
+    with closing(second.redis.connect()) as worker:
+        worker.send("BRPOP", "jobs", 0)
+    for node in second, third:
+        wait(node.redis, "SET", "after", 1)
+    holds(lambda: third.redis("LLEN", "jobs") == 1, 1)
+
+
+def test_a_deleted_user_does_not_return_with_a_saved_acl_file(agents):
+    first, second, _ = agents
+    for node in agents:
+        users = node.config.with_name("users.acl")
+        users.write_text("")
+        add_redis([node], "--aclfile", users)
+    agents.start()
+    hand_over(agents, first)
+    first.redis("ACL", "SETUSER", "temporary", "on", "nopass")
+    first.redis("ACL", "SAVE")
+    wait(lambda: "temporary" in second.redis.direct("ACL", "USERS"))
+    hand_over(agents, second)
+    second.redis("ACL", "DELUSER", "temporary")
+    wait(lambda: first.redis.direct("ACL", "USERS") == ["default"])
+    first.stop()
+    first.start()
+    hand_over(agents, first)
+    assert first.redis("ACL", "USERS") == ["default"]

@@ -216,6 +216,11 @@ impl<'a> Reconciler<'a> {
         let directory = self.directory.clone();
         let mut warnings = blocking(move || server::warnings(&directory, &info)).await?;
         warnings.extend(self.keeper.warnings());
+        if self.redis.0.remote_clients.available_permits() == 0 {
+            let message = "it has as many connections from other nodes as it allows, and refuses further ones";
+            warnings
+                .push(Error::new(Code::Advice, message).next("shrink the apps' connection pools"));
+        }
         self.redis.update(|view| {
             if let Some(profile) = profile {
                 view.local.adopted.clone_from(&profile.digest);

@@ -139,8 +139,13 @@ impl Relay for Redis {
         &self,
         client: Box<dyn Stream>,
         upstream: Upstream<UnixStream>,
+        has_waited: bool,
     ) -> io::Result<()> {
-        Connection::new(self.clone(), client).run(upstream).await
+        let mut connection = Connection::new(self.clone(), client);
+        if has_waited {
+            connection.read_held().await?;
+        }
+        connection.run(upstream).await
     }
 
     async fn until_deposed(&self, term: Option<Version>) {

@@ -11,7 +11,7 @@ use basic_writer::Version;
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::transport::{
@@ -65,11 +65,12 @@ pub(crate) trait Relay: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<()>> + Send;
     /// Returns once a connection to another node's server in `term` must end.
     fn until_deposed(&self, term: Option<Version>) -> impl Future<Output = ()> + Send;
-    /// Relays a client of this node that has reached the writer.
+    /// Relays a client of this node that has reached the writer. One that `has_waited` for it may have left since.
     fn carry(
         &self,
         client: Box<dyn Stream>,
         upstream: Upstream<Self::Local>,
+        _has_waited: bool,
     ) -> impl Future<Output = io::Result<()>> + Send {
         async move {
             match upstream.server {
@@ -158,6 +159,7 @@ pub(crate) async fn reach<R: Relay>(
 }
 
 async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
+    let accepted = Instant::now();
     let Upstream { term, mut server } = match reach(&relay, client.outside).await {
         Ok(upstream) => upstream,
         Err(error) => return relay.refuse(client.stream, error).await,
@@ -169,5 +171,8 @@ async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
         };
         timeout(ROUTE_TIMEOUT, relay.log_in(&mut client.stream, server)).await??;
     }
-    relay.carry(client.stream, Upstream { term, server }).await
+    let has_waited = accepted.elapsed() >= TICK;
+    relay
+        .carry(client.stream, Upstream { term, server }, has_waited)
+        .await
 }

@@ -49,6 +49,15 @@ impl Connection {
         }
     }
 
+    /// Reads what the client has sent while it waited, so that the conversation knows whether it has left.
+    pub(super) async fn read_held(&mut self) -> io::Result<()> {
+        poll_fn(|context| {
+            while self.poll_client(context)? {}
+            Poll::Ready(Ok(()))
+        })
+        .await
+    }
+
     pub(super) async fn run(mut self, mut upstream: Upstream<UnixStream>) -> io::Result<()> {
         loop {
             // A whole handover can pass while a connection is being opened.

@@ -26,8 +26,8 @@ pub(super) struct Conversation {
     pub(super) to_client: Outbox,
     /// The client has closed its side.
     pub(super) has_ended: bool,
-    /// The client has ended while a handover held its commands.
-    has_ended_in_handover: bool,
+    /// The client has ended while a handover or a failover held its commands.
+    has_ended_while_held: bool,
     dialogue: Dialogue<Tag>,
     state: State,
     cursors: Cursors,
@@ -93,7 +93,7 @@ impl Conversation {
             blocked.phase = Phase::Cancellable;
         }
         self.has_all_messages &= stage.is_draining();
-        self.has_ended_in_handover |=
+        self.has_ended_while_held |=
             self.has_ended && (stage != Stage::Open || self.own_commands > 0);
         self.pass_replies()?;
         self.send_own_commands(stage, now)?;
@@ -154,7 +154,7 @@ impl Conversation {
         self.replies = Splitter::default();
         self.is_resubscribing = previous.is_subscribed();
         self.has_all_messages = false;
-        self.has_ended_in_handover |= self.has_ended;
+        self.has_ended_while_held |= self.has_ended;
         let mut commands = Splitter::of_commands();
         commands.push(&self.state.transfer(previous.subscriptions()));
         while let Some(command) = commands.next_piece() {
@@ -322,7 +322,7 @@ impl Conversation {
             self.send_own(DISCARD, Tag::Abort);
         } else if let Some(blocking) = Blocking::of(command, now) {
             // The command could pop an element that was pushed after the client had left, and nobody would receive it.
-            let phase = if self.has_ended_in_handover && !self.state.has_transaction() {
+            let phase = if self.has_ended_while_held && !self.state.has_transaction() {
                 Phase::Cancelled
             } else {
                 self.send(command, Tag::Blocking);
