@@ -272,12 +272,7 @@ impl Run {
 
     /// Takes the new version out of service at once, and waits until the nodes have returned to the previous one.
     async fn retreat(&mut self) -> DeploymentState {
-        let untouched = self
-            .nodes
-            .iter()
-            .rev()
-            .find(|it| !self.touched.contains(it))
-            .cloned();
+        let untouched = fallback(&self.nodes, &self.touched, |it| self.is_present(it)).cloned();
         if let Some(node) = &untouched {
             // That node has been withdrawn if the new version needed its requests.
             let is_withdrawn = self.fitness(node).await.is_some_and(|it| it.is_withdrawn);
@@ -287,6 +282,10 @@ impl Run {
             if self.deployments.is_app_on_writer() {
                 let _ = self.hand_over(node).await;
             }
+        }
+        // It may have died meanwhile, and then only the updated nodes can serve.
+        let untouched = untouched.filter(|it| self.is_present(it));
+        if untouched.is_some() {
             for node in self.touched.clone() {
                 let _ = self.call(&node, Step::Withdraw).await;
             }
@@ -378,7 +377,9 @@ impl Run {
         let mut cause = String::from("it has not taken over");
         let mut is_noted = false;
         while !self.fitness(node).await.is_some_and(|it| it.is_writer) {
-            if began.elapsed() > HANDOVER_TIMEOUT {
+            if !self.is_present(node) {
+                return Err(format!("{node} is down"));
+            } else if began.elapsed() > HANDOVER_TIMEOUT {
                 return Err(format!("cannot make {node} the writer: {cause}"));
             } else if !std::mem::replace(&mut is_noted, true) {
                 self.note(format!("handing over to {node}")).await?;
@@ -562,6 +563,12 @@ impl Run {
         stored.map_err(|error| format!("cannot store the deployment's progress: {error}"))
     }
 
+    fn is_present(&self, node: &str) -> bool {
+        self.deployments
+            .member(node)
+            .is_some_and(|it| it.is_present())
+    }
+
     fn start_timeout(&self) -> Duration {
         self.deployments
             .parts
@@ -570,6 +577,17 @@ impl Run {
             .context
             .start_timeout()
     }
+}
+
+/// The node that can serve the previous version while the others return to it.
+fn fallback<'a>(
+    nodes: &'a [String],
+    touched: &[String],
+    is_present: impl Fn(&str) -> bool,
+) -> Option<&'a String> {
+    nodes
+        .iter()
+        .rfind(|it| !touched.contains(it) && is_present(it))
 }
 
 fn step(text: String) -> DeploymentStep {
@@ -593,6 +611,17 @@ fn check_version(version: &str) -> Result<(), DeployError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rollback_never_falls_back_on_a_node_that_is_down() {
+        let nodes = ["n1", "n2", "n3"].map(str::to_owned);
+        assert_eq!(fallback(&nodes, &nodes[..1], |_| true), Some(&nodes[2]));
+        assert_eq!(
+            fallback(&nodes, &nodes[..1], |it| it != "n3"),
+            Some(&nodes[1])
+        );
+        assert_eq!(fallback(&nodes, &nodes[..2], |it| it != "n3"), None);
+    }
 
     #[test]
     fn a_version_is_any_text_that_cannot_pass_for_an_option() {
