@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_config::Loaded;
+use basic_agent_config::{Loaded, RunOn};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::writer::Writer;
@@ -61,8 +61,18 @@ pub struct Parts {
 /// This node's fingerprint, and the differences that it has found.
 pub struct Fingerprints {
     parts: Parts,
+    /// The names of the jobs and services that this agent started with.
+    tasks: Option<Tasks>,
     scan: Arc<tokio::sync::Mutex<Scan>>,
     differences: Mutex<Vec<Difference>>,
+}
+
+/// Stands for the agent's configuration file, whose other keys differ from host to host.
+#[derive(Clone)]
+struct Tasks {
+    /// It is absolute, so it is not compared with an older agent, which does not list it.
+    file: String,
+    hash: blake3::Hash,
 }
 
 #[derive(Default)]
@@ -98,8 +108,10 @@ struct Difference {
 impl Fingerprints {
     /// Also begins to serve other agents' calls.
     pub fn new(parts: Parts) -> Arc<Self> {
+        let tasks = Tasks::of(&parts.settings.borrow());
         let this = Arc::new(Self {
             parts,
+            tasks,
             scan: Arc::default(),
             differences: Mutex::default(),
         });
@@ -264,6 +276,7 @@ impl Fingerprints {
             Some(compose) => Images::of(compose).await.unwrap_or_default(),
             None => Images::default(),
         };
+        let tasks = self.tasks.clone();
         // The scan keeps the lock, so that a caller's timeout does not start a second one.
         let scanning = spawn_blocking(move || {
             let scan = &mut *scan;
@@ -276,12 +289,40 @@ impl Fingerprints {
             let mut hashes = scan.scanner.scan(&places);
             let directory = places.directory.unwrap_or_default();
             images.add_to(&mut hashes, &directory, &loaded.settings().node.data_dir);
+            if let Some(tasks) = tasks.filter(|_| !hashes.is_empty()) {
+                hashes.insert(tasks.file, tasks.hash);
+            }
             scan.hashes = Arc::new(hashes);
             scan.scanned_at = Some(Instant::now());
             scan.hashes.clone()
         });
         scanning.await.unwrap_or_default()
     }
+}
+
+impl Tasks {
+    fn of(loaded: &Loaded) -> Option<Self> {
+        let file = loaded.file.as_deref().filter(|it| it.is_absolute())?;
+        let application = loaded.application();
+        let services = application.services.iter();
+        let on_writer = services.filter(|(_, it)| it.run_on == RunOn::Writer);
+        let names = application
+            .jobs
+            .keys()
+            .chain(on_writer.map(|(name, _)| name));
+        Some(Self {
+            file: file.to_str()?.to_owned(),
+            hash: hash_names(names),
+        })
+    }
+}
+
+fn hash_names<'a>(names: impl Iterator<Item = &'a String>) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    for name in BTreeSet::from_iter(names) {
+        hasher.update(name.as_bytes()).update(b"\0");
+    }
+    hasher.finalize()
 }
 
 /// The writer, or else the first node of the most common fingerprint.
@@ -310,12 +351,30 @@ impl Monitored for Fingerprints {
             if files.len() > NAMED_MAX {
                 named.push(format!("and {} more", files.len() - NAMED_MAX));
             }
-            Finding::warning(Kind::AppCodeDiffers, format!("the app on {node} differs from that on {reference} in {}", named[0]))
-                .about(node)
-                .subject(files[0].display())
-                .cause("a release or a change of a file has not reached every host")
-                .evidence(format!("changed, added or missing: {}", named.join(", ")))
-                .next("bring all hosts to one version, as `basic-agent deploy VERSION` does. If a file is meant to differ, add its path to [app] dismiss")
+            let is_tasks = |tasks: &Tasks| files[0] == Path::new(&tasks.file);
+            let (cause, next) = if self.tasks.as_ref().is_some_and(is_tasks) {
+                (
+                    "they have different [jobs] or [services], and one that the writer lacks runs nowhere",
+                    "give every node the same [jobs] and [services], and restart its agent",
+                )
+            } else {
+                (
+                    "a release or a change of a file has not reached every host",
+                    "bring all hosts to one version, as `basic-agent deploy VERSION` does. If a file is meant to differ, add its path to [app] dismiss",
+                )
+            };
+            Finding::warning(
+                Kind::AppCodeDiffers,
+                format!(
+                    "the app on {node} differs from that on {reference} in {}",
+                    named[0]
+                ),
+            )
+            .about(node)
+            .subject(files[0].display())
+            .cause(cause)
+            .evidence(format!("changed, added or missing: {}", named.join(", ")))
+            .next(next)
         };
         self.differences.lock().iter().map(finding).collect()
     }
@@ -339,6 +398,17 @@ impl fmt::Debug for Fingerprints {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_task_changes_the_hash_and_the_order_does_not() {
+        let hash = |names: &[&str]| {
+            let names = Vec::from_iter(names.iter().copied().map(str::to_owned));
+            hash_names(names.iter())
+        };
+        assert_eq!(hash(&["mail", "report"]), hash(&["report", "mail"]));
+        assert_ne!(hash(&["mail", "report"]), hash(&["mail"]));
+        assert_ne!(hash(&["mail", "report"]), hash(&["mailreport"]));
+    }
 
     #[test]
     fn the_writer_or_else_the_majority_is_the_reference() {
