@@ -105,6 +105,7 @@ def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
     [finding] = wait(lambda: [f for f in first.findings() if "job report" in str(f)] or False)
     assert finding["code"] == "app-not-running" and "code 7" in finding["cause"]
     assert finding["kind"] == "job-failed"
+    assert f"the job report failed (reported by {first.name})" in third.cli("status", code=None)
     assert "basic_agent_jobs_failing 1" in first.get("/metrics").text
     wait(lambda: "failed (code 7)" in third.cli("jobs history report"))
     wait(lambda: "reporting" in third.cli("logs --all --source job:report"))

@@ -1,6 +1,6 @@
 //! `status`: shows cluster health, and each problem with its start time, evidence and next step.
 //!
-//! The exit code is 1 if a finding has severity error, and 0 otherwise, as with `etcdctl endpoint health` and
+//! The exit code is 1 if a finding of this node has severity error, and 0 otherwise, as with `etcdctl endpoint health` and
 //! `systemctl status`. If warnings failed scripts, users would ignore the exit code and miss errors too.
 
 use std::fmt::Write as _;
@@ -79,7 +79,8 @@ impl Status {
                     output,
                 ))?;
             }
-            let Findings { findings } = response.json()?;
+            let Findings { mut findings } = response.json()?;
+            findings.extend(findings_of_others(client, &status.own_id).await);
             output.text(&describe(
                 &status,
                 &findings,
@@ -110,6 +111,34 @@ struct Findings {
     findings: Vec<Finding>,
 }
 
+/// What only other nodes know, such as a failed job or backup on the writer. It does not affect the exit code.
+async fn findings_of_others(client: &Client, own: &str) -> Vec<Finding> {
+    #[derive(serde::Deserialize)]
+    struct Reported {
+        #[serde(flatten)]
+        finding: Finding,
+        reported_by: Vec<String>,
+    }
+    #[derive(serde::Deserialize)]
+    struct All {
+        findings: Vec<Reported>,
+    }
+    // An older agent lacks the route.
+    let all = client.get(Target::new("/v1/findings")).await.ok();
+    let all = all.and_then(|response| response.json::<All>().ok());
+    let mut others = all.map(|it| it.findings).unwrap_or_default();
+    others.retain(|it| it.reported_by.iter().all(|node| node != own));
+    let attribute = |mut it: Reported| {
+        let _ = write!(
+            it.finding.fact,
+            " (reported by {})",
+            it.reported_by.join(", ")
+        );
+        it.finding
+    };
+    others.into_iter().map(attribute).collect()
+}
+
 /// The full report. Text from the agent is sanitized for the terminal. Writing to a string cannot
 /// fail.
 fn describe(
@@ -119,7 +148,7 @@ fn describe(
     now: SystemTime,
     output: &Output,
 ) -> String {
-    let mut text = verdict(status, output);
+    let mut text = verdict(status, findings.len(), output);
     for finding in findings {
         let _ = write!(text, "\n{}", describe_finding(finding, now, output));
     }
@@ -159,10 +188,10 @@ fn database(report: &basic_sql::Report) -> String {
     Vec::from_iter(lines.map(|line| shown(&line).to_string())).join("\n")
 }
 
-fn verdict(status: &Report, output: &Output) -> String {
+fn verdict(status: &Report, finding_count: usize, output: &Output) -> String {
     let node = shown(&status.own_id);
     let cluster = shown(&status.cluster);
-    let (colour, verdict) = match (status.findings.len(), status.ready) {
+    let (colour, verdict) = match (finding_count, status.ready) {
         (0, false) => {
             let state = shown(&status.state);
             (
