@@ -4,6 +4,7 @@
 
 mod files;
 mod images;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_config::{Loaded, RunOn};
+use basic_agent_config::Loaded;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::writer::Writer;
@@ -26,6 +27,7 @@ use tokio::time::sleep;
 
 use self::files::{Hashes, Places, Scanner};
 use self::images::Images;
+use self::tasks::Tasks;
 use crate::CALL_TIMEOUT;
 use crate::command::UnitFacts;
 use crate::deploy::Deployments;
@@ -61,18 +63,10 @@ pub struct Parts {
 /// This node's fingerprint, and the differences that it has found.
 pub struct Fingerprints {
     parts: Parts,
-    /// The names of the jobs and services that this agent started with.
-    tasks: Option<Tasks>,
+    /// The jobs, services and units that this agent started with.
+    tasks: Arc<Tasks>,
     scan: Arc<tokio::sync::Mutex<Scan>>,
     differences: Mutex<Vec<Difference>>,
-}
-
-/// Stands for the agent's configuration file, whose other keys differ from host to host.
-#[derive(Clone)]
-struct Tasks {
-    /// It is absolute, so it is not compared with an older agent, which does not list it.
-    file: String,
-    hash: blake3::Hash,
 }
 
 #[derive(Default)]
@@ -108,7 +102,7 @@ struct Difference {
 impl Fingerprints {
     /// Also begins to serve other agents' calls.
     pub fn new(parts: Parts) -> Arc<Self> {
-        let tasks = Tasks::of(&parts.settings.borrow());
+        let tasks = Arc::new(Tasks::of(&parts.settings.borrow()));
         let this = Arc::new(Self {
             parts,
             tasks,
@@ -289,8 +283,9 @@ impl Fingerprints {
             let mut hashes = scan.scanner.scan(&places);
             let directory = places.directory.unwrap_or_default();
             images.add_to(&mut hashes, &directory, &loaded.settings().node.data_dir);
-            if let Some(tasks) = tasks.filter(|_| !hashes.is_empty()) {
-                hashes.insert(tasks.file, tasks.hash);
+            // A node that knows no file of the app takes no part in the comparison.
+            if !hashes.is_empty() {
+                tasks.add_to(&mut hashes);
             }
             scan.hashes = Arc::new(hashes);
             scan.scanned_at = Some(Instant::now());
@@ -298,31 +293,6 @@ impl Fingerprints {
         });
         scanning.await.unwrap_or_default()
     }
-}
-
-impl Tasks {
-    fn of(loaded: &Loaded) -> Option<Self> {
-        let file = loaded.file.as_deref().filter(|it| it.is_absolute())?;
-        let application = loaded.application();
-        let services = application.services.iter();
-        let on_writer = services.filter(|(_, it)| it.run_on == RunOn::Writer);
-        let names = application
-            .jobs
-            .keys()
-            .chain(on_writer.map(|(name, _)| name));
-        Some(Self {
-            file: file.to_str()?.to_owned(),
-            hash: hash_names(names),
-        })
-    }
-}
-
-fn hash_names<'a>(names: impl Iterator<Item = &'a String>) -> blake3::Hash {
-    let mut hasher = blake3::Hasher::new();
-    for name in BTreeSet::from_iter(names) {
-        hasher.update(name.as_bytes()).update(b"\0");
-    }
-    hasher.finalize()
 }
 
 /// The writer, or else the first node of the most common fingerprint.
@@ -351,8 +321,7 @@ impl Monitored for Fingerprints {
             if files.len() > NAMED_MAX {
                 named.push(format!("and {} more", files.len() - NAMED_MAX));
             }
-            let is_tasks = |tasks: &Tasks| files[0] == Path::new(&tasks.file);
-            let (cause, next) = if self.tasks.as_ref().is_some_and(is_tasks) {
+            let (cause, next) = if self.tasks.file.as_ref() == files.first() {
                 (
                     "they have different [jobs] or [services], and one that the writer lacks runs nowhere",
                     "give every node the same [jobs] and [services], and restart its agent",
@@ -398,17 +367,6 @@ impl fmt::Debug for Fingerprints {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_missing_task_changes_the_hash_and_the_order_does_not() {
-        let hash = |names: &[&str]| {
-            let names = Vec::from_iter(names.iter().copied().map(str::to_owned));
-            hash_names(names.iter())
-        };
-        assert_eq!(hash(&["mail", "report"]), hash(&["report", "mail"]));
-        assert_ne!(hash(&["mail", "report"]), hash(&["mail"]));
-        assert_ne!(hash(&["mail", "report"]), hash(&["mailreport"]));
-    }
 
     #[test]
     fn the_writer_or_else_the_majority_is_the_reference() {

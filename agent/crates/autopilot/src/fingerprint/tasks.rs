@@ -1,0 +1,117 @@
+//! Hashes what the agent runs for the app: the names of its jobs and services, and its systemd units.
+//!
+//! The hashes have absolute names, so they are not compared with an older agent, which lists none of them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Loaded, RunOn};
+use basic_os::paths;
+
+use super::files::Hashes;
+
+/// An administrator's units and drop-ins. Those of a package follow its version.
+const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+
+pub(super) struct Tasks {
+    /// The agent's configuration file. It stands for `names`, because its other keys differ from host to host.
+    pub(super) file: Option<PathBuf>,
+    /// What runs only on the writer, and so nowhere if the writer's settings lack it.
+    names: BTreeSet<String>,
+    units: BTreeSet<String>,
+}
+
+impl Tasks {
+    pub(super) fn of(loaded: &Loaded) -> Self {
+        let settings = loaded.settings();
+        let services = settings.services.iter();
+        let on_writer = services.filter(|(_, it)| it.run_on == RunOn::Writer);
+        let names = settings.jobs.keys().chain(on_writer.map(|(name, _)| name));
+        let with_service = |unit: &str| {
+            let service = unit
+                .strip_suffix(".timer")
+                .map(|it| format!("{it}.service"));
+            [unit.to_owned()].into_iter().chain(service)
+        };
+        Self {
+            file: loaded.file.clone().filter(|it| it.is_absolute()),
+            names: names.cloned().collect(),
+            units: settings
+                .units()
+                .into_iter()
+                .flat_map(with_service)
+                .collect(),
+        }
+    }
+
+    /// It blocks.
+    pub(super) fn add_to(&self, hashes: &mut Hashes) {
+        let mut insert = |path: &Path, hash| hashes.insert(path.display().to_string(), hash);
+        if let Some(file) = &self.file {
+            insert(file, hash_lines(self.names.iter().map(String::as_str)));
+        }
+        for unit in &self.units {
+            let path = Path::new(UNIT_DIRECTORY).join(unit);
+            insert(&path, hash_unit(&path));
+        }
+    }
+}
+
+/// Hashes the settings in a unit's file and its drop-ins. Any of them may be missing.
+fn hash_unit(path: &Path) -> blake3::Hash {
+    let directory = path.with_added_extension("d");
+    let entries = paths::read_dir(&directory).into_iter().flatten().flatten();
+    let names = BTreeSet::from_iter(entries.map(|it| PathBuf::from(it.file_name())));
+    let is_drop_in = |name: &&PathBuf| name.extension().is_some_and(|it| it == "conf");
+    let drop_ins = names.iter().filter(is_drop_in).map(|it| directory.join(it));
+    let files = [path.to_owned()].into_iter().chain(drop_ins);
+    let texts = Vec::from_iter(files.filter_map(|it| paths::read_to_string(it).ok()));
+    let lines = texts.iter().flat_map(|it| it.lines()).map(str::trim);
+    hash_lines(lines.filter(|it| !it.is_empty() && !it.starts_with(['#', ';'])))
+}
+
+fn hash_lines<'a>(lines: impl Iterator<Item = &'a str>) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    for line in lines {
+        hasher.update(line.as_bytes()).update(b"\n");
+    }
+    hasher.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_drop_in_changes_a_units_hash_and_a_comment_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let unit = directory.path().join("shop.service");
+        let drop_ins = directory.path().join("shop.service.d");
+        fs::write(&unit, "[Service]\nExecStart=/srv/shop\n").unwrap();
+        let plain = hash_unit(&unit);
+        fs::write(&unit, "# The shop\r\n[Service]\r\n\r\nExecStart=/srv/shop").unwrap();
+        fs::create_dir(&drop_ins).unwrap();
+        fs::write(drop_ins.join("override.conf~"), "[Unit]\n").unwrap();
+        assert_eq!(hash_unit(&unit), plain);
+        fs::write(drop_ins.join("override.conf"), "[Service]\nEnvironment=A=1").unwrap();
+        assert_ne!(hash_unit(&unit), plain);
+    }
+
+    #[test]
+    fn a_missing_job_changes_the_hash_of_the_configuration_file() {
+        let hashes = |names: &[&str]| {
+            let tasks = Tasks {
+                file: Some("/etc/agent.toml".into()),
+                names: names.iter().map(|it| (*it).to_owned()).collect(),
+                units: BTreeSet::new(),
+            };
+            let mut hashes = Hashes::new();
+            tasks.add_to(&mut hashes);
+            hashes["/etc/agent.toml"]
+        };
+        assert_ne!(hashes(&["mail", "report"]), hashes(&["mail"]));
+        assert_ne!(hashes(&["mail", "report"]), hashes(&["mailreport"]));
+    }
+}
