@@ -161,6 +161,9 @@ impl Jobs {
             let mut job = Job::default();
             job.name.clone_from(name);
             job.runs = self.history(name);
+            if let Some(run) = job.runs.first_mut().filter(|run| self.is_lost(entry, run)) {
+                run.outcome = JobOutcome::Interrupted;
+            }
             if let Some(settings) = &entry.settings {
                 job.schedule = settings.schedule.as_ref().map(ToString::to_string);
                 job.time_zone = settings.time_zone.to_string();
@@ -375,6 +378,19 @@ impl Jobs {
         info!(job = name, outcome = ?run.outcome, exit_code = run.exit_code, "a job has ended");
         self.record(name, &run, true).await;
         ending
+    }
+
+    /// Whether a run that has no recorded end cannot be running. Only the job's next run corrects the record.
+    fn is_lost(&self, entry: &Entry, run: &JobRun) -> bool {
+        let state = *entry.state.borrow();
+        if run.outcome != JobOutcome::Running {
+            return false;
+        } else if run.node == self.cluster.identity().id.as_str() {
+            return !matches!(state, State::Running(_));
+        }
+        let members = self.cluster.members();
+        let is_up = (members.iter()).any(|it| it.id.as_str() == run.node && it.is_present());
+        state != State::Elsewhere || !is_up
     }
 
     /// Newest first.
