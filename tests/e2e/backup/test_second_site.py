@@ -85,3 +85,17 @@ def test_a_rehearsal_has_the_data_and_does_nothing_in_the_clusters_name(primary,
     write(old, "INSERT INTO items (name) VALUES ('plum')")
     restorable_moment(old)
     assert "backup-place-taken" not in kinds(old)
+
+
+@pytest.mark.engines("sqlite")
+def test_a_promotion_without_the_storage_names_what_is_older(primary, directory):
+    _, site, _ = primary
+    store, key = start_alone(primary, directory)
+    recover_beside(site, store, key, "--follow")
+    start_as_set_up(site)
+    wait(lambda: "it has the state of" in site.cli("status", code=None))
+
+    for backup in store.glob("*.backup"):
+        backup.write_bytes(b"")
+    said = site.cli("backup promote --force", code=None)
+    assert "promoted, with" in said and "since this site last downloaded them" in said

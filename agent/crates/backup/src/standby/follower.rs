@@ -8,6 +8,7 @@ use basic_agent_config::{Settings, VERSION_FILE_NAME};
 use basic_directories::{Directories, Mirror, ReplayedFiles, Selection};
 use basic_os::atomic;
 use basic_primary::{LogCursor, Replay};
+use jiff::Timestamp;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -43,6 +44,8 @@ pub(super) struct Follower {
     replica: Option<Replica>,
     listed_chains: Instant,
     refreshed: Option<Instant>,
+    /// When the last successful refresh of this process began.
+    downloaded: Option<Timestamp>,
     /// When the storage last had something new.
     changed: Instant,
 }
@@ -71,6 +74,7 @@ impl Follower {
             replica: None,
             listed_chains: Instant::now(),
             refreshed: None,
+            downloaded: None,
             changed: Instant::now(),
         }
     }
@@ -244,6 +248,7 @@ impl Follower {
     /// Downloads what the continuous backup lacks.
     async fn refresh(&mut self) -> Result<(), crate::Error> {
         self.refreshed = Some(Instant::now());
+        let began = Timestamp::now();
         let location = self.location().map_err(crate::unusable)?;
         let recovery = Recovery::newest(location, &self.settings.offsite, &mut Unwatched).await?;
         self.files.keep(&recovery).map_err(crate::unusable)?;
@@ -253,6 +258,7 @@ impl Follower {
         }
         let is_outdated = fingerprint(&recovery.choices) != self.origin.settings;
         self.progress.send_modify(|it| it.is_outdated = is_outdated);
+        self.downloaded = Some(began);
         Ok(())
     }
 
@@ -285,8 +291,10 @@ impl Follower {
                 });
             }
         }
+        let mut missed = None;
         if let Err(error) = self.refresh().await {
             unless_forced(error.to_string())?;
+            missed = Some(changes_since(self.downloaded));
         }
         let storage = self.storage().map_err(failed)?;
         if let Err(error) = storage.take_over().await {
@@ -296,7 +304,9 @@ impl Follower {
             .replica
             .take()
             .ok_or_else(|| failed("this site has no data yet"))?;
-        self.install(replica).await.map_err(failed)
+        self.install(replica).await.map_err(failed)?;
+        self.progress.send_modify(|it| it.omitted.extend(missed));
+        Ok(())
     }
 
     async fn install(&mut self, mut replica: Replica) -> Result<(), Failure> {
@@ -340,6 +350,14 @@ impl Follower {
         };
         Ok(self.storage.insert(storage).clone())
     }
+}
+
+/// What a promotion lacks if it cannot refresh. The database and the files may be much newer.
+fn changes_since(downloaded: Option<Timestamp>) -> String {
+    let time = downloaded.map_or_else(String::new, |time| format!(" at {time:.0}"));
+    format!(
+        "deployments, and changes to shared files, documents and Redis, since this site last downloaded them{time}; repeat any later `deploy` and `config set`"
+    )
 }
 
 fn failed(cause: impl ToString) -> Refusal {
