@@ -138,9 +138,15 @@ impl Place {
             None if self.access.has_earlier_key() => {
                 let fact =
                     format!("the backups in {place} are still encrypted with an earlier key");
-                Finding::warning(Kind::BackupKeyChanged, fact)
-                    .cause("[backup] key_file has changed; both keys open all backups there")
-                    .next("put the earlier key back, or if it has leaked, move to a new prefix with `basic-agent backup setup`")
+                let finding = Finding::warning(Kind::BackupKeyChanged, fact);
+                match place {
+                    Location::Bucket(_) => finding
+                        .cause("[backup] key_file has changed; both keys open all backups there")
+                        .next("put the earlier key back, or if it has leaked, move to a new prefix with `basic-agent backup setup`"),
+                    Location::Directory(_) => finding
+                        .cause("[backup] key_file has changed; both keys open the continuous backup, but a recovery or a promotion needs the new one")
+                        .next("keep the new output of `basic-agent backup recovery-key`, and give standby sites the new key; if the earlier key has leaked, move to a new directory"),
+                }
             }
             None => return None,
         };

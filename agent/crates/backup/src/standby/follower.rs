@@ -88,12 +88,18 @@ impl Follower {
                 Err(Failure::Replay(_)) => COPY_RETRY_INTERVAL,
                 Err(_) => RETRY_INTERVAL,
             };
-            if self
-                .refreshed
-                .is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL)
-                && let Err(error) = self.refresh().await
-            {
-                warn!(%error, "cannot download the other site's documents");
+            let has_failed = self.progress.borrow().refresh_error.is_some();
+            let interval = if has_failed {
+                COPY_RETRY_INTERVAL
+            } else {
+                REFRESH_INTERVAL
+            };
+            if self.refreshed.is_none_or(|at| at.elapsed() >= interval) {
+                let error = self.refresh().await.err().map(|it| it.to_string());
+                if error.is_some() {
+                    warn!(error, "cannot download the other site's documents");
+                }
+                self.progress.send_modify(|it| it.refresh_error = error);
             }
             let Ok(Some(request)) = timeout(delay, promotions.recv()).await else {
                 continue;

@@ -55,6 +55,8 @@ struct Progress {
     error: Option<String>,
     /// The other site has other jobs, services, routes or sinks than at the set-up.
     is_outdated: bool,
+    /// Why the last download of what the log lacks has failed. A promotion needs that too.
+    refresh_error: Option<String>,
     omitted: Vec<String>,
 }
 
@@ -165,9 +167,16 @@ impl Progress {
                 .cause("the other site has added or removed a job, a service, a route, a sink or a collection")
                 .next("stop this agent, and repeat `basic-agent init --recover --follow` with --force")
         });
+        let unreadable = self.refresh_error.as_ref().filter(|_| self.error.is_none());
+        let unreadable = unreadable.map(|error| {
+            Finding::warning(Kind::StandbySiteFailed, "this standby site cannot read the newest scheduled backup, which a promotion needs")
+                .cause(error)
+                .next("remove the cause; if the key has changed, put the new one into this site's [backup] key_file")
+        });
         let findings = finding
             .map(|it| it.evidence(evidence))
             .into_iter()
+            .chain(unreadable)
             .chain(outdated);
         findings.map(|it| it.subject("standby-site")).collect()
     }
@@ -208,5 +217,16 @@ mod tests {
         assert_eq!(advice(20, true), None);
         assert_eq!(advice(90, true), Some(true));
         assert_eq!(advice(90, false), Some(false));
+    }
+
+    #[test]
+    fn a_current_site_reports_a_backup_that_it_cannot_read() {
+        let mut progress = Progress {
+            moment: Some(Timestamp::now()),
+            ..Progress::default()
+        };
+        assert!(progress.findings("/backups").is_empty());
+        progress.refresh_error = Some("wrong key".to_owned());
+        assert_eq!(progress.findings("/backups").len(), 1);
     }
 }
