@@ -15,6 +15,7 @@ use basic_agent_config::Printable;
 use basic_agent_wiring::primary;
 use basic_primary::Replay;
 use basic_sql::Restored;
+use jiff::Timestamp;
 
 use super::PointInTime;
 use super::attachments::{Report, Uploads};
@@ -112,6 +113,11 @@ impl<'a> Cluster<'a> {
             ));
         }
         output.remark("documents and shared configuration are not part of the continuous backup");
+        // The storage may be failing, and a new base copy can take long.
+        output.remark(&format!(
+            "a recovery or a standby site has the replaced data until `basic-agent backup list` shows a time after {:.0}",
+            Timestamp::now()
+        ));
         Ok(report)
     }
 
