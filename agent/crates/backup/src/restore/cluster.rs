@@ -9,6 +9,7 @@ use std::io::BufWriter;
 use std::path::Path;
 
 use basic_agent_api_types::Attribution;
+use basic_agent_api_types::deploy::DeploymentList;
 use basic_agent_api_types::restore::ServerRollback;
 use basic_agent_client::{Client, ClientError, Target};
 use basic_agent_config::Printable;
@@ -113,12 +114,22 @@ impl<'a> Cluster<'a> {
             ));
         }
         output.remark("documents and shared configuration are not part of the continuous backup");
+        let deployments = self.deployments().await;
+        if let Some(text) = deployments.and_then(|it| undone_migration(&it, state.moment)) {
+            output.remark(&text);
+        }
         // The storage may be failing, and a new base copy can take long.
         output.remark(&format!(
             "a recovery or a standby site has the replaced data until `basic-agent backup list` shows a time after {:.0}",
             Timestamp::now()
         ));
         Ok(report)
+    }
+
+    /// The rollback is complete by now, so a failure here must not fail the command.
+    async fn deployments(&self) -> Option<DeploymentList> {
+        let request = self.uploads.client.get(Target::new("/v1/deployments"));
+        request.await.ok()?.json().ok()
     }
 
     async fn begin_replay(&mut self, server: basic_primary::Config) -> Result<(), String> {
@@ -177,5 +188,53 @@ impl<'a> Cluster<'a> {
         let body = serde_json::json!(request).to_string();
         let response = client.post(Target::new("/v1/database/rollback"), body.into());
         response.await?.json()
+    }
+}
+
+/// A warning, if the app's version expects a migration that began after `moment`.
+fn undone_migration(deployments: &DeploymentList, moment: Timestamp) -> Option<String> {
+    let mut oldest_first = deployments.items.iter().rev();
+    let undone = oldest_first.find(|it| {
+        let began = it.migrated_at.as_deref().map(str::parse::<Timestamp>);
+        began.is_some_and(|time| time.is_ok_and(|time| time >= moment))
+    })?;
+    let then = undone.previous.as_deref()?;
+    let current = deployments.current.as_deref().filter(|it| *it != then)?;
+    Some(format!(
+        "the app still runs {}, but its migration is undone; `basic-agent deploy {}` returns to the version for this data",
+        Printable::plain(current),
+        Printable::plain(then)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rollback_names_the_version_from_before_an_undone_migration() {
+        let warning = |current: &str, moment: &str| {
+            let items = json!([
+                { "version": "v3", "previous": "v2", "migrated_at": "2026-03-01T14:00:00Z" },
+                { "version": "v2", "previous": "v1", "migrated_at": "2026-03-01T12:00:00Z" },
+            ]);
+            let list = json!({ "current": current, "items": items });
+            let list: DeploymentList = serde_json::from_value(list).unwrap();
+            undone_migration(&list, moment.parse().unwrap())
+        };
+        assert!(
+            warning("v3", "2026-03-01T11:00:00Z")
+                .unwrap()
+                .contains("deploy v1")
+        );
+        assert!(
+            warning("v3", "2026-03-01T13:00:00Z")
+                .unwrap()
+                .contains("deploy v2")
+        );
+        assert_eq!(warning("v3", "2026-03-01T15:00:00Z"), None);
+        assert_eq!(warning("v2", "2026-03-01T13:00:00Z"), None);
     }
 }
