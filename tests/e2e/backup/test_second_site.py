@@ -89,13 +89,19 @@ def test_a_rehearsal_has_the_data_and_does_nothing_in_the_clusters_name(primary,
 
 @pytest.mark.engines("sqlite")
 def test_a_promotion_without_the_storage_names_what_is_older(primary, directory):
-    _, site, _ = primary
+    old, site, _ = primary
     store, key = start_alone(primary, directory)
     recover_beside(site, store, key, "--follow")
     start_as_set_up(site)
     wait(lambda: "it has the state of" in site.cli("status", code=None))
 
+    # A changed shared file does not wait for the hourly download.
+    (directory / "motd").write_text("hello\n")
+    old.cli("config set web/motd", directory / "motd")
+    wait(lambda: any(path.stat().st_size for path in site.data.glob("**/shared-files*")))
+
     for backup in store.glob("*.backup"):
         backup.write_bytes(b"")
     said = site.cli("backup promote --force", code=None)
     assert "promoted, with" in said and "since this site last downloaded them" in said
+    assert wait(site.cli, "config get web/motd") == "hello\n"

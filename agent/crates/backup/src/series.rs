@@ -74,6 +74,16 @@ impl Storage {
         }
     }
 
+    /// The names of the writer's newest versions. They change with every deployment and every shared file.
+    pub(crate) async fn newest_versions(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for folder in [Folder::Settings, Folder::SharedFiles] {
+            let newest = self.versions(folder, Series::Writer).await?.pop();
+            names.extend(newest.map(|it| it.name));
+        }
+        Ok(names)
+    }
+
     /// Stores the newest version, and deletes the expired ones.
     pub(crate) async fn add_version(
         &self,

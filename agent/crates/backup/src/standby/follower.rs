@@ -28,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const COPY_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the documents, the keys, the app's version and Redis's snapshot are downloaded. A promotion downloads them again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often the site looks for a deployment or a changed shared file, which it downloads at once.
+const VERSIONS_INTERVAL: Duration = Duration::from_secs(10);
 /// A site that runs stores a piece within this time, even if it is idle.
 const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(3));
 const FAILURES_NAMED: usize = 3;
@@ -44,6 +46,9 @@ pub(super) struct Follower {
     replica: Option<Replica>,
     listed_chains: Instant,
     refreshed: Option<Instant>,
+    listed_versions: Instant,
+    /// The newest stored settings and shared files before the last refresh.
+    versions: Option<Vec<String>>,
     /// When the last successful refresh of this process began.
     downloaded: Option<Timestamp>,
     /// When the storage last had something new.
@@ -74,6 +79,8 @@ impl Follower {
             replica: None,
             listed_chains: Instant::now(),
             refreshed: None,
+            listed_versions: Instant::now(),
+            versions: None,
             downloaded: None,
             changed: Instant::now(),
         }
@@ -88,13 +95,7 @@ impl Follower {
                 Err(Failure::Replay(_)) => COPY_RETRY_INTERVAL,
                 Err(_) => RETRY_INTERVAL,
             };
-            let has_failed = self.progress.borrow().refresh_error.is_some();
-            let interval = if has_failed {
-                COPY_RETRY_INTERVAL
-            } else {
-                REFRESH_INTERVAL
-            };
-            if self.refreshed.is_none_or(|at| at.elapsed() >= interval) {
+            if self.is_refresh_due().await {
                 let error = self.refresh().await.err().map(|it| it.to_string());
                 if error.is_some() {
                     warn!(error, "cannot download the other site's documents");
@@ -249,6 +250,28 @@ impl Follower {
         let named = Vec::from_iter(failures.take(FAILURES_NAMED)).join("; ");
         (count > 0)
             .then(|| format!("{count} files cannot be written, until the agent restarts: {named}"))
+    }
+
+    async fn is_refresh_due(&mut self) -> bool {
+        let has_failed = self.progress.borrow().refresh_error.is_some();
+        let interval = if has_failed {
+            COPY_RETRY_INTERVAL
+        } else {
+            REFRESH_INTERVAL
+        };
+        let is_old = self.refreshed.is_none_or(|at| at.elapsed() >= interval);
+        if !is_old && self.listed_versions.elapsed() < VERSIONS_INTERVAL {
+            return false;
+        }
+        self.listed_versions = Instant::now();
+        // A step reports a storage that fails.
+        let listed = match self.storage() {
+            Ok(storage) => storage.newest_versions().await.ok(),
+            Err(_) => None,
+        };
+        let has_changed = listed.is_some() && listed != self.versions;
+        self.versions = listed.or(self.versions.take());
+        is_old || has_changed
     }
 
     /// Downloads what the continuous backup lacks.
