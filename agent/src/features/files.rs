@@ -22,6 +22,7 @@ pub(super) async fn start(
 ) -> Result<(), RunError> {
     let config = context.settings.config();
     let files = context.files;
+    files.keep_local_edits(&config.node.data_dir);
     tasks.spawn("shared files", files.clone().track());
     tasks.spawn(
         "gray releases",

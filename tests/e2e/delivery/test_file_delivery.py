@@ -92,6 +92,17 @@ def test_changes_reach_every_node_and_broken_ones_fail_no_request(nginx):
     assert "a local edit of" not in n3.get("/v1/status").text
 
 
+def test_a_new_nodes_own_file_is_no_local_edit(nginx):
+    n1, n2, _ = nginx
+    nginx.configure(TABLE, drain=False, observe="100ms")
+    nginx.start(nodes=1)
+    publish(n1, site("v1"))
+    publish(n1, site("v2"))
+    n2.start()
+    wait_served([n1, n2], "v2", "v2")
+    assert list(nginx.directory.glob("*/.site.conf.edited")) == []
+
+
 def test_gray_release_is_promoted_or_aborted(nginx):
     n1, n2, n3 = nginx
     n3.settings["node"]["labels"] = {"tier": "canary"}

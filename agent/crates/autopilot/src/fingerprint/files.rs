@@ -225,8 +225,8 @@ fn is_wanted(file: &Path) -> bool {
         || name.ends_with("-lock.json")
         || name.ends_with(".lock") && !names::is_lock(file);
     // A delivery of a shared file keeps hidden copies.
-    let is_copy =
-        name.starts_with("..") || name.ends_with(".previous") || name.ends_with(".original");
+    let suffixes = [".previous", ".original", ".edited"];
+    let is_copy = name.starts_with("..") || suffixes.iter().any(|it| name.ends_with(it));
     (names::is_code(file) || names::is_edited(file) || is_manifest)
         && !names::is_disposable_file(file)
         && !is_copy

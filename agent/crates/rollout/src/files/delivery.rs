@@ -4,6 +4,7 @@
 //! version that breaks the app is aborted before it serves a request.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
 use basic_membership::{AnnouncedState, MemberState};
+use basic_os::{atomic, paths};
 use futures_util::future::BoxFuture;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
@@ -142,6 +144,7 @@ impl Courier {
     /// Undoes an aborted first version. The app keeps its copy of a deleted file.
     async fn withdraw(&self) -> Result<(), Cause> {
         let history = self.files.load(&self.id)?;
+        self.set_delivered(false).await;
         if !history.has_aborted() {
             return Ok(self.on_disk(Swap::discard_original).await?);
         }
@@ -160,6 +163,7 @@ impl Courier {
             .await
             .unwrap_or(false)
         {
+            self.set_delivered(true).await;
             return follower.acknowledge();
         }
         let mut newer = follower.released.clone();
@@ -283,7 +287,7 @@ impl Courier {
             .await
             .is_ok_and(|health| health.is_healthy());
         drop(probe);
-        self.keep_edit(&released.version).await?;
+        self.keep_edit().await?;
         let (content, secret) = (released.content.clone(), released.secret);
         self.on_disk(move |swap| swap.begin(&content, secret))
             .await?;
@@ -316,25 +320,49 @@ impl Courier {
             _ => Swap::keep_original,
         })
         .await?;
+        self.set_delivered(true).await;
         self.on_disk(Swap::commit).await.map(|()| deferred)
     }
 
-    /// Saves a file that is none of the cluster's versions. The file from before the first version is kept anyway.
-    async fn keep_edit(&self, version: &str) -> Result<(), Failure> {
-        let (files, id) = (self.files.clone(), self.id.clone());
-        let Ok(history) = files.load(&id) else {
+    /// Saves the file if this node has delivered it before, and it is now none of the cluster's versions.
+    async fn keep_edit(&self) -> Result<(), Failure> {
+        let files = self.files.clone();
+        let id = self.id.clone();
+        let (Some(marker), Ok(history)) = (self.marker(), files.load(&id)) else {
             return Ok(());
         };
-        let is_first = history.is_first(version);
         let is_known = move |content: &[u8]| {
             let mut versions = history.0.iter().filter(|it| it.size == content.len());
             versions.any(|it| files.content(&id, it).is_ok_and(|it| it == content))
         };
-        self.on_disk(move |swap| match is_first && !swap.has_original() {
-            true => Ok(()),
-            false => swap.keep_edit(is_known),
+        self.on_disk(move |swap| match marker.exists() {
+            true => swap.keep_edit(is_known),
+            false => Ok(()),
         })
         .await
+    }
+
+    /// This file exists while the app's file is a delivered one, and not the host's own.
+    fn marker(&self) -> Option<PathBuf> {
+        let directory = self.files.0.markers.get()?;
+        Some(directory.join(self.id.to_string().replace('/', "%")))
+    }
+
+    async fn set_delivered(&self, is_delivered: bool) {
+        let Some(marker) = self.marker() else {
+            return;
+        };
+        let marking = self.on_disk(move |_| match (marker.exists(), is_delivered) {
+            (true, false) => std::fs::remove_file(marker),
+            (false, true) => {
+                paths::create_dir_all(atomic::directory_of(&marker), 0o700)?;
+                atomic::replace(&marker, b"")
+            }
+            _ => Ok(()),
+        });
+        if let Err(error) = marking.await {
+            warn!(file = %self.id, %error, "cannot note the delivery in the data directory");
+        }
     }
 
     /// The app may be unhealthy until the timeout, as in a restart. It must then stay healthy.

@@ -17,6 +17,7 @@ mod restore;
 mod swap;
 mod syntax;
 
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -72,7 +73,9 @@ struct Shared {
     /// One file is applied at a time, so that a failure is blamed on the right one.
     applying: Mutex<()>,
     /// Where this node writes each file that it delivers.
-    delivered: DashMap<FileId, std::path::PathBuf>,
+    delivered: DashMap<FileId, PathBuf>,
+    /// The directory in which it notes that it has done so.
+    markers: OnceLock<PathBuf>,
     vetoes: DashMap<FileId, Box<Veto>>,
     /// The released [`Files::signal_app_with`] sets it late.
     signal_app: OnceLock<Box<SignalApp>>,
@@ -125,6 +128,7 @@ impl Files {
             editing: std::array::from_fn(|_| Mutex::new(())),
             applying: Mutex::new(()),
             delivered: DashMap::new(),
+            markers: OnceLock::new(),
             vetoes: DashMap::new(),
             signal_app: signal_app.map(OnceLock::from).unwrap_or_default(),
             counters: monitor::Counters::default(),
@@ -146,6 +150,12 @@ impl Files {
     /// Sets how to signal an app that has no pid file. Only the first call counts.
     pub fn signal_app_with(&self, send: impl Fn(Signal) -> io::Result<()> + Send + Sync + 'static) {
         self.0.signal_app.get_or_init(|| Box::new(send));
+    }
+
+    /// Lets deliveries keep a local edit that they overwrite. They note in the data directory which files are theirs.
+    #[doc(hidden)]
+    pub fn keep_local_edits(&self, data_dir: &Path) {
+        self.0.markers.get_or_init(|| data_dir.join("delivered"));
     }
 
     /// Keeps a delivery in progress from returning a stopping node to rotation.

@@ -82,14 +82,10 @@ impl Swap {
 
     /// Keeps the old file of the unfinished change for [`Swap::revert`], unless an older one is kept.
     pub(super) fn keep_original(&self) -> io::Result<()> {
-        if !self.has_original() {
+        if !self.sibling("original").exists() && !self.sibling("created").exists() {
             self.rename([("previous", "original"), ("absent", "created")])?;
         }
         Ok(())
-    }
-
-    pub(super) fn has_original(&self) -> bool {
-        self.sibling("original").exists() || self.sibling("created").exists()
     }
 
     pub(super) fn discard_original(&self) -> io::Result<()> {
