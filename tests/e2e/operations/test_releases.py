@@ -84,8 +84,9 @@ def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
     writer, stale, current = shop.hosts.roles()
     for host in writer, current:
         (host.directory / "shop/release.py").write_text("VERSION = 'v2'\n")
+    # Each must have found it itself, whereas the command also lists other nodes' findings.
     for host in writer, stale:
-        wait(lambda host=host: f"on {stale.name} differ" in host.cli("status"))
+        wait(lambda host=host: f"on {stale.name} differ" in host.get("/v1/status").text)
     assert "shop/release.py" in writer.cli("status")
     writer.cli("drain", writer.name)
     wait(lambda: shop.hosts.roles()[0] is current)
