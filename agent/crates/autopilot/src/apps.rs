@@ -293,6 +293,15 @@ impl Apps {
         services.unwrap_or_default()
     }
 
+    /// The services and workers that a member runs because it is the writer.
+    pub(crate) async fn writer_services(&self, member: &Member) -> Vec<ServiceProcess> {
+        let mut services = self.services(member).await;
+        services.retain(|it| {
+            it.kind != ServiceKind::App && it.on_writer && !matches!(it.phase, Phase::Stopped)
+        });
+        services
+    }
+
     /// Describes a service or a worker that has not come back from its restart.
     pub(crate) async fn failed_service(&self, member: &Member) -> Option<String> {
         let has_failed = |service: &ServiceProcess| {

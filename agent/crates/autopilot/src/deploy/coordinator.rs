@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::autopilot::{AppProcess, BEING_UPDATED, ProcessState};
+use basic_agent_api_types::autopilot::{AppProcess, BEING_UPDATED, ProcessState, ServiceProcess};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::{CommandLine, DeployConfig};
@@ -266,6 +266,16 @@ impl Run {
                 self.await_serving(node).await?;
             }
             self.judge().await?;
+            if !moves_writer
+                && self
+                    .writer_services()
+                    .await
+                    .iter()
+                    .any(|it| it.node == *node)
+            {
+                // No earlier node has run the new version of these.
+                self.observe().await?;
+            }
         }
         Ok(())
     }
@@ -441,8 +451,12 @@ impl Run {
         ))
         .await?;
         let began = Instant::now();
+        let at_start = self.writer_services().await;
         loop {
             self.judge().await?;
+            if let Some(it) = restarted(&at_start, &self.writer_services().await) {
+                return Err(format!("{}: its service {} has exited", it.node, it.name));
+            }
             if began.elapsed() >= self.config.observe {
                 return Ok(());
             }
@@ -464,6 +478,17 @@ impl Run {
             }
         }
         self.judge_responses().await
+    }
+
+    /// Those that run the new version.
+    async fn writer_services(&self) -> Vec<ServiceProcess> {
+        let mut services = Vec::new();
+        for node in &self.serving {
+            if let Some(member) = self.deployments.member(node) {
+                services.extend(self.deployments.parts.apps.writer_services(&member).await);
+            }
+        }
+        services
     }
 
     async fn judge_responses(&self) -> Result<(), String> {
@@ -590,6 +615,21 @@ fn fallback<'a>(
         .rfind(|it| !touched.contains(it) && is_present(it))
 }
 
+/// A service without a health check is ready again as soon as it is restarted, so only its count shows an exit.
+fn restarted<'a>(
+    before: &[ServiceProcess],
+    now: &'a [ServiceProcess],
+) -> Option<&'a ServiceProcess> {
+    now.iter().find(|new| {
+        before.iter().any(|old| {
+            old.node == new.node
+                && old.name == new.name
+                && old.kind == new.kind
+                && old.restarts < new.restarts
+        })
+    })
+}
+
 fn step(text: String) -> DeploymentStep {
     DeploymentStep {
         at: rfc3339(SystemTime::now()),
@@ -621,6 +661,21 @@ mod tests {
             Some(&nodes[1])
         );
         assert_eq!(fallback(&nodes, &nodes[..2], |it| it != "n3"), None);
+    }
+
+    #[test]
+    fn only_a_restart_during_the_observation_counts_against_a_service() {
+        let service = |name: &str, restarts| {
+            let mut service = ServiceProcess::default();
+            service.name = name.to_owned();
+            service.restarts = restarts;
+            service
+        };
+        let before = [service("mail", 0), service("queue", 7)];
+        assert!(restarted(&before, &before).is_none());
+        assert!(restarted(&[], &before).is_none());
+        let now = [service("mail", 0), service("queue", 8)];
+        assert_eq!(restarted(&before, &now).unwrap().name, "queue");
     }
 
     #[test]
