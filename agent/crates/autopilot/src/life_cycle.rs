@@ -226,6 +226,14 @@ impl LifeCycle {
         }
     }
 
+    /// The process has failed, and systemd waits for `RestartSec=`. The exit is counted with the restart.
+    pub(crate) fn await_restart(&mut self, now: Instant, reason: String) {
+        if self.stage != Stage::Stopped {
+            self.lose(now);
+            self.exit = Some(reason);
+        }
+    }
+
     /// It is no longer restarted, or has been busy for too long.
     pub(crate) fn give_up(&mut self) {
         if self.stage != Stage::Stopped {
@@ -396,5 +404,18 @@ pub(crate) mod tests {
         assert_eq!(life.phase(), Phase::Unknown);
         life.fail(status(503), 5);
         assert_eq!(life.phase(), Phase::Failing);
+    }
+
+    #[test]
+    fn an_exit_is_the_cause_while_systemd_waits_to_restart() {
+        let now = Instant::now();
+        let mut life = LifeCycle::stopped(false);
+        life.begin(now);
+        life.launch(now);
+        life.await_restart(now, "it exited".to_owned());
+        assert_eq!(life.cause().as_deref(), Some("it exited"));
+        assert_eq!(life.exits(), 0);
+        life.launch(now);
+        assert_eq!(life.cause(), None);
     }
 }

@@ -91,11 +91,13 @@ impl Service {
         let Some(unit) = self.unit().filter(|_| !self.has_schedule) else {
             return;
         };
-        let names = "ActiveState,InvocationID,NRestarts,MainPID";
+        let names = "ActiveState,SubState,Result,InvocationID,NRestarts,MainPID";
         let Ok(found) = Properties::of(unit, names).await else {
             return;
         };
         let is_up = matches!(found.get("ActiveState"), "active" | "reloading");
+        let has_crashed =
+            found.get("SubState").starts_with("auto-restart") && found.get("Result") != "success";
         let seen = UnitRun {
             invocation: found.get("InvocationID").to_owned(),
             restarts: found.get("NRestarts").parse().unwrap_or(0),
@@ -119,6 +121,10 @@ impl Service {
             }
             if is_up && !state.life.is_up() {
                 state.life.launch(now);
+            } else if has_crashed && !self.is_app() {
+                state
+                    .life
+                    .await_restart(now, format!("{unit} exited, and systemd will restart it"));
             }
             state.pid = found.get("MainPID").parse().ok().filter(|pid| *pid > 0);
         });
