@@ -161,7 +161,7 @@ impl Unit {
 
     /// Stops it in its own way, and kills it after `limit`.
     pub async fn stop(&self, limit: Duration) {
-        if !matches!(timeout(limit, self.change(&["stop"])).await, Ok(Ok(()))) {
+        if !matches!(timeout(limit, self.request_stop()).await, Ok(Ok(()))) {
             self.kill().await;
         }
     }
@@ -171,9 +171,22 @@ impl Unit {
             // With a stop job queued, `Restart=` does not start it again.
             let _ = self.change(&["stop", "--no-block"]).await;
             let _ = call(&["kill", "--signal=KILL", "--", &self.name]).await;
-            self.change(&["stop"]).await
+            self.await_stop().await
         };
         let _ = timeout(RESPONSE_TIMEOUT, killing).await;
+    }
+
+    /// It does not wait for the sockets, because a host that shuts down stops them only after the agent. A socket with a
+    /// queued stop job starts nothing.
+    async fn request_stop(&self) -> io::Result<()> {
+        if !self.sockets.is_empty() {
+            self.change(&["stop", "--no-block"]).await?;
+        }
+        self.await_stop().await
+    }
+
+    async fn await_stop(&self) -> io::Result<()> {
+        call(&["stop", "--", &self.name]).await.map(drop)
     }
 
     async fn change(&self, words: &[&str]) -> io::Result<()> {
