@@ -27,19 +27,13 @@ impl Tasks {
         let services = settings.services.iter();
         let on_writer = services.filter(|(_, it)| it.run_on == RunOn::Writer);
         let names = settings.jobs.keys().chain(on_writer.map(|(name, _)| name));
-        let with_service = |unit: &str| {
-            let service = unit
-                .strip_suffix(".timer")
-                .map(|it| format!("{it}.service"));
-            [unit.to_owned()].into_iter().chain(service)
-        };
         Self {
             file: loaded.file.clone().filter(|it| it.is_absolute()),
             names: names.cloned().collect(),
             units: settings
                 .units()
                 .into_iter()
-                .flat_map(with_service)
+                .flat_map(with_related)
                 .collect(),
         }
     }
@@ -55,6 +49,23 @@ impl Tasks {
             insert(&path, hash_unit(&path));
         }
     }
+}
+
+/// A unit, the service of a timer or the socket of a service, and their templates.
+fn with_related(unit: &str) -> Vec<String> {
+    let mut units = vec![unit.to_owned()];
+    match unit.rsplit_once('.') {
+        Some((name, "timer")) => units.push(format!("{name}.service")),
+        Some((name, "service")) => units.push(format!("{name}.socket")),
+        _ => {}
+    }
+    let templates = Vec::from_iter(units.iter().filter_map(|unit| {
+        let (prefix, instance) = unit.split_once('@')?;
+        let (_, suffix) = instance.rsplit_once('.')?;
+        Some(format!("{prefix}@.{suffix}"))
+    }));
+    units.extend(templates);
+    units
 }
 
 /// Hashes the settings in a unit's file and its drop-ins. Any of them may be missing.
@@ -97,6 +108,23 @@ mod tests {
         assert_eq!(hash_unit(&unit), plain);
         fs::write(drop_ins.join("override.conf"), "[Service]\nEnvironment=A=1").unwrap();
         assert_ne!(hash_unit(&unit), plain);
+    }
+
+    #[test]
+    fn templates_and_sockets_are_compared_with_their_units() {
+        assert_eq!(
+            with_related("shop.service"),
+            ["shop.service", "shop.socket"]
+        );
+        assert_eq!(
+            with_related("mail@a.b.timer"),
+            [
+                "mail@a.b.timer",
+                "mail@a.b.service",
+                "mail@.timer",
+                "mail@.service"
+            ]
+        );
     }
 
     #[test]
