@@ -140,3 +140,51 @@ def test_units_and_timers_move_with_the_writer(machines):
     assert not is_active(frozen, "worker")
     kill(frozen, "basic-agent", "CONT")
     wait(lambda: "lease has expired" in frozen.sh("basic-agent logs --source agent"))
+
+
+# The version decides whether the worker stays, crashes, or ends with its queue.
+WORKER = """#!/bin/sh
+case $(cat /srv/shop/version.py) in
+crashing) sleep 2.5; exit 1 ;;
+finishing) sleep 1 ;;
+*) exec sleep 3600 ;;
+esac
+"""
+
+
+def test_a_deployment_watches_the_worker_and_waits_for_no_socket(machines):
+    def change_worker(machine):
+        machine.write("/usr/local/bin/worker", WORKER)
+        start = "ExecStart=sh /usr/local/bin/worker"
+        drop_in(machine, "worker", "ExecStart=", start, "Restart=always", "RestartSec=3")
+
+    odd = next(it for it in machines if not is_active(it, "worker"))
+    change_worker(odd)
+    assert "worker.service" in wait(lambda: findings(odd)["app-code-differs"])["fact"]
+
+    # At a shutdown, too, the socket stops only long after its service.
+    socket = "[Socket]\nListenStream=127.0.0.1:8099\nExecStopPre=sleep 25\n"
+    update = ["sh", "-c", 'echo "$0" >/srv/shop/version.py']
+    for machine in machines:
+        change_worker(machine)
+        machine.write("/run/tables", f"[deploy]\nupdate = {json.dumps(update)}\nobserve = '8s'\n")
+        machine.sh("""cat /run/tables >>/etc/basic-agent/basic-agent.toml
+            chown nobody /srv/shop
+            systemctl restart basic-agent""")
+    wait_well(machines)
+    for version in "staying", "finishing":
+        assert odd.sh(f"basic-agent deploy {version}").endswith(f"{version} is deployed\n")
+        wait_well(machines)
+    assert "its service worker" in odd.sh("basic-agent deploy crashing 2>&1", code=1)
+    wait_well(machines)
+
+    for machine in machines:
+        machine.write("/etc/systemd/system/shop.socket", socket)
+        machine.sh("systemctl daemon-reload")
+    for _ in range(2):
+        writer = wait_writer(machines, "shop")
+        successor = next(it for it in machines if it is not writer)
+        odd.sh(f"basic-agent database writer {successor.name}")
+        wait(post, odd)
+    assert writer.sh("systemctl show -P ActiveState shop.socket") == "deactivating\n"
+    assert "kill" not in writer.sh("journalctl --unit shop --output cat").lower()

@@ -116,6 +116,8 @@ pub struct ServiceProcess {
     pub pid: Option<i32>,
     /// Automatic restarts since its agent started.
     pub restarts: u64,
+    /// The restarts by systemd that were not seen to follow a successful exit.
+    pub unit_crashes: u64,
     /// What is wrong with it.
     pub error: Option<String>,
     /// Its last output, if something is wrong.

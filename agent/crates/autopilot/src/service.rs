@@ -67,6 +67,7 @@ struct State {
     life: LifeCycle,
     pid: Option<i32>,
     restarts: u64,
+    unit_crashes: u64,
     /// Cancelled to replace the process. A round lasts from one start or operator's restart to the next.
     round: Option<CancellationToken>,
     rounds: u64,
@@ -168,6 +169,7 @@ impl Service {
                 life: LifeCycle::stopped(false),
                 pid: None,
                 restarts: 0,
+                unit_crashes: 0,
                 round: None,
                 rounds: 0,
                 is_due_here: false,

@@ -133,7 +133,7 @@ enum Command {
     Tenant(tenant::Tenants),
     /// Show cluster health, any problems and how to fix them.
     ///
-    /// Exit code 0: no errors, though there may be warnings; 1: at least one error.
+    /// Exit code 0: no errors, though there may be warnings; 1: this node reports an error.
     Status(status::Status),
     /// Check this host for problems, whether or not the agent is running. Changes nothing.
     ///

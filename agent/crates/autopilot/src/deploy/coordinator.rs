@@ -454,7 +454,7 @@ impl Run {
         let at_start = self.writer_services().await;
         loop {
             self.judge().await?;
-            if let Some(it) = restarted(&at_start, &self.writer_services().await) {
+            if let Some(it) = crashed(&at_start, &self.writer_services().await) {
                 return Err(format!("{}: its service {} has exited", it.node, it.name));
             }
             if began.elapsed() >= self.config.observe {
@@ -615,17 +615,14 @@ fn fallback<'a>(
         .rfind(|it| !touched.contains(it) && is_present(it))
 }
 
-/// A service without a health check is ready again as soon as it is restarted, so only its count shows an exit.
-fn restarted<'a>(
-    before: &[ServiceProcess],
-    now: &'a [ServiceProcess],
-) -> Option<&'a ServiceProcess> {
+/// A unit without a health check is ready again as soon as systemd restarts it, so only its count shows a crash.
+fn crashed<'a>(before: &[ServiceProcess], now: &'a [ServiceProcess]) -> Option<&'a ServiceProcess> {
     now.iter().find(|new| {
         before.iter().any(|old| {
             old.node == new.node
                 && old.name == new.name
                 && old.kind == new.kind
-                && old.restarts < new.restarts
+                && old.unit_crashes < new.unit_crashes
         })
     })
 }
@@ -664,18 +661,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_restart_during_the_observation_counts_against_a_service() {
-        let service = |name: &str, restarts| {
+    fn only_a_crash_during_the_observation_counts_against_a_service() {
+        let service = |name: &str, crashes| {
             let mut service = ServiceProcess::default();
             service.name = name.to_owned();
-            service.restarts = restarts;
+            service.unit_crashes = crashes;
             service
         };
         let before = [service("mail", 0), service("queue", 7)];
-        assert!(restarted(&before, &before).is_none());
-        assert!(restarted(&[], &before).is_none());
+        assert!(crashed(&before, &before).is_none());
+        assert!(crashed(&[], &before).is_none());
         let now = [service("mail", 0), service("queue", 8)];
-        assert_eq!(restarted(&before, &now).unwrap().name, "queue");
+        assert_eq!(crashed(&before, &now).unwrap().name, "queue");
     }
 
     #[test]

@@ -77,6 +77,7 @@ impl Service {
         described.phase = self.phase();
         described.pid = status.pid;
         described.restarts = status.restarts;
+        described.unit_crashes = self.state.borrow().unit_crashes;
         described.error = status.error;
         described.last_lines = status.last_lines;
         described

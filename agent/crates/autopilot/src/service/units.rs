@@ -42,6 +42,8 @@ pub(super) struct UnitRun {
     invocation: String,
     /// By the unit's own `Restart=`.
     restarts: u32,
+    /// It has exited successfully and waits for its restart, as a worker does that ends with its queue.
+    is_between_runs: bool,
 }
 
 impl Service {
@@ -96,11 +98,12 @@ impl Service {
             return;
         };
         let is_up = matches!(found.get("ActiveState"), "active" | "reloading");
-        let has_crashed =
-            found.get("SubState").starts_with("auto-restart") && found.get("Result") != "success";
+        let awaits_restart = found.get("SubState").starts_with("auto-restart");
+        let has_crashed = awaits_restart && found.get("Result") != "success";
         let seen = UnitRun {
             invocation: found.get("InvocationID").to_owned(),
             restarts: found.get("NRestarts").parse().unwrap_or(0),
+            is_between_runs: awaits_restart && !has_crashed,
         };
         self.update(|state| {
             if state.process != ProcessState::Starting {
@@ -113,7 +116,10 @@ impl Service {
                 }
                 let restarts = seen.restarts.saturating_sub(known.restarts);
                 state.restarts += u64::from(restarts);
-                for _ in 0..restarts.min(RESTARTS_COUNTED_MAX) {
+                let is_planned = known.is_between_runs && !self.is_app();
+                let crashes = if is_planned { 0 } else { restarts };
+                state.unit_crashes += u64::from(crashes);
+                for _ in 0..crashes.min(RESTARTS_COUNTED_MAX) {
                     state
                         .life
                         .exit(now, format!("{unit} exited, and systemd restarted it"));
