@@ -169,6 +169,11 @@ impl Redis {
 async fn download(mut writer: Client, file: File) -> Result<File> {
     writer.call(&["REPLCONF", "capa", "eof"]).await?;
     writer.call(&["REPLCONF", "rdb-only", "1"]).await?;
+    // Valkey assumes that a replica without a version reads only old formats, and aborts at a key that needs a newer one.
+    match writer.call(&["REPLCONF", "version", "255.255.255"]).await {
+        Err(error) if error.message.contains("Unrecognized REPLCONF option") => {}
+        outcome => drop(outcome?),
+    }
     writer.send(&["SYNC"]).await?;
     let mut header = String::new();
     // Empty lines keep the connection alive meanwhile.
@@ -288,4 +293,29 @@ async fn copy_keys(source: &mut Client, writer: &mut Client, names: &[Vec<u8>]) 
         writer.reply().await?;
     }
     Ok(sent)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+    use crate::redis::Config;
+
+    #[tokio::test]
+    async fn a_download_announces_a_version_that_the_server_may_refuse() {
+        for reply in ["+OK", "-ERR Unrecognized REPLCONF option: version"] {
+            let (ours, mut server) = tokio::io::duplex(1024);
+            let replies = format!("+OK\r\n+OK\r\n{reply}\r\n$3\r\nrdb");
+            server.write_all(replies.as_bytes()).await.unwrap();
+            let config = Config::default();
+            let client = Client::log_in(Box::new(ours), &config).await.unwrap();
+            let file = tempfile::tempfile().unwrap();
+            let file = download(client, file).await.unwrap();
+            assert_eq!(io::read_to_string(file).unwrap(), "rdb");
+            let mut sent = String::new();
+            server.read_to_string(&mut sent).await.unwrap();
+            assert!(sent.contains("\r\nversion\r\n"), "{sent}");
+        }
+    }
 }
