@@ -107,6 +107,8 @@ pub(super) fn class(method: &Method, path: &str) -> Class {
         (_, ["data" | "data:batch" | "watch", ..] | ["sync", "tasks"]) => Class::App,
         // Root delivers shared files and runs their commands, so the app does not publish any.
         (_, ["config" | "members", ..] | ["sync", "tasks", _]) if reads => Class::App,
+        // The app's crontab runs `database writer --check`.
+        (_, ["writer"]) if reads => Class::App,
         ("POST", ["members"] | ["members", _, "fail"]) | ("DELETE", ["members", _]) => Class::App,
         _ => Class::Admin,
     }
