@@ -161,7 +161,9 @@ impl Database {
         output: &mut Output,
     ) -> Result<(), CliError> {
         if let Action::Shell { arguments } = &self.action {
-            let installed = Some(service::CONFIG.into()).filter(|file: &PathBuf| file.is_file());
+            // A file that this account cannot reach gives an error, rather than the defaults.
+            let installed = Some(PathBuf::from(service::CONFIG))
+                .filter(|file| file.try_exists().unwrap_or(true));
             return shell(&self.load(environment, installed)?.config, arguments);
         }
         let client = Client::new(self.client.api(&environment)?).with_timeout(DATABASE_TIMEOUT);
