@@ -34,6 +34,9 @@ type Responses = BTreeMap<String, Option<Served>>;
 pub(crate) struct Survey {
     latest: Responses,
     previous: Responses,
+    /// This node's domains when each of the two began. An earlier survey says nothing about a new domain.
+    latest_domains: Vec<String>,
+    previous_domains: Vec<String>,
 }
 
 impl Served {
@@ -43,6 +46,11 @@ impl Served {
 }
 
 impl Survey {
+    fn add(&mut self, domains: Vec<String>, responses: Responses) {
+        self.previous = std::mem::replace(&mut self.latest, responses);
+        self.previous_domains = std::mem::replace(&mut self.latest_domains, domains);
+    }
+
     /// Whether `node` is known to serve `domain`.
     pub(crate) fn serves(&self, node: &str, domain: &str) -> bool {
         matches!(self.latest.get(node), Some(Some(served)) if served.has(domain))
@@ -56,6 +64,9 @@ impl Survey {
 
     pub(crate) fn findings(&self, domain: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
+        if !self.previous_domains.iter().any(|it| it == domain) {
+            return findings;
+        }
         for (node, served) in &self.latest {
             let lacked = matches!(self.previous.get(node), Some(Some(it)) if !it.has(domain));
             let Some(served) = served.as_ref().filter(|it| lacked && !it.has(domain)) else {
@@ -88,6 +99,7 @@ impl Acme {
     }
 
     pub(crate) async fn take_survey(&self) {
+        let domains = self.domains();
         let responses = self
             .rpc
             .call_all::<Option<Served>>(SERVED, &(), CALL_TIMEOUT);
@@ -97,8 +109,7 @@ impl Acme {
                 latest.insert(node.to_string(), response.ok());
             }
         }
-        let mut survey = self.survey.lock();
-        survey.previous = std::mem::replace(&mut survey.latest, latest);
+        self.survey.lock().add(domains, latest);
     }
 
     /// Never returns. A node without domains asks nobody.
@@ -117,6 +128,25 @@ impl Acme {
                 last = Some(Instant::now());
             }
             sleep(INTERVAL_SHORT).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_two_surveys_that_knew_a_domain_report_a_node_without_it() {
+        let without = Served {
+            domains: Vec::new(),
+            error: None,
+        };
+        let responses = Responses::from([("n2".to_owned(), Some(without))]);
+        let mut survey = Survey::default();
+        for (domain, count) in [("old", 0), ("old", 0), ("new", 0), ("new", 1)] {
+            survey.add(vec![domain.to_owned()], responses.clone());
+            assert_eq!(survey.findings("new").len(), count);
         }
     }
 }
