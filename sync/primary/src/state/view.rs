@@ -404,7 +404,7 @@ impl View {
                 return Err(Error::new(Code::NotFound, "there is no such node"));
             }
             let message = format!(
-                "{node} cannot become the writer: it runs no copy of the cluster's database"
+                "{node} cannot become the writer: it runs no copy of the cluster's database, or is still starting one"
             );
             return Err(Error::new(Code::Invalid, message));
         };
