@@ -152,7 +152,7 @@ esac
 """
 
 
-def test_a_deployment_watches_the_worker_and_waits_for_no_socket(machines):
+def test_a_deployment_watches_the_worker_and_a_drop_in_is_compared(machines):
     def change_worker(machine):
         machine.write("/usr/local/bin/worker", WORKER)
         start = "ExecStart=sh /usr/local/bin/worker"
@@ -162,8 +162,6 @@ def test_a_deployment_watches_the_worker_and_waits_for_no_socket(machines):
     change_worker(odd)
     assert "worker.service" in wait(lambda: findings(odd)["app-code-differs"])["fact"]
 
-    # At a shutdown, too, the socket stops only long after its service.
-    socket = "[Socket]\nListenStream=127.0.0.1:8099\nExecStopPre=sleep 25\n"
     update = ["sh", "-c", 'echo "$0" >/srv/shop/version.py']
     for machine in machines:
         change_worker(machine)
@@ -178,13 +176,22 @@ def test_a_deployment_watches_the_worker_and_waits_for_no_socket(machines):
     assert "its service worker" in odd.sh("basic-agent deploy crashing 2>&1", code=1)
     wait_well(machines)
 
+
+def test_a_handover_does_not_wait_for_a_socket_to_stop(machines):
+    # At a shutdown, too, the socket stops only long after its service.
+    socket = "[Socket]\nListenStream=127.0.0.1:8099\nExecStopPre=sleep 600\nTimeoutSec=600\n"
     for machine in machines:
         machine.write("/etc/systemd/system/shop.socket", socket)
-        machine.sh("systemctl daemon-reload")
-    for _ in range(2):
-        writer = wait_writer(machines, "shop")
-        successor = next(it for it in machines if it is not writer)
-        odd.sh(f"basic-agent database writer {successor.name}")
-        wait(post, odd)
-    assert writer.sh("systemctl show -P ActiveState shop.socket") == "deactivating\n"
-    assert "kill" not in writer.sh("journalctl --unit shop --output cat").lower()
+        drop_in(machine, "shop", "[Unit]", "Requires=shop.socket", "After=shop.socket")
+        machine.sh(r"""sed -i 's/^.app.$/&\nstop_timeout = "10m"/' /etc/basic-agent/basic-agent.toml
+            systemctl restart basic-agent""")
+    wait_well(machines)
+    writer = wait_writer(machines, "shop")
+    successor = next(it for it in machines if not is_stopping(it) and it is not writer)
+    writer.sh(f"basic-agent database writer {successor.name}")
+    wait(lambda: wait_writer(machines, "shop") is successor)
+    assert is_stopping(writer)
+
+
+def is_stopping(machine):
+    return machine.sh("systemctl show -P ActiveState shop.socket") == "deactivating\n"
