@@ -11,7 +11,7 @@ use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
 use basic_agent_wiring::choices::Choices;
 use basic_membership::replace::replace;
 use basic_sync::backup::{Frame, Sealer};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use tempfile::TempDir;
 use toml_edit::{DocumentMut, value};
 
@@ -24,12 +24,8 @@ use crate::series::Series;
 use crate::storage::{self, Parts, time_of};
 use crate::{Console, Error, unusable};
 
-/// A cluster whose log is this recent may still run.
-const RECENT: SignedDuration = SignedDuration::from_secs(60);
 /// A running cluster stores its log within this time, even if it is idle.
 const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(4));
-/// The least time for which the log is watched, because its clock may differ from this host's.
-const SILENCE_MIN: Duration = Duration::from_secs(7);
 
 /// What the new node is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,12 +178,8 @@ impl Recovery {
         let Some(before) = self.newest_moment().await? else {
             return Ok(());
         };
-        let age = Timestamp::now().duration_since(before.time);
-        if age >= RECENT {
-            return Ok(());
-        }
-        let remaining = SILENCE.saturating_sub(age.try_into().unwrap_or_default());
-        tokio::time::sleep(remaining.max(SILENCE_MIN)).await;
+        // The log's age cannot shorten this, because this host's clock may be ahead of the writer's.
+        tokio::time::sleep(SILENCE).await;
         if self.newest_moment().await? != Some(before) {
             return Err(unusable(format!(
                 "a cluster still stores its backups in {}. Stop it, or give the new one another place with --set backup.url or backup.dir",
