@@ -171,8 +171,13 @@ impl Restore {
             _ = tokio::signal::ctrl_c() => None,
             _ = terminate.recv() => None,
         };
-        let reached =
-            reached.ok_or_else(|| CliError::Agent("the restore was interrupted".into()))?;
+        let interrupted = match &self.to {
+            Some(_) => "the restore was interrupted",
+            None => {
+                "the restore was interrupted; the database may already be rolled back without the files, so repeat it with the same moment"
+            }
+        };
+        let reached = reached.ok_or_else(|| CliError::Agent(interrupted.into()))?;
         let moment = reached.moment;
         let summary = match &self.to {
             _ if self.format.json => {
