@@ -1,16 +1,19 @@
 """A standby site and a rehearsal beside a running cluster. See also soak_standby_site.py."""
 
 import sys
+from contextlib import closing
 
 import pytest
 
 from harness.nodes import ITEMS
+from harness.servers.bucket import Bucket
 from harness.steps.backups import restorable_moment, write
 from harness.steps.sites import (
     back_up_continuously,
     keep_uploads,
     kinds,
     recover_beside,
+    standby_report,
     start_as_set_up,
     uploads,
 )
@@ -105,3 +108,43 @@ def test_a_promotion_without_the_storage_names_what_is_older(primary, directory)
     said = site.cli("backup promote --force", code=None)
     assert "promoted, with" in said and "since this site last downloaded them" in said
     assert wait(site.cli, "config get web/motd") == "hello\n"
+
+
+@pytest.mark.engines("sqlite")
+def test_a_host_whose_clock_is_ahead_does_not_replace_a_running_cluster(primary, directory):
+    store, key = start_alone(primary, directory)
+    ahead = ("faketime", "--exclude-monotonic", "-f", "+600")
+    said = recover_beside(primary[1], store, key, code=1, wrapper=ahead)
+    assert "a cluster still stores its backups" in said
+    assert "backup-place-taken" not in kinds(primary[0])
+
+
+@pytest.mark.engines("sqlite")
+def test_a_site_reports_a_storage_that_hangs_and_is_promoted_without_it(primary, directory):
+    old, site, _ = primary
+    keep_uploads(primary)
+    outside = primary.network.attach("storage", 254)
+    with outside:
+        bucket = Bucket(address=outside.address)
+    with closing(bucket):
+        key, credentials, recovery_key = (directory / name for name in ("key", "aws", "recovery"))
+        for file in (key, credentials, recovery_key):
+            file.touch(0o600)
+        key.write_text("k" * 32)
+        credentials.write_text("aws_access_key_id = first\naws_secret_access_key = secret\n")
+        url = "s3://bucket/shop"
+        files = {"key_file": str(key), "credentials_file": str(credentials)}
+        primary.configure("backup", url=url, endpoint=bucket.url, continuous=True, **files)
+        primary.start(*ITEMS, nodes=1)
+        restorable_moment(old)
+        wait(lambda: old.get("/v1/backups").json()["files"][0])
+        recovery_key.write_text(old.cli("backup recovery-key"))
+        recover_beside(site, url, recovery_key, "--follow")
+        start_as_set_up(site)
+        wait(lambda: standby_report(site)["moment"] is not None)
+
+        bucket.responding.clear()
+        wait(lambda: "no response within" in (standby_report(site)["error"] or ""))
+        assert "standby-site-failed" in kinds(site)
+        assert "promoted" in site.cli("backup promote --force", code=None)
+        wait(lambda: names(site) == ["apple", "pear"])

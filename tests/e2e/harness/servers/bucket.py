@@ -31,12 +31,16 @@ class Bucket(ThreadingHTTPServer):
         self.uploads = []
         # It gets the name of each upload, and may block.
         self.before_upload = lambda name: None
+        # While it is cleared, connections are accepted and no request is answered.
+        self.responding = threading.Event()
+        self.responding.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def names(self, part):
         return sorted(name for name in dict(self.objects) if part in name)
 
     def close(self):
+        self.responding.set()
         self.shutdown()
         self.server_close()
 
@@ -44,6 +48,7 @@ class Bucket(ThreadingHTTPServer):
 class Requests(BaseHTTPRequestHandler):
     def serve(self):
         bucket = self.server
+        bucket.responding.wait()
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         url = urlsplit(self.path)
         query = dict(parse_qsl(url.query))

@@ -26,7 +26,7 @@ def back_up_continuously(hosts, directory):
     return store, key
 
 
-def recover_beside(host, place, key, *flags, code=0):
+def recover_beside(host, place, key, *flags, code=0, wrapper=()):
     """Runs `init --recover` with this host's own paths, because all hosts share one file system."""
     words = f"""init --yes --recover {place} --key-file {key} --config {host.config}
         --id {host.name} --data-dir {host.data} --peer-listen {host.address}:{host.peer}
@@ -36,7 +36,7 @@ def recover_beside(host, place, key, *flags, code=0):
     if data_dir := host.settings["database"].get("data_dir"):
         words += ["--database-dir", data_dir]
     command = host.settings["app"].get("command") or host.app_command
-    return host.run(host.binary, *words, *flags, "--", *command, code=code)
+    return host.run(*wrapper, host.binary, *words, *flags, "--", *command, code=code)
 
 
 def start_as_set_up(host):

@@ -98,6 +98,12 @@ impl<'a> Cluster<'a> {
                 .map_err(no_space)?;
             archive = Some(file).filter(|_| !self.receiver.directories.is_empty());
         }
+        if archive.is_some() && (state.sqlite.is_some() || state.replay.has_server()) {
+            // A killed command cannot say it afterwards.
+            output.remark(
+                "replacing the database, then the files; repeat this command if it does not finish",
+            );
+        }
         if let Some(path) = &state.sqlite {
             let file = File::open(path).map_err(no_space)?;
             report.note_database(self.uploads.database(file).await?, output);

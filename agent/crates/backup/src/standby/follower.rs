@@ -15,10 +15,12 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::files::{Origin, StandbyFiles, fingerprint};
+use super::watchdog::watched;
 use super::{Progress, Promotion, Refusal};
 use crate::console::Unwatched;
 use crate::continuous::{Fetched, IDLE_INTERVAL, Location, Position, Run, Storage};
 use crate::restore::{Failure, Recovery, begin_replay, require_space};
+use crate::storage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each look for a new base copy is one more request.
@@ -90,12 +92,15 @@ impl Follower {
     pub(super) async fn run(mut self, mut promotions: mpsc::Receiver<Promotion>) {
         loop {
             let lists_chains = self.listed_chains.elapsed() >= CHAINS_INTERVAL;
-            let delay = match self.step(lists_chains).await {
+            let outcome = self.step(lists_chains).await;
+            let delay = match outcome {
                 Ok(_) => POLL_INTERVAL,
                 Err(Failure::Replay(_)) => COPY_RETRY_INTERVAL,
                 Err(_) => RETRY_INTERVAL,
             };
-            if self.is_refresh_due().await {
+            // A refresh would fail too, and delay a promotion.
+            let is_down = matches!(outcome, Err(Failure::Storage(storage::Error::Storage(_))));
+            if !is_down && self.is_refresh_due().await {
                 let error = self.refresh().await.err().map(|it| it.to_string());
                 if error.is_some() {
                     warn!(error, "cannot download the other site's documents");
@@ -151,7 +156,7 @@ impl Follower {
             self.listed_chains = Instant::now();
         }
         let position = self.replica.as_ref().map(|it| &it.position);
-        let Some(run) = storage.run_after(position, lists_chains).await? else {
+        let Some(run) = watched(&storage, storage.run_after(position, lists_chains)).await?? else {
             return Ok(false);
         };
         // The first look finds pieces of any age.
@@ -178,12 +183,13 @@ impl Follower {
         } else {
             &mut log
         };
+        let download = storage.fetch_run(&run, sink, &scratch, |_| {});
         let Fetched {
             moment,
             files,
             omitted,
             ..
-        } = match storage.fetch_run(&run, sink, &scratch, |_| {}).await {
+        } = match watched(&storage, download).await? {
             Ok(fetched) => fetched,
             Err(error) => {
                 return Err(match &mut new {
@@ -240,7 +246,7 @@ impl Follower {
         let selection = mirror.select(BufReader::new(raw), BufWriter::new(&selected))?;
         require_space(scratch, selection.bytes)?;
         selected.rewind()?;
-        let stream = storage.expand_files(selected, scratch).await?;
+        let stream = watched(storage, storage.expand_files(selected, scratch)).await??;
         Ok(Some((selection, stream)))
     }
 
@@ -266,7 +272,10 @@ impl Follower {
         self.listed_versions = Instant::now();
         // A step reports a storage that fails.
         let listed = match self.storage() {
-            Ok(storage) => storage.newest_versions().await.ok(),
+            Ok(storage) => watched(&storage, storage.newest_versions())
+                .await
+                .flatten()
+                .ok(),
             Err(_) => None,
         };
         let has_changed = listed.is_some() && listed != self.versions;
@@ -279,7 +288,12 @@ impl Follower {
         self.refreshed = Some(Instant::now());
         let began = Timestamp::now();
         let location = self.location().map_err(crate::unusable)?;
-        let recovery = Recovery::newest(location, &self.settings.offsite, &mut Unwatched).await?;
+        let storage = self.storage().map_err(crate::unusable)?;
+        let mut output = Unwatched;
+        let download = Recovery::newest(location, &self.settings.offsite, &mut output);
+        let recovery = watched(&storage, download)
+            .await
+            .map_err(crate::unusable)??;
         self.files.keep(&recovery).map_err(crate::unusable)?;
         if let Some(version) = &recovery.choices.version {
             let path = self.settings.node.data_dir.join(VERSION_FILE_NAME);
@@ -326,7 +340,7 @@ impl Follower {
             missed = Some(changes_since(self.downloaded));
         }
         let storage = self.storage().map_err(failed)?;
-        if let Err(error) = storage.take_over().await {
+        if let Err(error) = watched(&storage, storage.take_over()).await.flatten() {
             unless_forced(error.to_string())?;
         }
         let replica = self

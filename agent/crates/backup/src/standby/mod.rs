@@ -5,9 +5,11 @@
 //!
 //! - `files`: what the site keeps in the data directory.
 //! - `follower`: downloads and applies the backup, and carries out the promotion.
+//! - `watchdog`: gives up on a storage that hangs.
 
 mod files;
 mod follower;
+mod watchdog;
 
 use std::path::Path;
 use std::sync::Arc;
