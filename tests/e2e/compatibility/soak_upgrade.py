@@ -1,15 +1,19 @@
 """From the releases to this agent. `scripts/soak database-upgrade` runs this."""
 
 import os
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
 from harness import caches
 from harness.nodes import AGENT, ITEMS
+from harness.servers.authority import Authority, presented
 from harness.servers.receivers import Receiver
-from harness.steps.history import SCHEMA, History
+from harness.steps.backups import restorable_moment, restored
+from harness.steps.certificates import SHOP
+from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
+from harness.steps.sites import back_up_continuously
 from harness.steps.stack import TOPOLOGIES, stack_of
 from harness.support import wait
 
@@ -115,6 +119,57 @@ def test_the_last_release_upgrades_with_redis_and_alerts(directory, engine):
         alerts = [alert for call in calls for alert in call.json["alerts"]]
         announced = {(it["node"], it["state"]) for it in alerts if it["name"] == "announced"}
         assert announced >= {(host.name, "firing") for host in stack.hosts}
+
+
+def test_the_last_release_upgrades_with_redis_certificates_and_a_continuous_backup(
+    directory, engine
+):
+    with stack_of(directory, engine, "primary") as stack, ExitStack() as cleanup:
+        hosts = stack.hosts
+        caches.add_redis(hosts)
+        back_up_continuously(hosts, directory)
+        authority = cleanup.enter_context(authority_for(hosts, directory))
+        certificates = set()
+        # The ids of the writes that had been acknowledged before each moment.
+        moments = {}
+
+        def certificate():
+            (agreed,) = {
+                host.network(presented)(host.proxy, SHOP, authority.trust) for host in hosts
+            }
+            return agreed
+
+        def after_change(hosts):
+            certificates.add(wait(certificate))
+            caches.roles(hosts)
+            assert hosts[0].redis("INCR", "changes") == len(moments) + 1
+            acknowledged = {
+                it.row[0] for it in stack.history.operations if it.outcome == ACKNOWLEDGED
+            }
+            moments[restorable_moment(hosts.roles()[0])] = acknowledged
+
+        upgrade_with_failovers(stack, release("LAST_RELEASED_AGENT"), after_change)
+        (first,) = certificates
+        hosts[0].cli("certificates --renew", SHOP)
+        wait(lambda: certificate() != first)
+        for moment, acknowledged in moments.items():
+            dump = restored(hosts.roles()[0], moment)
+            assert acknowledged and not {it for it in acknowledged if it not in dump}, moment
+
+
+@contextmanager
+def authority_for(hosts, directory):
+    """A certificate authority on a host of its own. The domain leads to the first node."""
+    outside = hosts.network.attach("outside", 254)
+    with Authority(directory, [], outside.address) as authority:
+        with outside:
+            authority.start()
+            authority.point(SHOP, hosts[0].address)
+        acme = {"acme_directory": authority.url, "acme_ca_file": str(authority.cert)}
+        hosts.configure("proxy", domains=[SHOP], **acme)
+        for host in hosts:
+            host.settings["proxy"]["http_listen"] = f"{host.address}:{authority.http}"
+        yield authority
 
 
 def assert_alerts_agree(hosts):
