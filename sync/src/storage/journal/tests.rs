@@ -270,7 +270,10 @@ fn open(base: &MemoryStorage, disk: &Disk) -> Result<JournaledStorage, OpenError
 }
 
 fn open_over(base: Box<dyn Base>, disk: &Disk) -> Result<JournaledStorage, OpenError> {
-    JournaledStorage::begin(base, Box::new(disk.clone()), PathBuf::from("test"))
+    let storage = JournaledStorage::begin(base, Box::new(disk.clone()), PathBuf::from("test"))?;
+    // Otherwise the checkpoint thread does this at some later time, and shifts a fault to another operation.
+    Log::prepare(storage.shared.log.lock());
+    Ok(storage)
 }
 
 fn put(storage: &JournaledStorage, rows: &[(u8, Option<u8>)]) -> Result<(), StoreError> {
