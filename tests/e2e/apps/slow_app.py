@@ -24,8 +24,8 @@ class Handler(BaseHTTPRequestHandler):
         elif Path("broken").exists():
             print("no such table", flush=True)
             status = 500
-        elif self.path.startswith("/work/"):
-            time.sleep(float(self.path.removeprefix("/work/")))
+        elif self.path.startswith("/delay/"):
+            time.sleep(float(self.path.removeprefix("/delay/")))
         text = str(len(body)).encode()
         self.send_response(status)
         self.send_header("Content-Length", str(len(text)))

@@ -114,7 +114,7 @@ def test_a_busy_app_keeps_the_writer_and_one_that_hangs_loses_it(agents):
         upload = pool.submit(request, second.proxy, "/", slowly(), {"Content-Length": "18000"})
         wait(lambda: services(second, "app", "phase")[0] == "busy")
         assert upload.result().expect(200).text == "18000"
-    request(second.proxy, "/work/4.5").expect(200)
+    request(second.proxy, "/delay/4.5").expect(200)
     assert request(second.proxy, "/").expect(200).node == first.name
     assert cluster_findings(first.api) == []
 
