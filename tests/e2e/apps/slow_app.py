@@ -1,7 +1,7 @@
 """A server with one worker: `slow_app.py PORT`. It works in the current directory.
 
 For its first seconds it responds with 502, as a web server does whose upstream is not up yet.
-`/work/SECONDS` keeps the worker busy, and the file `broken` makes every request fail.
+`/delay/SECONDS` keeps the worker busy, and the file `broken` makes every request fail.
 """
 
 import sys
