@@ -12,6 +12,9 @@ from harness import faults
 from harness.support import BINARIES, TIMEOUT, Process, free_ports, request, run, wait
 
 AGENT = BINARIES / "basic-agent"
+# The unit's TimeoutStopSec. Releases up to 0f04d4a5 wait a minute for a MariaDB server that hangs
+# because it was stopped during its start.
+RELEASED_STOP_TIMEOUT = 120
 ITEMS = (
     "CREATE TABLE items (id AUTO_ID, name VARCHAR(40) NOT NULL UNIQUE, amount INT)",
     "INSERT INTO items (name, amount) VALUES ('apple', 1), ('pear', 2)",
@@ -108,7 +111,8 @@ class Node:
 
     def stop(self):
         """Stops the agent gracefully."""
-        self.agent.kill(signal.SIGTERM)
+        timeout = TIMEOUT if self.binary == AGENT else RELEASED_STOP_TIMEOUT
+        self.agent.kill(signal.SIGTERM, timeout)
         assert self.agent.child.returncode == 0
 
     def kill(self):

@@ -147,11 +147,11 @@ class Process:
     def running(self):
         return self.child is not None and self.child.poll() is None
 
-    def kill(self, how=signal.SIGKILL):
+    def kill(self, how=signal.SIGKILL, timeout=TIMEOUT):
         if self.running:
             with suppress(ProcessLookupError):
                 os.killpg(self.child.pid, how)
-            self.child.wait(TIMEOUT)
+            self.child.wait(timeout)
 
     def tail(self, lines):
         text = self.log.read_text(errors="replace") if self.child else ""

@@ -469,23 +469,6 @@ def test_a_writer_that_dies_within_a_large_transaction_is_replaced(managed):
     assert standby.db.column("SELECT COUNT(*) FROM t") in ([0], [1500])
 
 
-@pytest.mark.engines("mariadb")
-def test_a_server_that_hangs_during_its_start_is_ended(managed):
-    host = managed[0]
-    host.store.create(*ITEMS)
-    # The server waits for a writer of this pipe.
-    pipe = host.db.directory / "init.sql"
-    run("mkfifo", "--mode=644", pipe)
-    host.settings["database"]["command"].append(f"--init-file={pipe}")
-    host.start()
-    server = wait(host.store.server)
-    faults.send([server.pid], signal.SIGSTOP)
-    began = time.monotonic()
-    host.stop()
-    assert time.monotonic() - began < 20
-    assert server.pid not in host.network.pids()
-
-
 @mysql_family
 def test_commits_survive_a_reset_of_the_log(managed, engine):
     managed.start(*ITEMS)

@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 from contextlib import ExitStack, closing
 
 import pytest
@@ -13,7 +14,7 @@ from harness.faults.primary import CRASHES, inflict, lose_power
 from harness.nodes import ITEMS
 from harness.sql_client import deadline
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
-from harness.support import parallel, wait
+from harness.support import parallel, run, wait
 
 pytestmark = pytest.mark.engines(*SERVERS)
 
@@ -212,6 +213,22 @@ def test_risks_outside_the_apps_tables_are_reported(managed):
     host.wait_problem("unlogged tables", ": some in the database queue\n")
     host.wait_problem("can miss rows: moved\n")
     host.wait_problem("a gap in that archive")
+
+
+@pytest.mark.engines("mariadb")
+def test_a_server_that_hangs_during_its_start_is_ended(managed):
+    host = managed[0]
+    host.store.create(*ITEMS)
+    # The server waits for a writer of this pipe.
+    pipe = host.db.directory / "init.sql"
+    run("mkfifo", "--mode=644", pipe)
+    host.settings["database"]["command"].append(f"--init-file={pipe}")
+    host.start()
+    server = wait(host.store.server)
+    faults.send([server.pid], signal.SIGSTOP)
+    host.stop()
+    assert "was still starting and does not stop" in host.agent.log.read_text()
+    assert server.pid not in host.network.pids()
 
 
 def test_adopt_backup_and_restore(managed, engine):

@@ -51,10 +51,11 @@ def server(directory):
     return shutil.copy(SERVER, directory)
 
 
-def test_tarball(deb, directory):
+def test_tarball_runs_a_cluster(deb, server, directory):
     run("tar", "-xf", next(deb.parent.glob("*.tar.gz")), "--strip-components=1", "-C", directory)
     assert run(directory / "bin/basic-agent", "--version") == run(AGENT, "--version")
     assert ".symtab" not in run("readelf", "--sections", directory / "bin/basic-agent")
+    try_dev(directory, [*NOBODY, directory / "bin/basic-agent"], server)
 
 
 def test_deb_runs_a_cluster_and_an_upgrade_keeps_the_data(deb, host, server, directory):
