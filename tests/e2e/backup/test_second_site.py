@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from harness.caches import add_redis
 from harness.nodes import ITEMS
 from harness.servers.bucket import Bucket
 from harness.steps.backups import restorable_moment, write
@@ -88,6 +89,33 @@ def test_a_rehearsal_has_the_data_and_does_nothing_in_the_clusters_name(primary,
     write(old, "INSERT INTO items (name) VALUES ('plum')")
     restorable_moment(old)
     assert "backup-place-taken" not in kinds(old)
+
+
+@pytest.mark.engines("sqlite")
+@pytest.mark.parametrize(
+    "purpose", ["--rehearse", pytest.param("--follow", marks=pytest.mark.soak)]
+)
+def test_a_redis_without_persistence_starts_with_the_restored_keys(primary, directory, purpose):
+    old, site, _ = primary
+    add_redis(primary, "--save", "")
+    store, key = back_up_continuously(primary, directory)
+    keep_uploads(primary)
+    primary.configure("backup", interval="2s")
+    primary.start(*ITEMS, nodes=1)
+    wait(old.redis, "SET", "session", "alice")
+    for _ in range(2):
+        before = set(store.glob("*.backup"))
+        wait(lambda before=before: set(store.glob("*.backup")) > before)
+    restorable_moment(old)
+
+    own = [f"--set=redis.{name}={site.settings['redis'][name]}" for name in ("url", "data_dir")]
+    recover_beside(site, store, key, purpose, *own)
+    start_as_set_up(site)
+    if purpose == "--follow":
+        wait(lambda: standby_report(site)["moment"] is not None)
+        assert "promoted" in site.cli("backup promote --force")
+    assert wait(site.redis, "KEYS", "*") == ["session"]
+    assert not (site.redis.directory / "dump.rdb").exists()
 
 
 @pytest.mark.engines("sqlite")

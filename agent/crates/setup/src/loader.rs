@@ -11,12 +11,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::{Loaded, REHEARSAL_LABEL};
+use basic_agent_wiring::redis::settings as redis_access;
 use basic_os::program::Program;
+use basic_primary::redis;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, InlineTable, table, value};
 
 use crate::error::{Error, Result, about};
-use crate::{block_on, fetch};
+use crate::{Operator, block_on, fetch};
 
 const KEPT_TABLES: [&str; 7] = [
     "node",
@@ -36,6 +38,7 @@ pub(crate) struct Loader {
     child: Child,
     pub(crate) api: SocketAddr,
     log: PathBuf,
+    redis: Option<redis::Config>,
 }
 
 impl Loader {
@@ -54,7 +57,13 @@ impl Loader {
             io::Result::Ok((agent.stderr(output).spawn()?, api, file))
         };
         let (child, api, _settings) = spawn().map_err(about(&log))?;
-        let mut this = Self { child, api, log };
+        let redis = node.settings().redis.map(|it| redis_access(&it, ""));
+        let mut this = Self {
+            child,
+            api,
+            log,
+            redis,
+        };
         let began = Instant::now();
         loop {
             let status = block_on(fetch::status_at(api))?;
@@ -69,7 +78,15 @@ impl Loader {
         }
     }
 
-    pub(crate) fn stop(mut self) -> Result<()> {
+    pub(crate) fn stop(mut self, output: &mut dyn Operator) -> Result<()> {
+        if let Some(redis) = &self.redis
+            && let Err(error) = block_on(save_cache(redis))?
+        {
+            // The keys of a cache are not worth failing the recovery for.
+            output.remark(&format!(
+                "warning: Redis starts empty if it has no persistence, because the restored keys cannot be saved: {error}"
+            ));
+        }
         if self.terminate().map_err(about(&self.log))?.success() {
             Ok(())
         } else {
@@ -99,6 +116,15 @@ impl Drop for Loader {
     fn drop(&mut self) {
         let _ = self.terminate();
     }
+}
+
+/// A Redis without persistence would lose the restored keys when it stops. Its next start loads the snapshot once.
+async fn save_cache(redis: &redis::Config) -> Result<(), basic_sql::Error> {
+    let persistence = redis.call(&["INFO", "persistence"]).await?;
+    if persistence.contains("aof_enabled:0") {
+        redis.call(&["SAVE"]).await?;
+    }
+    Ok(())
 }
 
 /// The node's settings with only these tables and these keys of `[app]`, and with one label.

@@ -105,7 +105,7 @@ pub(crate) fn run(
         Ok::<_, basic_agent_backup::Error>(())
     });
     loaded?.map_err(|error| Error::Failed(format!("the restore has failed: {error}")))?;
-    loader.stop()?;
+    loader.stop(output)?;
     if let Some((server, previous)) = server.zip(previous)
         && !is_replayed
         && previous.join("PG_VERSION").exists()

@@ -73,7 +73,7 @@ fn finish_promotion(
             "the promotion is unfinished, and the next start resumes it: {error}"
         ))
     })?;
-    loader.stop()?;
+    loader.stop(output)?;
     files.remove().map_err(about(data_dir))
 }
 
