@@ -226,15 +226,13 @@ def test_writes_that_only_the_restarted_servers_had_are_saved_and_reported(bare)
 def test_repeated_failovers_are_explained(bare):
     bare.start()
     ledger = Ledger()
-    roles(bare)
     for _ in range(3):
-        writer = next(host for host in bare if host.name == bare[0].redis.status()["writer"])
+        # Redis returns to the app's writer in a planned handover, which is no failover.
+        writer, other, _ = roles(bare)
         pids = faults.freeze([writer.redis.pid()])
-        other = bare.without(writer)[0]
         wait(lambda it=other, old=writer: it.redis.status()["writer"] != old.name)
         faults.send(pids, signal.SIGCONT)
         wait(ledger.write, other)
-        wait(lambda: len(bare[0].redis.status()["failover"]["standbys"]) == 2)
     bare[0].redis.wait_finding("keeps changing", "had no server that responded")
     assert "had no server that responded" in bare[0].agent.log.read_text()
     roles(bare)
