@@ -99,7 +99,7 @@ class Application:
     unit: str
     # Whether the other machines run it too before they join.
     runs_everywhere: bool
-    # What an administrator copies to machines where the application has never run.
+    # What an administrator copies from the first machine to the others.
     settings = ()
 
     def create_account(self, client):
@@ -113,6 +113,7 @@ class Redmine(Application):
     """Ruby under Apache and Passenger, on PostgreSQL, with attachments in a directory."""
 
     port, unit, runs_everywhere = 80, "apache2", True
+    settings = ("/etc/redmine/default/secret_key.txt",)
 
     def install(self, machine):
         start_postgres(machine)
