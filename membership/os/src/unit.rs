@@ -168,12 +168,35 @@ impl Unit {
 
     pub(crate) async fn kill(&self) {
         let killing = async {
-            // With a stop job queued, `Restart=` does not start it again.
-            let _ = self.change(&["stop", "--no-block"]).await;
-            let _ = call(&["kill", "--signal=KILL", "--", &self.name]).await;
+            self.request_kill().await;
             self.await_stop().await
         };
         let _ = timeout(RESPONSE_TIMEOUT, killing).await;
+    }
+
+    /// Kills its processes, but lets `ExecStopPost=` clean up after them. It does not wait for that.
+    async fn request_kill(&self) {
+        // With a stop job queued, `Restart=` does not start it again.
+        let _ = self.change(&["stop", "--no-block"]).await;
+        // A paused app cannot exit, so the cleanup cannot begin between the query and the kill.
+        self.signal_all("STOP").await;
+        let is_cleaning_up = self.is_only_cleaning_up().await;
+        self.signal_all(if is_cleaning_up { "CONT" } else { "KILL" })
+            .await;
+    }
+
+    /// Whether `ExecStopPost=` runs, and systemd has left no process of the app.
+    async fn is_only_cleaning_up(&self) -> bool {
+        let unit = Properties::of(&self.name, "SubState,KillMode,SendSIGKILL").await;
+        unit.is_ok_and(|unit| {
+            unit.get("SubState") == "stop-post"
+                && matches!(unit.get("KillMode"), "control-group" | "mixed")
+                && unit.get("SendSIGKILL") == "yes"
+        })
+    }
+
+    async fn signal_all(&self, signal: &str) {
+        let _ = call(&["kill", "--signal", signal, "--", &self.name]).await;
     }
 
     /// It does not wait for the sockets, because a host that shuts down stops them only after the agent. A socket with a
@@ -193,6 +216,16 @@ impl Unit {
         let words = Vec::from_iter(words.iter().copied().chain(["--"]).chain(self.names()));
         call(&words).await.map(drop)
     }
+}
+
+/// Kills a unit's processes, and does not wait until it has stopped.
+#[doc(hidden)]
+pub async fn request_kill(name: &str) {
+    let unit = Unit {
+        name: name.to_owned(),
+        sockets: Vec::new(),
+    };
+    unit.request_kill().await;
 }
 
 /// Signals a service's main process, which systemd may have replaced since the start.

@@ -1,4 +1,4 @@
-//! What the commands that start processes share, and the internal commands `reap` and `run-as`.
+//! What the commands that start processes share, and the internal commands `reap`, `kill-units` and `run-as`.
 
 use std::future::ready;
 use std::io::{self, Write as _};
@@ -9,6 +9,7 @@ use basic_agent_autopilot::process::{is_executable, reaper};
 use basic_agent_compose::engine::Engine;
 use basic_agent_compose::leased::Containers;
 use clap::Args;
+use futures_util::future::join_all;
 
 use crate::{CliError, block_on};
 
@@ -71,6 +72,21 @@ impl Reap {
             program,
             reaper::run_with(program, arguments, limit, self.interrupt, self.leased),
         )
+    }
+}
+
+/// Arguments of `kill-units`.
+#[derive(Debug, Args)]
+pub(super) struct KillUnits {
+    names: Vec<String>,
+}
+
+impl KillUnits {
+    /// systemd kills the reapers together with the agent, so they cannot enforce the lease then.
+    pub(super) async fn execute(self) -> Result<(), CliError> {
+        let names = self.names.iter().map(String::as_str);
+        join_all(names.map(basic_os::unit::request_kill)).await;
+        Ok(())
     }
 }
 

@@ -112,6 +112,9 @@ enum Command {
     /// Kill the containers that only the writer may run.
     #[command(hide = true)]
     KillContainers(containers::KillContainers),
+    /// Kill systemd units.
+    #[command(hide = true)]
+    KillUnits(launch::KillUnits),
     /// Become a script of a deployment.
     #[command(hide = true)]
     RunScript(exec::RunScript),
@@ -272,6 +275,7 @@ impl Cli {
             Command::RunAs(run_as) => run_as.execute(),
             Command::RunInImage(run) => run.execute(),
             Command::KillContainers(kill) => kill.execute(),
+            Command::KillUnits(kill) => block_on(kill.execute()),
             Command::RunScript(script) => script.execute(),
             Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
             Command::Exec(exec) => exec.execute(&environment, output),

@@ -47,6 +47,8 @@ ProtectSystem=yes
 ProtectHome=no
 ExecStopPost=-basic-agent kill-containers /etc/basic-agent/basic-agent.toml
 ";
+/// A script that kills the unit `$0`. `systemctl` takes over if an older binary lacks `kill-units`.
+const KILL_UNIT: &str = r#"basic-agent kill-units -- "$$0" || { systemctl stop --no-block -- "$$0"; systemctl kill --signal=KILL -- "$$0"; }"#;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How the unit must run.
@@ -209,9 +211,7 @@ impl Service {
         if let Some(unit) = &settings.process.unit {
             // If the agent is killed, so is the process that holds the app's lease.
             let unit = quoted(unit.as_ref())?;
-            drop_in += &format!(
-                "ExecStopPost=-systemctl stop --no-block {unit}\nExecStopPost=-systemctl kill --signal=KILL {unit}\n"
-            );
+            drop_in += &format!("ExecStopPost=-/bin/sh -c '{KILL_UNIT}' {unit}\n");
         }
         if server.is_some() {
             drop_in += &format!("\n{}", shipped("primary.conf")?);
