@@ -184,6 +184,10 @@ def test_a_standby_whose_server_would_behave_differently_is_reported(managed, en
     second.settings["database"]["command"].append(zone.split("=")[0] + "=+0:00")
     other = "--bytea-output=escape" if is_postgres else "--group-concat-max-len=77"
     second.settings["database"]["command"].append(other)
+    if engine == "mysql":
+        # As on MariaDB by default.
+        for host in first, second:
+            host.settings["database"]["command"].append("--event-scheduler=OFF")
     managed.start(*ITEMS, nodes=2)
     problem = second.wait_problem("settings differ", "'escape'" if is_postgres else "'77'")
     assert problem.count("instead of") == 1, problem
