@@ -410,6 +410,7 @@ impl Service {
             record(line);
             let _ = io::stdout().write_all(&[line, b"\n"].concat());
         };
+        let stop_timeout = launch.options.stop_timeout;
         let spawned = Process::spawn_with(&launch.words, launch.variables, launch.options, on_line);
         let mut process = match spawned {
             Ok(process) => process,
@@ -441,7 +442,16 @@ impl Service {
             state.enter(ProcessState::Stopping);
             state.life.lose(Instant::now());
         });
-        Ending::Stopped(Some(process.end().await))
+        let began = Instant::now();
+        let code = process.end().await;
+        if began.elapsed() >= stop_timeout {
+            warn!(
+                ?stop_timeout,
+                "{} did not stop in time, and was killed; raise its stop_timeout",
+                self.title()
+            );
+        }
+        Ending::Stopped(Some(code))
     }
 
     /// Never returns if the app is in a crash loop. The others are always tried again, because no other node is.

@@ -20,8 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Requests may be waiting while systemd restarts the unit.
 const POLL_INTERVAL_DOWN: Duration = Duration::from_millis(500);
 const JOURNAL_RETRY: Duration = Duration::from_secs(30);
-/// systemd's default, which says nothing about a unit's needs, and would delay a handover for too long.
-const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 /// The largest `stop_timeout`.
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// More restarts between two polls make no difference.
@@ -55,7 +53,7 @@ impl Service {
         }
     }
 
-    /// Without a setting, a service's unit gets the time that it asks for.
+    /// Without a setting, a service's unit gets the time that systemd would give it, so that a worker can finish its task.
     pub(super) async fn stop_timeout(&self) -> Duration {
         if let Some(limit) = self.overrides.stop_timeout {
             return limit;
@@ -63,10 +61,9 @@ impl Service {
         if !self.is_app()
             && let Ok(Some(unit)) = self.launched_unit().await
             && let Ok(found) = Properties::of(&unit, "TimeoutStopUSec").await
-            && let Some(limit) = found.duration("TimeoutStopUSec")
-            && limit != UNIT_STOP_TIMEOUT
         {
-            return limit.min(STOP_TIMEOUT_MAX);
+            let limit = found.duration("TimeoutStopUSec");
+            return limit.unwrap_or(Duration::MAX).min(STOP_TIMEOUT_MAX);
         }
         self.context.launch.stop_timeout
     }
@@ -235,7 +232,9 @@ impl Service {
                 unit = name,
                 "stopping a unit that only the writer's agent may start"
             );
-            unit.stop(self.stop_timeout().await).await;
+            // The writer runs it too, so it gets no longer than the app would.
+            let limit = self.stop_timeout().await;
+            unit.stop(limit.min(self.context.launch.stop_timeout)).await;
         }
         if !self.is_on_writer() {
             return Ok(None);
