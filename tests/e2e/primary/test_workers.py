@@ -57,3 +57,21 @@ def test_a_stopping_worker_can_still_use_the_database_and_redis(hosts):
     done = wait(writer.db.sql, "SELECT name, step FROM tasks WHERE step > 0")
     assert sorted(done) == sorted((host.name, step) for host in (first, second) for step in (1, 2))
     assert writer.redis("LRANGE", "done", 0, -1) == [first.name, second.name]
+
+
+@pytest.mark.engines("postgres")
+def test_a_request_outlasts_a_worker_that_uses_up_the_handover(hosts):
+    for host in hosts:
+        host.settings["app"] |= {"command": list(map(str, host.app_command)), "run_on": "writer"}
+        # The database stays open for 20 s.
+        host.settings["services.worker"]["stop_timeout"] = "23s"
+    hosts.start("CREATE TABLE tasks (name VARCHAR(20), step INT)")
+    first, second, third = caches.roles(hosts)
+    wait((first.directory / "taken").exists)
+    with ThreadPoolExecutor() as pool:
+        changing = pool.submit(hosts.hand_over, second)
+        wait((first.directory / "stopping").exists)
+        third.post("INSERT INTO tasks VALUES ('app', 0)").expect(200)
+        changing.result()
+    (second.directory / "finish").touch()
+    assert "did not stop in time" in first.agent.log.read_text()

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
@@ -22,6 +23,9 @@ use crate::engine::guard::Guard;
 use crate::relay::peers::{Purpose, connect_local, connect_local_from};
 use crate::state::access::{Access, Route};
 use crate::{Primary, Result};
+
+/// A handover may wait for a busy worker. After this long, the election moves the role in any case.
+const HANDOVER_MAX: Duration = Duration::from_secs(30);
 
 impl Relay for Primary {
     const NAME: &'static str = "database";
@@ -149,7 +153,11 @@ impl Primary {
     async fn admit_by(&self, of: fn(&Access) -> &Route) -> Result<()> {
         let busy = |_| Error::new(Code::NoWriter, "too many requests are waiting for a writer");
         let _place = self.0.queued_writes.try_acquire().map_err(busy)?;
-        timeout(ROUTE_TIMEOUT, self.route(of))
+        let limit = match self.view().successor() {
+            Some(_) => HANDOVER_MAX + ROUTE_TIMEOUT,
+            None => ROUTE_TIMEOUT,
+        };
+        timeout(limit, self.route(of))
             .await
             .unwrap_or_else(|_| Err(self.no_writer()))
             .map(drop)
