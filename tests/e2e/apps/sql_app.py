@@ -2,6 +2,7 @@
 
 It responds with 409 if a constraint refused them, and with 500 after any other error.
 With the header `Pause`, it waits that many seconds before it connects, and again afterwards.
+With the header `Upload`, it first saves that file, whose content is its name.
 """
 
 import sys
@@ -9,6 +10,7 @@ import time
 from contextlib import closing, suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.parse import urlsplit
 
 URL, PORT = sys.argv[1:]
@@ -50,6 +52,8 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         # A proxy that dies in mid-request must not get half a transaction committed.
         if len(body) == int(self.headers["Content-Length"]):
+            if upload := self.headers.get("Upload"):
+                Path(upload).write_text(Path(upload).name)
             pause = float(self.headers.get("Pause", 0))
             self.respond(*transact(body.decode().split(";"), pause))
 

@@ -2,12 +2,14 @@
 
 A POST to / runs its statements in one transaction, and a POST to /each runs them one by one. The
 response is 409 if a constraint refused them, and 500 after any other error.
+With the header `Upload`, it first saves that file, whose content is its name.
 """
 
 import sqlite3
 import sys
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from queue import SimpleQueue
 
 PATH, PORT, SYNCHRONOUS, *_ = *sys.argv[1:], "NORMAL"
@@ -36,6 +38,8 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         if len(body) == int(self.headers["Content-Length"]):
+            if upload := self.headers.get("Upload"):
+                Path(upload).write_text(Path(upload).name)
             statements = body.decode().split(";")
             if self.path == "/":
                 statements = ["BEGIN IMMEDIATE", *statements, "COMMIT"]

@@ -41,9 +41,11 @@ class Load:
     def add(self):
         number = next(self.numbers)
         writer = self.writer
+        # A response waits only for the files that have changed since its request.
+        headers = {"Upload": str(uploads(writer) / str(number))}
         try:
-            (uploads(writer) / str(number)).write_text(str(number))
-            writer.post(f"INSERT INTO entries VALUES ({number})", timeout=5).expect(200)
+            insert = f"INSERT INTO entries VALUES ({number})"
+            writer.post(insert, headers=headers, timeout=5).expect(200)
         except (AssertionError, OSError):
             return False
         self.acknowledged[number] = time.time()

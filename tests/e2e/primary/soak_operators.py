@@ -369,6 +369,10 @@ def test_standbys_copies_and_rewinds_use_the_agents_account(managed):
         with pytest.raises(psycopg.OperationalError, match="pg_hba.conf"):
             log_in()
 
+    # The agent's own reload, for the standby that has returned, would apply the change too.
+    in_sync = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+    wait(lambda: writer.db.column(in_sync) == [2])
+    holds(is_refused, 2)
     (writer.store.data_dir / "readers").write_text("reports\n")
     (writer.store.data_dir / "pg_hba.conf").write_text("host all postgres,@readers all trust\n")
     holds(is_refused, 2)
