@@ -59,6 +59,9 @@ pub struct Inspector {
     saved: Written,
 }
 
+// The released type has this trait, which the engine's client lacks.
+impl std::panic::RefUnwindSafe for Inspector {}
+
 /// The evidence of files that only this node has. They outlast the app's process and the agent's.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
