@@ -111,6 +111,35 @@ def test_a_deployment_waits_for_a_running_job(shop):
     assert [each["outcome"] for each in standby.runs("report")] == ["succeeded"]
 
 
+@pytest.mark.engines("postgres")
+def test_a_job_does_not_start_on_half_installed_code(shop):
+    writer, standby, _ = shop.hosts.roles()
+    gate = writer.directory / "gate"
+    reported = writer.directory / "reported"
+    # This node's script pauses halfway. It then fails for v3, so that v2 returns.
+    (writer.directory / "update").write_text(
+        "#!/bin/sh -e\n"
+        "echo \"VERSION = 'half'\" >release.py\n"
+        "while [ -e ../gate ]; do sleep 0.1; done\n"
+        '[ "$1" != v3 ]\n'
+        "echo \"VERSION = '$1'\" >release.py\n"
+    )
+    for version, code in ("v2", 0), ("v3", 1):
+        gate.touch()
+        with ThreadPoolExecutor() as pool:
+            command = pool.submit(standby.cli, "deploy", version, code=code)
+            try:
+                wait(lambda: "half" in (writer.directory / "shop/release.py").read_text())
+                writer.cli("jobs run report")
+                holds(lambda: not reported.exists(), 1)
+            finally:
+                gate.unlink()
+            command.result()
+        wait(lambda: reported.read_text() == "VERSION = 'v2'\n")
+        reported.unlink()
+        shop.wait_version("v2")
+
+
 def test_the_manuals_update_scripts_install_any_version(directory):
     page = (REPOSITORY / "agent/docs/deploy.md").read_text()
     origin, home = directory / "origin", directory / "shop"

@@ -50,6 +50,8 @@ pub(crate) struct Context {
     pub(crate) withdrawal: watch::Sender<Option<String>>,
     /// While this is set, a new writer starts nothing, because its database is being migrated.
     pub(crate) is_migrating: watch::Sender<bool>,
+    /// While this is set, no scheduled run begins, because the code may be half installed or lack its migration.
+    pub(crate) is_updating: watch::Sender<bool>,
     /// Set while the servers' containers lead to the relays.
     pub(crate) are_relays_reachable: watch::Sender<bool>,
     /// The app and the services, once they exist.

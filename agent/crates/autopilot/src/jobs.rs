@@ -320,11 +320,15 @@ impl Jobs {
     ) -> Ending {
         let service = &entry.service;
         let name = service.name.as_str();
-        if over
-            .run_until_cancelled(self.app.context.variables())
-            .await
-            .is_none()
-        {
+        let prepared = async {
+            let context = &self.app.context;
+            context.variables().await;
+            if service.has_schedule() && *context.is_updating.borrow() {
+                info!(job = name, "a job waits for this node's update");
+                let _ = context.is_updating.subscribe().wait_for(|it| !it).await;
+            }
+        };
+        if over.run_until_cancelled(prepared).await.is_none() {
             return Ending::Stopped(None);
         }
         entry.state.send_replace(State::Running(Instant::now()));

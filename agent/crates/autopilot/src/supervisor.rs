@@ -94,6 +94,7 @@ impl Supervisor {
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),
             is_migrating: watch::Sender::new(false),
+            is_updating: watch::Sender::new(false),
             are_relays_reachable: watch::Sender::new(false),
             services: OnceLock::new(),
             changed: watch::Sender::new(()),

@@ -14,7 +14,7 @@ UPDATE = """#!/bin/sh -e
 while [ -e "../hold-$1" ]; do sleep 0.1; done
 echo "VERSION = '$1'" >release.py
 """
-REPORT = "while [ -e ../hold-report ]; do sleep 0.1; done"
+REPORT = "cp release.py ../reported; while [ -e ../hold-report ]; do sleep 0.1; done"
 
 
 class Shop:

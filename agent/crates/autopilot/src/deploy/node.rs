@@ -178,10 +178,12 @@ impl Deployments {
                 self.is_migrating.store(false, SeqCst);
                 outcome?;
             }
-            Step::Activate if *context.is_migrating.borrow() => {
-                context.is_migrating.send_replace(false);
+            Step::Activate => {
+                if !context.is_migrating.send_replace(false) {
+                    self.activate().await?;
+                }
+                context.is_updating.send_replace(false);
             }
-            Step::Activate => self.activate().await?,
         }
         Ok(())
     }
@@ -219,12 +221,9 @@ impl Deployments {
         let working = self.working.lock().await;
         let outcome = self.return_to_current().await;
         if !self.is_in_progress() || self.is_rolling_back() {
-            self.parts
-                .apps
-                .supervisor()
-                .context
-                .is_migrating
-                .send_replace(false);
+            let context = &self.parts.apps.supervisor().context;
+            context.is_migrating.send_replace(false);
+            context.is_updating.send_replace(false);
         }
         drop(working);
         if let Err(cause) = &outcome {
@@ -337,6 +336,8 @@ impl Deployments {
             version = deployment.version,
             "installing a version of the app"
         );
+        let context = &self.parts.apps.supervisor().context;
+        context.is_updating.send_replace(true);
         self.note_installed(deployment, false).await?;
         match (self.update_command().await?, self.compose()) {
             (Some(mut command), _) => {
