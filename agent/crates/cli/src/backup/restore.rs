@@ -86,6 +86,8 @@ impl Restore {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        // A dropped SSH connection must not leave the old rows with the new files.
+        let _hangups = signal(SignalKind::hangup()).map_err(CliError::Runtime)?;
         let report = match self.at {
             Some(at) => self.restore_at(at, client, environment, output).await?,
             None => self.restore_file(client, environment, output).await?,
