@@ -1,13 +1,15 @@
 """Continuous backup, and the restore to a time. See also soak_backup.py and soak_continuous.py."""
 
+import os
 import re
 import shutil
+import subprocess
 
 import pytest
 
 from harness.nodes import ITEMS
 from harness.steps.backups import restorable_moment, write
-from harness.support import wait
+from harness.support import TIMEOUT, wait
 
 
 def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):
@@ -64,6 +66,39 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
     for host in primary.without(old):
         wait(lambda at: (uploads[at] / "note").read_text() == "second", host)
         wait(lambda at: not (uploads[at] / "newer").exists(), host)
+
+
+@pytest.mark.ci_engine("postgres")
+def test_a_rollback_outlives_its_terminal_and_a_killed_one_can_be_repeated(primary, directory):
+    host = primary[0]
+    note = directory / "uploads/note"
+    note.parent.mkdir()
+    note.write_text("then")
+    host.settings["app"]["directories"] = {"uploads": str(note.parent)}
+    primary.configure("backup", dir=str(directory / "backups"), continuous=True)
+    primary.start(*ITEMS, nodes=1)
+    moment = restorable_moment(host)
+    restore = [host.binary, "restore", "--yes", "--at", moment, "--config", host.config]
+
+    for is_killed in False, True:
+        wait(write, host, "DELETE FROM items")
+        note.write_text("later")
+        screen, terminal = os.openpty()
+        with host.network:
+            command = subprocess.Popen(
+                ["setsid", "--ctty", *restore], stdin=terminal, stdout=terminal, stderr=terminal
+            )
+        os.close(terminal)
+        with open(screen) as lines:
+            assert any("repeat this command if it does not finish" in line for line in lines)
+            if is_killed:
+                command.kill()
+        command.wait(TIMEOUT)
+        if is_killed:
+            # The agent refuses a second rollback until it has completed the first.
+            wait(host.run, *restore)
+        wait(lambda: len(host.db.sql("SELECT name FROM items")) == 2)
+        assert note.read_text() == "then"
 
 
 @pytest.mark.engines("postgres", "mariadb")
