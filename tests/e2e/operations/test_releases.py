@@ -140,6 +140,36 @@ def test_a_job_does_not_start_on_half_installed_code(shop):
         shop.wait_version("v2")
 
 
+@pytest.mark.engines("postgres")
+def test_the_files_of_a_release_are_not_taken_for_the_apps_data(shop):
+    writer, standby, _ = shop.hosts.roles()
+    code = writer.directory / "shop"
+    gate = writer.directory / "hold-v2"
+    update = writer.directory / "update"
+    update.write_text(update.read_text().replace("\n", "\nmkdir art; echo $1 >art/logo.png\n", 1))
+
+    def inspection():
+        return writer.get("/v1/inspection").json()
+
+    def subjects():
+        return {each["subject"] for each in inspection()["findings"]}
+
+    gate.touch()
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(standby.cli, "deploy v2")
+        try:
+            wait((code / "art/logo.png").exists)
+            before = inspection().get("at")
+            wait(lambda: inspection().get("at") != before)
+        finally:
+            gate.unlink()
+        command.result()
+    (code / "scans").mkdir()
+    (code / "scans/first.png").write_text("data")
+    wait(lambda: str(code / "scans") in subjects())
+    assert str(code / "art") not in subjects()
+
+
 def test_the_manuals_update_scripts_install_any_version(directory):
     page = (REPOSITORY / "agent/docs/deploy.md").read_text()
     origin, home = directory / "origin", directory / "shop"

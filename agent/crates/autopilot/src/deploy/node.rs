@@ -1,7 +1,6 @@
 //! One node's part: the steps that a coordinator asks for, and the return to the current deployment.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -343,7 +342,7 @@ impl Deployments {
             (Some(mut command), _) => {
                 command.words.push(deployment.version.clone());
                 let data_dir = &self.parts.settings.node.data_dir;
-                script::run(command, data_dir, self.config()?.timeout, pending()).await?;
+                script::run_update(command, data_dir, self.config()?.timeout).await?;
             }
             (None, Some(compose)) => {
                 let installed = compose.install(&deployment.version).await;

@@ -5,20 +5,23 @@
 //! the version away from systemd's substitutions and the app's secrets out of `systemctl show`.
 
 use std::fs::{self, File};
+use std::future::pending;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{env, process};
 
 use basic_agent_observe::logs;
+use basic_agent_setup::inspect::update;
 use basic_os::account::Account;
 use basic_os::atomic;
 use basic_os::process::{Process, own_binary};
 use basic_os::unit::Unit;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use crate::command::AppCommand;
 
@@ -66,6 +69,25 @@ pub(super) fn check(command: &AppCommand) -> Result<(), String> {
             path.display()
         )),
         None => Ok(()),
+    }
+}
+
+/// Like [`run`], and keeps the inspection from taking the script's files for the app's data.
+pub(super) async fn run_update(
+    command: AppCommand,
+    data_dir: &Path,
+    limit: Duration,
+) -> Result<(), String> {
+    note_end(data_dir, SystemTime::now() + limit + STOP_TIMEOUT).await;
+    let outcome = run(command, data_dir, limit, pending()).await;
+    note_end(data_dir, SystemTime::now()).await;
+    outcome
+}
+
+async fn note_end(data_dir: &Path, time: SystemTime) {
+    let data_dir = data_dir.to_owned();
+    if let Ok(Err(error)) = spawn_blocking(move || update::note_end(&data_dir, time)).await {
+        warn!(%error, "cannot note the time of an update");
     }
 }
 

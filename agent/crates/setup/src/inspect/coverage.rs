@@ -23,7 +23,7 @@ use super::service::{Connection, Server, Service};
 use super::sockets::{self, Address};
 use super::uncopied::Uncopied;
 use super::units::Catalog;
-use super::{containers, crontab, names, unmanaged};
+use super::{containers, crontab, names, unmanaged, update};
 use crate::systemd::units::unit_of;
 use basic_agent_config::Installation;
 
@@ -330,6 +330,9 @@ impl Inspector {
         let mut files = Files::search((app, account.as_ref()), usage, &roots, &|path| {
             covered.contains(path)
         });
+        // This follows the search, because an update may have begun during it.
+        let is_deployed = update::changes(&self.settings.node.data_dir);
+        (files.written).retain(|path| usage.files.contains(path) || !is_deployed(path));
         // What the app wrote before its last start is still on this node alone.
         files.written.extend(earlier.iter().cloned());
         let directories = written_directories(&files, &roots);

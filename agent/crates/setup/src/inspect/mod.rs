@@ -31,4 +31,6 @@ pub mod sockets;
 mod uncopied;
 pub(crate) mod units;
 pub(crate) mod unmanaged;
+#[doc(hidden)]
+pub mod update;
 pub(crate) mod volumes;
