@@ -147,27 +147,19 @@ def test_the_files_of_a_release_are_not_taken_for_the_apps_data(shop):
     gate = writer.directory / "hold-v2"
     update = writer.directory / "update"
     update.write_text(update.read_text().replace("\n", "\nmkdir art; echo $1 >art/logo.png\n", 1))
-
-    def inspection():
-        return writer.get("/v1/inspection").json()
-
-    def subjects():
-        return {each["subject"] for each in inspection()["findings"]}
-
     gate.touch()
     with ThreadPoolExecutor() as pool:
         command = pool.submit(standby.cli, "deploy v2")
         try:
             wait((code / "art/logo.png").exists)
-            before = inspection().get("at")
-            wait(lambda: inspection().get("at") != before)
+            assert "art/logo.png" not in writer.cli("doctor", code=None)
         finally:
             gate.unlink()
         command.result()
     (code / "scans").mkdir()
     (code / "scans/first.png").write_text("data")
-    wait(lambda: str(code / "scans") in subjects())
-    assert str(code / "art") not in subjects()
+    said = writer.cli("doctor", code=None)
+    assert "scans/first.png" in said and "art/logo.png" not in said, said
 
 
 def test_the_manuals_update_scripts_install_any_version(directory):
