@@ -14,6 +14,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -150,7 +151,19 @@ impl Directories {
     ///
     /// # Errors
     /// The archive is corrupt, truncated or too new. What was restored until then stays.
-    pub fn restore(&self, mut archive: impl Read, overwrite: bool) -> io::Result<FilesRestored> {
+    pub fn restore(&self, archive: impl Read, overwrite: bool) -> io::Result<FilesRestored> {
+        self.restore_after(Duration::ZERO, archive, overwrite)
+    }
+
+    /// Like [`Directories::restore`], as the last part of a rollback that has already taken `elapsed`.
+    #[doc(hidden)]
+    pub fn restore_after(
+        &self,
+        elapsed: Duration,
+        mut archive: impl Read,
+        overwrite: bool,
+    ) -> io::Result<FilesRestored> {
+        let began = now().saturating_sub(elapsed.as_nanos().try_into().unwrap_or(u64::MAX));
         let version = codec::read::<u32>(&mut archive)?;
         if version > ROLLBACK_VERSION {
             return Err(io::Error::other(
@@ -166,7 +179,7 @@ impl Directories {
             overwrite,
             complete: if overwrite { complete } else { Vec::new() },
             seen: HashSet::new(),
-            began: now(),
+            began,
             result: FilesRestored::default(),
         };
         restore.section(&mut archive, Restore::file)?;

@@ -1,5 +1,6 @@
 """Continuous backup, and the restore to a time. See also soak_backup.py and soak_continuous.py."""
 
+import itertools
 import os
 import re
 import shutil
@@ -9,7 +10,7 @@ import pytest
 
 from harness.nodes import ITEMS
 from harness.steps.backups import restorable_moment, write
-from harness.support import TIMEOUT, wait
+from harness.support import TIMEOUT, repeating, wait
 
 
 def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):
@@ -99,6 +100,30 @@ def test_a_rollback_outlives_its_terminal_and_a_killed_one_can_be_repeated(prima
             wait(host.run, *restore)
         wait(lambda: len(host.db.sql("SELECT name FROM items")) == 2)
         assert note.read_text() == "then"
+
+
+@pytest.mark.ci_engine("postgres")
+def test_a_row_that_is_committed_during_a_rollback_keeps_its_upload(primary, directory):
+    host = primary[0]
+    uploads = directory / "uploads"
+    uploads.mkdir()
+    host.settings["app"]["directories"] = {"uploads": str(uploads)}
+    primary.configure("backup", dir=str(directory / "backups"), continuous=True)
+    primary.start("CREATE TABLE photos (name VARCHAR(40))", nodes=1)
+    moment = restorable_moment(host)
+    numbers = itertools.count()
+
+    def upload():
+        name = f"photo-{next(numbers)}"
+        (uploads / name).write_text(name)
+        # A request waits for the database in the same way.
+        wait(write, host, f"INSERT INTO photos VALUES ('{name}')")
+
+    with repeating(upload):
+        host.cli("restore --yes --at", moment)
+    rows = {name for (name,) in host.db.sql("SELECT name FROM photos")}
+    files = set(os.listdir(uploads))
+    assert rows and rows <= files and "photo-0" not in files
 
 
 @pytest.mark.engines("postgres", "mariadb")

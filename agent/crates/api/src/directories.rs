@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::body::{Body, BodyDataStream, Bytes};
@@ -52,6 +52,9 @@ struct Restore {
     /// Also replace files that were changed or deleted since the backup.
     #[serde(default)]
     overwrite: bool,
+    /// How many milliseconds ago the rollback began. Files that were added since then stay.
+    #[serde(default)]
+    elapsed_ms: u64,
     by: Option<String>,
     why: Option<String>,
 }
@@ -170,10 +173,16 @@ async fn discard_kept(
     request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = FilesRestored)))]
 async fn restore(
     State(context): State<Context>,
-    Params(Restore { overwrite, by, why }): Params<Restore>,
+    Params(Restore {
+        overwrite,
+        elapsed_ms,
+        by,
+        why,
+    }): Params<Restore>,
     caller: Caller,
     body: Body,
 ) -> Reply<FilesRestored> {
+    let received = Instant::now();
     let (directories, permit) = (context.own()?.clone(), transfer(&context.transfers)?);
     let (words, request) = (Attribution { by, why }, json!({ "overwrite": overwrite }));
     context
@@ -186,7 +195,8 @@ async fn restore(
     };
     let restoring = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        directories.restore(upload, overwrite)
+        let elapsed = Duration::from_millis(elapsed_ms) + received.elapsed();
+        directories.restore_after(elapsed, upload, overwrite)
     });
     restoring.await?.map(Json).map_err(|error| {
         Problem::bad_request(format!("cannot read the backup's files: {error}"))

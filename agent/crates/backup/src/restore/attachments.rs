@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{Read as _, Seek as _};
 use std::path::Path;
+use std::time::Instant;
 
 use basic_agent_api_types::restore::RedisRestored;
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
@@ -104,6 +105,30 @@ impl Uploads<'_> {
     pub(super) async fn files(&self, archive: File) -> Result<FilesRestored, Error> {
         let target = Target::new("/v1/directories/restore").parameter("overwrite", "true");
         self.send_file(target, archive).await
+    }
+
+    /// Like [`Uploads::files`], but files that were added since `began` stay.
+    pub(super) async fn files_as_of(
+        &self,
+        archive: File,
+        began: Instant,
+        output: &mut dyn Console,
+    ) -> Result<FilesRestored, Error> {
+        const ELAPSED: &str = "elapsed_ms";
+        let copy = archive.try_clone().map_err(|it| Error::Failed(it.into()))?;
+        let target = Target::new("/v1/directories/restore")
+            .parameter("overwrite", "true")
+            .parameter(ELAPSED, &began.elapsed().as_millis().to_string());
+        match self.send_file(target, copy).await {
+            // An older agent refuses the parameter by name.
+            Err(error) if error.to_string().contains(ELAPSED) => {
+                output.remark(
+                    "the running agent is older, so uploads during this rollback go to the trash too",
+                );
+                self.files(archive).await
+            }
+            outcome => outcome,
+        }
     }
 
     /// Saves and replaces the data in Redis.

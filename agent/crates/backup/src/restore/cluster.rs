@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
+use std::time::Instant;
 
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::deploy::DeploymentList;
@@ -85,6 +86,8 @@ impl<'a> Cluster<'a> {
         scratch: &Path,
         output: &mut dyn Console,
     ) -> Result<Report, Error> {
+        // A request may save its upload now, wait for the database, and commit its row to the restored one.
+        let began = Instant::now();
         let mut report = Report::default();
         let mut archive = None;
         if let Some(files) = state.files.take() {
@@ -112,7 +115,7 @@ impl<'a> Cluster<'a> {
             report.note_database(restored, output);
         }
         if let Some(archive) = archive {
-            let files = self.uploads.files(archive).await?;
+            let files = self.uploads.files_as_of(archive, began, output).await?;
             let deleted = files.deleted;
             report.note_files(files, output);
             output.remark(&format!(
