@@ -92,7 +92,7 @@ def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
     wait(lambda: shop.hosts.roles()[0] is current)
 
 
-@pytest.mark.engines("sqlite")
+@pytest.mark.engines("postgres", "sqlite")
 def test_a_deployment_waits_for_a_running_job(shop):
     writer, standby, _ = shop.hosts.roles()
     hold = writer.directory / "hold-report"
@@ -105,6 +105,7 @@ def test_a_deployment_waits_for_a_running_job(shop):
             wait(lambda: "waiting for the job report" in str(shop.history(standby)))
             # A handover would stop the run after 3 s.
             holds(lambda: writer.runs("report")[0]["outcome"] == "running", 4)
+            assert shop.installed(writer) == "v1"
         finally:
             hold.unlink()
         assert command.result() == "v2 is deployed\n"
@@ -136,8 +137,19 @@ def test_a_job_does_not_start_on_half_installed_code(shop):
                 gate.unlink()
             command.result()
         wait(lambda: reported.read_text() == "VERSION = 'v2'\n")
+        wait(lambda: writer.runs("report")[0]["outcome"] == "succeeded")
         reported.unlink()
         shop.wait_version("v2")
+
+    # Now v2 cannot return either.
+    (writer.directory / "update").write_text("#!/bin/sh\necho half >release.py; exit 1\n")
+    standby.cli("deploy v4", code=1)
+    writer.cli("jobs run report")
+    wait(lambda: "scheduled jobs wait" in writer.cli("status", code=None))
+    holds(lambda: not reported.exists(), 1)
+    wait(writer.cli, "database writer", standby.name)
+    wait(lambda: standby.runs("report")[0]["outcome"] == "interrupted")
+    assert not reported.exists()
 
 
 @pytest.mark.engines("postgres")

@@ -320,15 +320,11 @@ impl Jobs {
     ) -> Ending {
         let service = &entry.service;
         let name = service.name.as_str();
-        let prepared = async {
-            let context = &self.app.context;
-            context.variables().await;
-            if service.has_schedule() && *context.is_updating.borrow() {
-                info!(job = name, "a job waits for this node's update");
-                let _ = context.is_updating.subscribe().wait_for(|it| !it).await;
-            }
-        };
-        if over.run_until_cancelled(prepared).await.is_none() {
+        if over
+            .run_until_cancelled(self.app.context.variables())
+            .await
+            .is_none()
+        {
             return Ending::Stopped(None);
         }
         entry.state.send_replace(State::Running(Instant::now()));
@@ -339,6 +335,15 @@ impl Jobs {
         run.outcome = JobOutcome::Running;
         let began = Timestamp::now();
         self.record(name, &run, false).await;
+        let stop = CancellationToken::new();
+        let mut is_updating = self.app.context.is_updating.subscribe();
+        if service.has_schedule() && *is_updating.borrow() {
+            info!(job = name, "a job waits for this node's update");
+            let updated = async { is_updating.wait_for(|it| !it).await.is_ok() };
+            if over.run_until_cancelled(updated).await.is_none() {
+                stop.cancel();
+            }
+        }
         let scheduled = entry.settings.as_ref().filter(|it| it.schedule.is_some());
         let limit = scheduled.map_or(Duration::MAX, |settings| settings.timeout);
         let interrupted = async {
@@ -348,7 +353,6 @@ impl Jobs {
             over.cancelled().await;
         };
         let writing = self.directories.get().map(Directories::begin_job);
-        let stop = CancellationToken::new();
         let mut running = pin!(service.run_once(&stop));
         let mut has_timed_out = false;
         let ending = tokio::select! {

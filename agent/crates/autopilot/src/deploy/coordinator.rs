@@ -342,6 +342,7 @@ impl Run {
         if self.nodes.len() > 1 {
             self.call(node, Step::Withdraw).await?;
         }
+        self.await_jobs(node).await?;
         self.touched.push(node.to_owned());
         self.call(node, Step::Install).await
     }
@@ -358,8 +359,8 @@ impl Run {
         self.call(node, Step::Activate).await
     }
 
-    /// A handover would interrupt the writer's scheduled runs. Only each job's first run is awaited, because jobs
-    /// that overlap may never leave a pause.
+    /// A handover would interrupt the writer's scheduled runs, and an update would change their code. Only each job's
+    /// first run is awaited, because jobs that overlap may never leave a pause.
     async fn await_jobs(&mut self, writer: &str) -> Result<(), String> {
         let began = Instant::now();
         let mut awaited = BTreeMap::new();

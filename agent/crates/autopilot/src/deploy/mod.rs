@@ -206,10 +206,19 @@ fn reminder(deployment: Deployment) -> Finding {
 impl Monitored for Deployments {
     fn exact_findings(&self) -> Vec<Finding> {
         let node = self.node();
+        let supervisor = self.parts.apps.supervisor();
+        let holds_jobs = *supervisor.context.is_updating.borrow()
+            && supervisor.all().any(|it| it.has_schedule())
+            && self.parts.writer.status().is_writer;
+        let held_jobs = if holds_jobs {
+            "; scheduled jobs wait, unless `basic-agent database writer NODE` moves them"
+        } else {
+            ""
+        };
         let finding = |cause: String| {
             Finding::error(Kind::AppOutdated, format!("{node} lacks the version of the app that the cluster runs"))
                 .about(node)
-                .cause(cause)
+                .cause(format!("{cause}{held_jobs}"))
                 .evidence("`basic-agent deploy --list` has the versions, and `basic-agent logs --all --source deploy` the scripts' output")
                 .next("remove the cause, and the node tries again; or run `basic-agent deploy VERSION`")
         };

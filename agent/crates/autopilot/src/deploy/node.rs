@@ -66,7 +66,7 @@ pub(super) struct Request {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Step {
-    /// Leaves the rotation.
+    /// Leaves the rotation, and starts no scheduled run until `Activate`.
     Withdraw,
     Install,
     /// Starts nothing as the writer until `Activate`.
@@ -165,7 +165,10 @@ impl Deployments {
         let _working = self.working.lock().await;
         let context = &self.parts.apps.supervisor().context;
         match request.step {
-            Step::Withdraw => self.leave_rotation(&deployment).await,
+            Step::Withdraw => {
+                context.is_updating.send_replace(true);
+                self.leave_rotation(&deployment).await;
+            }
             Step::Install => self.install(&deployment).await?,
             Step::AwaitMigration => {
                 context.is_migrating.send_replace(true);
@@ -222,7 +225,9 @@ impl Deployments {
         if !self.is_in_progress() || self.is_rolling_back() {
             let context = &self.parts.apps.supervisor().context;
             context.is_migrating.send_replace(false);
-            context.is_updating.send_replace(false);
+            // Code that is unfit for requests is unfit for jobs.
+            let is_unfit = outcome.is_err() && context.withdrawal.borrow().is_some();
+            context.is_updating.send_replace(is_unfit);
         }
         drop(working);
         if let Err(cause) = &outcome {
