@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from harness import caches
+from harness.cluster import hosts_of
 from harness.nodes import AGENT, ITEMS
 from harness.servers.authority import Authority, presented
 from harness.servers.receivers import Receiver
@@ -15,6 +16,7 @@ from harness.steps.certificates import SHOP
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
 from harness.steps.sites import back_up_continuously
 from harness.steps.stack import TOPOLOGIES, stack_of
+from harness.stores import primary_store
 from harness.support import wait
 
 
@@ -155,6 +157,27 @@ def test_the_last_release_upgrades_with_redis_certificates_and_a_continuous_back
         for moment, acknowledged in moments.items():
             dump = restored(hosts.roles()[0], moment)
             assert acknowledged and not {it for it in acknowledged if it not in dump}, moment
+
+
+@pytest.mark.engines("sqlite")
+def test_the_upgraded_command_rolls_back_an_agent_that_was_not_restarted(directory, engine):
+    with hosts_of(directory, engine, primary_store(engine)) as hosts:
+        host = hosts[0]
+        video = directory / "uploads/video"
+        video.parent.mkdir()
+        # The agent refuses the first request long before the end of its body.
+        content = os.urandom(30 << 20)
+        video.write_bytes(content)
+        host.settings["app"]["directories"] = {"uploads": str(video.parent)}
+        hosts.configure("backup", dir=str(directory / "backups"), continuous=True)
+        host.binary = release("LAST_RELEASED_AGENT")
+        hosts.start(*ITEMS, nodes=1)
+        moment = restorable_moment(host)
+        video.write_text("later")
+        host.binary = AGENT
+        said = host.cli("restore --yes --at", moment, code=None)
+        assert "agent is older" in said and "restored the state of" in said, said
+        assert video.read_bytes() == content
 
 
 @contextmanager
