@@ -275,13 +275,18 @@ def test_a_failed_recovery_leaves_the_host_as_it_was(boot, engine):
         assert_entries(new, PORT, [0, 7])
         assert new.sh(state) == before
 
-    largest = new.sh(f"find {BACKUPS}/*/ -type f -printf '%s %p\\n' | sort -n").split()[-1]
-    new.sh(f"cp {largest} /intact; printf corrupt | dd of={largest} bs=1 seek=200 conv=notrunc")
-    said = new.sh(command, code=1)
-    print(said)
-    assert Path(largest).name in said and "the set-up is undone" in said
-    assert_as_before()
-    new.sh(f"cp /intact {largest}")
+    # The settings are read before the first change, and the data after it.
+    objects = new.sh(f"find {BACKUPS}/*/ -type f -printf '%s %p\\n' | sort -n").split()[1::2]
+    newest_settings = max(each for each in objects if "/settings/" in each)
+    largest_data = [each for each in objects if "/settings/" not in each][-1]
+    outcomes = {newest_settings: "nothing was changed", largest_data: "the set-up is undone"}
+    for path, outcome in outcomes.items():
+        new.sh(f"cp {path} /intact; printf corrupt | dd of={path} bs=1 seek=200 conv=notrunc")
+        said = new.sh(command, code=1)
+        print(said)
+        assert Path(path).name in said and outcome in said
+        assert_as_before()
+        new.sh(f"cp /intact {path}")
 
     # By then, the host's own files are set aside, and the backup's are arriving.
     new.sh(f"""{command} >/run/said 2>&1 &
