@@ -57,6 +57,7 @@ LEVEL = Warn
 ENABLED = false
 [cron.deleted_branches_cleanup]
 SCHEDULE = {OFTEN}
+RUN_AT_START = false
 NOTICE_ON_SUCCESS = true
 """
 
