@@ -20,7 +20,7 @@ from harness.engines import ERRORS, SERVERS, program
 from harness.faults.primary import freeze_agent, hang_disk, lose_power
 from harness.nodes import ITEMS
 from harness.sql_client import deadline
-from harness.support import TIMEOUT, Process, holds, parallel, run, wait
+from harness.support import TIMEOUT, Process, holds, parallel, request, run, wait
 
 pytestmark = pytest.mark.engines(*SERVERS)
 postgres_only = pytest.mark.engines("postgres")
@@ -54,8 +54,8 @@ def depose(managed):
 
 def offer_tls(managed):
     pem = managed.directory / "server.pem"
-    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
-    run("openssl", *request, "-keyout", pem, "-out", pem)
+    options = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
+    run("openssl", *options, "-keyout", pem, "-out", pem)
     shutil.chown(pem, managed[0].store.owner)
     pem.chmod(0o600)
     options = [f"--ssl-cert={pem}", f"--ssl-key={pem}"]
@@ -91,6 +91,9 @@ def connect(host, tls):
 def test_a_writer_whose_disk_hangs_is_replaced(managed):
     managed.start(*ITEMS)
     writer, other, _ = managed.roles()
+    # The checkpoint of this document falls due before the hang is noticed.
+    with writer.network:
+        request(writer.api, "/v1/data/notes/last", {"text": "new"}, method="PUT").expect(200)
     with hang_disk(managed, writer, None):
         wait(lambda: other.status()["writer"] != writer.name)
         wait_writes(other, 5)

@@ -142,6 +142,8 @@ impl Ballot {
             tokio::select! {
                 () = stores::serve(incoming, |peer, stream| Some(server.clone().serve(peer, stream))) => {}
                 () = running => {}
+                // The task below reads records, so a hung disk may block it.
+                () = server.watch_disks(disks) => {}
             }
         };
         let task = async move {
@@ -149,7 +151,6 @@ impl Ballot {
                 // A leader that knew no members would take the absent voters for gone.
                 biased;
                 () = stores::follow_members(&cluster, || voter.set_members(members(&cluster, records.as_ref()))) => {}
-                () = voter.watch_disks(disks) => {}
                 () = on_own_thread(voting) => {}
             }
         };

@@ -102,11 +102,14 @@ impl Shared {
         if let Err(error) = self.settle(log) {
             log.failed = Some(error);
         }
-        let mut memtables = self.memtables_mut();
+        let memtables = self.memtables();
         if memtables.frozen.is_some() || memtables.active.is_empty() {
             return Ok(());
         }
+        // Readers must not wait for the rotation's sync. Only the log's holder fills or freezes a memtable.
+        drop(memtables);
         log.rotate()?;
+        let mut memtables = self.memtables_mut();
         memtables.frozen = Some(Arc::new(std::mem::take(&mut memtables.active)));
         memtables.active_since = None;
         drop(memtables);

@@ -1,12 +1,13 @@
 mod bypass;
+mod hung_disk;
 mod power_loss;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -28,6 +29,8 @@ struct DiskState {
     segments: BTreeMap<u64, Contents>,
     /// The number of operations before the fault, and its kind.
     fault: Option<(u32, Fault)>,
+    /// The next sync waits here twice: when it begins, and before it ends.
+    hang: Option<Arc<Barrier>>,
 }
 
 #[derive(Clone, Default)]
@@ -58,6 +61,12 @@ fn overlay(bytes: &mut Vec<u8>, at: usize, written: &[u8]) {
 }
 
 impl Disk {
+    fn with_segments(segments: BTreeMap<u64, Contents>) -> Self {
+        let disk = Self::default();
+        disk.with(|disk| disk.segments = segments);
+        disk
+    }
+
     fn with<T>(&self, work: impl FnOnce(&mut DiskState) -> T) -> T {
         work(&mut self.0.lock())
     }
@@ -69,8 +78,7 @@ impl Disk {
     /// Simulates a process restart. The kernel keeps unsynced writes, but they are still not durable.
     fn restart(&self) -> Self {
         let segments = self.with(|disk| disk.segments.clone());
-        let fault = None;
-        Self(Arc::new(Mutex::new(DiskState { segments, fault })))
+        Self::with_segments(segments)
     }
 
     /// Simulates a power loss. Each unsynced 16-byte piece survives if `keep` returns `true`. The
@@ -86,8 +94,7 @@ impl Disk {
                 }
             }
         }
-        let fault = None;
-        Self(Arc::new(Mutex::new(DiskState { segments, fault })))
+        Self::with_segments(segments)
     }
 }
 
@@ -198,6 +205,10 @@ impl Segment for Open {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        if let Some(hang) = self.disk.with(|disk| disk.hang.take()) {
+            hang.wait();
+            hang.wait();
+        }
         self.disk.with(|disk| {
             let fault = disk.fault();
             let contents = disk.segments.entry(self.id).or_default();
