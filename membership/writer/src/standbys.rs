@@ -160,8 +160,11 @@ impl<P: Position> Standbys<P> {
                 progress.since = now;
             }
             let is_late = match ready {
-                // A writer whose disk hangs cannot send its last commit. Without standbys it could not be replaced.
-                Some(_) => now >= progress.since + LAG_MAX && !inputs.quorum.may_stall,
+                // A writer whose disk hangs or is full cannot send its last commit. Without standbys it could not be
+                // replaced.
+                Some(_) if inputs.quorum.may_stall => false,
+                Some(standby) if inputs.own.is_full && standby.can_commit() => false,
+                Some(_) => now >= progress.since + LAG_MAX,
                 None => now >= progress.since + ABSENCE_MAX,
             };
             if report.is_some_and(|report| report.leaving) || is_late {
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_whose_disk_may_hang_keeps_a_standby_that_lacks_its_last_commit() {
+    fn a_writer_whose_disk_may_hang_or_is_full_keeps_a_standby_that_lacks_its_last_commit() {
         let (writer, standby) = (Node::new("w", 1), Node::new("s", 2));
         let version = Version::founded(None, &writer, 1);
         let mut quorum = Quorum::default();
@@ -303,9 +306,12 @@ mod tests {
             position: Some(End { term: 1, length }),
             ..Report::default()
         };
-        let reports = Reports::from([("w".into(), report(1, 2)), ("s".into(), report(2, 1))]);
+        let mut reports = Reports::from([("w".into(), report(1, 2)), ("s".into(), report(2, 1))]);
         let (mut standbys, began) = (Standbys::new(), Instant::now());
-        let mut step = |elapsed, may_stall| {
+        let mut step = |elapsed, may_stall, full: &[&str]| {
+            for (name, report) in &mut reports {
+                report.is_full = full.contains(&name.as_str());
+            }
             quorum.may_stall = may_stall;
             let inputs = Inputs {
                 now: began + elapsed,
@@ -316,8 +322,10 @@ mod tests {
             };
             standbys.step(&inputs, false)
         };
-        assert_eq!(step(Duration::ZERO, false), None);
-        assert_eq!(step(LAG_MAX, true), None);
-        assert_eq!(step(LAG_MAX, false), Some(BTreeSet::new()));
+        assert_eq!(step(Duration::ZERO, false, &[]), None);
+        assert_eq!(step(LAG_MAX, true, &[]), None);
+        assert_eq!(step(LAG_MAX, false, &["w"]), None);
+        assert_eq!(step(LAG_MAX, false, &["w", "s"]), Some(BTreeSet::new()));
+        assert_eq!(step(LAG_MAX, false, &[]), Some(BTreeSet::new()));
     }
 }
