@@ -7,6 +7,7 @@ import xmlrpc.client
 from urllib.parse import urlsplit
 
 from apps.applications import DATABASE_PASSWORD, PASSWORD, SITE, USER, install_unit, start_postgres
+from harness.support import wait
 
 LIBRARIES = "/mnt/libraries"
 RUNS = "CREATE TABLE runs (slot BIGINT, host VARCHAR(64))"
@@ -62,6 +63,9 @@ class Group:
     def rows(self, machine, query):
         output = machine.sh(f"{self.client} '{query}'")
         return [tuple(line.replace("|", "\t").split("\t")) for line in output.splitlines()]
+
+    def wait_for_backlog(self, machine):
+        """Waits until the workers' queue is empty. It must keep shrinking."""
 
     def check(self, machine, names):
         """For what else must hold once these uploads were confirmed."""
@@ -221,6 +225,13 @@ ExecStart=/usr/bin/python3"""
     def upload(self, client, name, text):
         client.send("POST", f"/upload/{name}", data=text)
         return f"/files/{name}"
+
+    def wait_for_backlog(self, machine):
+        def queued():
+            return int(machine.sh("redis-cli llen celery"))
+
+        while backlog := queued():
+            wait(lambda backlog=backlog: queued() < backlog)
 
     def check(self, machine, names):
         assert set(names) <= {name for (name,) in self.rows(machine, "SELECT name FROM scans")}

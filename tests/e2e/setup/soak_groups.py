@@ -124,6 +124,7 @@ def test_a_whole_app_survives_restarts_a_handover_and_the_loss_of_a_host(boot, k
         if unit.endswith(".service"):
             running = [machine for machine in machines if is_active(machine, unit)]
             assert running == (machines if place == "all" else [successor]), unit
+    app.wait_for_backlog(successor)
     wait(app.check, successor, list(visitors.files))
     wait_well(machines)
 
