@@ -215,7 +215,7 @@ impl Server {
         Ok(())
     }
 
-    /// Fails if the data is where the image's own server has it, as after [`Server::return_data`].
+    /// Fails if the data is where the image's own server has it, as after `return_data`.
     pub fn check_is_taken_over(&self) -> io::Result<()> {
         let Some(former) = self.former_directory() else {
             return Ok(());
