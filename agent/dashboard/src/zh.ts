@@ -350,8 +350,8 @@ export const messages = {
   "This file was edited on two nodes at once. Both versions are in the history; publish the one to keep.":
     "该文件在两个节点上被同时修改。两个版本都在历史中，请发布要保留的版本。",
   "This node is not a member": "该节点不是集群成员",
-  "This overrides the vote. Acknowledged writes that exist only on {0} may be lost. Stop the old writer first.":
-    "此操作将绕过投票，仅存在于 {0} 上的已确认写入可能丢失。请先停止原写入节点。",
+  "This node cannot reach {0}, so the vote may fail. Only the command line can override it.":
+    "本节点无法连接 {0}，投票可能失败。只有命令行才能绕过投票。",
   "This view failed. Reload the page.": "页面出错，请刷新。",
   Time: "时间",
   "To replicate your application's database, add it to each agent's settings:":

@@ -100,8 +100,11 @@ impl Core {
         let direct = settings::direct(&config.app).await;
         let announced_app =
             settings::announced_app(&config.app, direct.as_ref().unwrap_or(app), advertised);
+        let mut membership = settings::membership(config, identity, advertised)?;
+        let name = keys.generation.gossip_name(config.node.cluster.as_str());
+        membership.cluster = name.parse()?;
         let cluster = Cluster::join(
-            settings::membership(config, identity, advertised)?,
+            membership,
             keys.keyring.clone(),
             udp,
             settings::metadata(config, &origin.to_string(), api_address, announced_app),
@@ -118,7 +121,7 @@ impl Core {
         });
         tasks.spawn(
             "join checks",
-            namesake::answer(incoming_join, cluster.clone()),
+            namesake::answer_as(incoming_join, cluster.clone(), keys.generation),
         );
         let (writing, recording, delivering) =
             events_background.into_tasks(&events, &cluster, records.clone());

@@ -3,14 +3,15 @@
 //! Start: open the store and bind all listeners, so that a failure leaves nothing behind. Then join the cluster,
 //! catch up, and only then take traffic.
 //!
-//! Stop, on a signal or `leave`: announce the drain, finish requests in flight, flush writes to peers, give up the
-//! writer's role and the vote, leave, close.
+//! Stop, on a signal, `leave` or a shutdown of the host: announce the drain, finish requests in flight, flush writes to
+//! peers and to the continuous backup, give up the writer's role and the vote, leave, close.
 
 pub(crate) mod core;
 mod open;
 mod signals;
 pub(crate) mod site;
 mod start;
+mod succession;
 mod traffic;
 pub(crate) mod writer;
 
@@ -20,12 +21,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::backup_service::CurrentBackups;
+use basic_agent_autopilot::continuous::Occasion;
 use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_autopilot::systemd;
 use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
+use basic_os::shutdown::ShutdownGuard;
 use basic_sql::Database;
 use basic_sync::net::Handle;
 use basic_writer::Voter;
@@ -43,6 +47,7 @@ use crate::wiring::reload::Reloader;
 use crate::wiring::{adoption, health, readiness};
 use open::Opened;
 use signals::Signals;
+use succession::Succession;
 
 /// How long the API stays up after requests were cut off, so that `leave`, which polls it, can report them.
 const CUT_NOTICE: Duration = Duration::from_secs(1);
@@ -72,8 +77,8 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let mut signals = Signals::new().map_err(RunError::Signals)?;
     let hangups = signals::hangups().map_err(RunError::Signals)?;
     let (stop, mut stopping) = watch::channel(false);
+    let settings = loaded.settings();
     let starting = async {
-        let settings = loaded.settings();
         let opened = Opened::open(&settings, &secret).await?;
         Agent::start(opened, &settings, loaded, stop).await
     };
@@ -89,10 +94,19 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         signals::reload_on(hangups, Arc::clone(&agent.reloader)),
     );
 
+    let mut guard = ShutdownGuard::start(&settings.units()).await.unwrap_or_else(|error| {
+   warn!(%error, "a shutdown of this host may stop the app before its requests have ended");
+   None
+ });
+
     // Given up where it stands when the agent is told to stop.
     let mut removed = None;
+    let mut change = None;
+    let mut is_shutdown = false;
+    let succession = agent.succession.clone();
     let outcome = {
         let mut activation = pin!(agent.activation());
+        let mut changed = pin!(succession.changed());
         let mut removal = pin!(agent.removal());
         let mut active = false;
         loop {
@@ -114,6 +128,17 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
                     removed = Some(by);
                     break Ok(());
                 }
+                () = host_shutdown(&mut guard) => {
+                    info!("the host is shutting down; stopping");
+                    agent.events.stopping(&StopReason::Signal("SIGURG"));
+                    is_shutdown = true;
+                    break Ok(());
+                }
+                found = &mut changed => {
+                    agent.events.stopping(&StopReason::Asked);
+                    change = Some(found);
+                    break Ok(());
+                }
                 ended = agent.tasks.ended() => break Err(ended),
             }
         }
@@ -124,9 +149,26 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
             .events
             .stopping(&StopReason::Defect(error.to_string()));
     }
+    let recorded = match &change {
+        Some(change) => succession.record(change).await,
+        None => Ok(()),
+    };
+    // systemd's own signal is still to come during a shutdown. It also ends an agent that would start again.
+    let mut is_signalled = false;
+    let interrupted = async {
+        if is_shutdown || change.is_some() {
+            signals.next().await;
+            is_signalled = true;
+        }
+        signals.next().await
+    };
     tokio::select! {
-        () = agent.stop() => {}
-        name = signals.next() => warn!(signal = name, "second signal received; stopping immediately"),
+      () = agent.stop(guard, change.is_some()) => {}
+      name = interrupted => warn!(signal = name, "second signal received; stopping immediately"),
+    }
+    recorded.map_err(RunError::feature("the cluster's generation"))?;
+    if let Some(change) = change.filter(|_| !is_signalled) {
+        succession.request_restart(&change);
     }
     if let Some(removed) = removed {
         warn!("{removed}");
@@ -134,8 +176,17 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     Ok(outcome?)
 }
 
+async fn host_shutdown(guard: &mut Option<ShutdownGuard>) {
+    match guard {
+        Some(guard) => guard.shutdown().await,
+        None => std::future::pending().await,
+    }
+}
+
 /// Everything that runs.
 struct Agent {
+    succession: Arc<Succession>,
+    backups: CurrentBackups,
     apps: Arc<Apps>,
     deployments: Arc<Deployments>,
     /// The settings in force, which change on reload.
@@ -167,6 +218,7 @@ impl Agent {
         let replica = self.replica.clone();
         let database = self.database.clone();
         let directories = self.directories.clone();
+        let succession = self.succession.clone();
         let files = self.files.clone();
         let deployments = self.deployments.clone();
         let supervisor = self.apps.supervisor().clone();
@@ -175,6 +227,7 @@ impl Agent {
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
+            succession.checked().await;
             files.activate().await;
             deployments.catch_up().await;
             if let Some(directories) = &directories {
@@ -210,14 +263,24 @@ impl Agent {
 
     /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
     /// cut off; every wait has an end.
-    async fn stop(mut self) {
-        // The process of a promoted standby site goes on.
-        if !self.reloaded.borrow().node.is_standby_site() {
+    async fn stop(mut self, guard: Option<ShutdownGuard>, starts_again: bool) {
+        // The process of a promoted standby site goes on too.
+        if !starts_again && !self.reloaded.borrow().node.is_standby_site() {
             systemd::notify("STOPPING=1");
         }
         self.files.stop();
         let config = self.reloaded.borrow().clone();
+        let can_hand_over = || {
+            self.roles
+                .primary
+                .as_ref()
+                .is_some_and(|it| it.can_hand_over())
+        };
         let withdrawing = async {
+            // The app still serves meanwhile, so a slow storage costs the visitors nothing.
+            if can_hand_over() && !starts_again {
+                flush_backup(&self.backups, Occasion::Handover).await;
+            }
             // A node that is still catching up takes no traffic, and must not be listed as
             // one that can take some if need be.
             if self.cluster.metadata().announced == AnnouncedState::Active {
@@ -259,6 +322,11 @@ impl Agent {
         self.apps
             .finish_requests(limit.saturating_sub(drain_began.elapsed()))
             .await;
+        if let Some(guard) = guard
+            && let Err(error) = guard.release().await
+        {
+            warn!(%error, "cannot let systemd stop the app's units");
+        }
         if let Some(placement) = &self.roles.placement {
             placement.stop().await;
         }
@@ -270,6 +338,9 @@ impl Agent {
         }
         if let Some(database) = &self.database {
             database.flush().await;
+        }
+        if !starts_again && (is_joint || !can_hand_over()) {
+            flush_backup(&self.backups, Occasion::End).await;
         }
         let resigning = async {
             if !is_joint {
@@ -319,7 +390,12 @@ impl Agent {
     }
 }
 
-/// Announces a state, and waits until gossip has taken it up, within reason.
+async fn flush_backup(backups: &CurrentBackups, occasion: Occasion) {
+    if let Err(error) = backups.flush(occasion).await {
+        warn!(%error, ?occasion, "the continuous backup lacks this writer's last writes");
+    }
+}
+
 /// Keeps requests away while a wiped directory is refilled. Never returns.
 async fn withdraw_while_behind(directories: &Directories, cluster: &Cluster) {
     loop {
@@ -335,6 +411,7 @@ async fn withdraw_while_behind(directories: &Directories, cluster: &Cluster) {
     }
 }
 
+/// Announces a state, and waits until gossip has taken it up, within reason.
 async fn announce(cluster: &Cluster, state: AnnouncedState) {
     let announced = cluster.set_metadata(|metadata| metadata.announced = state);
     match timeout(ANNOUNCE_MAX, announced).await {

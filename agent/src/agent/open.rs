@@ -3,10 +3,12 @@
 use std::time::SystemTime;
 
 use basic_agent_control::os::app_account;
+use basic_agent_wiring::generations;
 use basic_balancer::{Balancer, Proxy, Target};
 use basic_membership::Identity;
 use basic_os::paths::{self, Intent};
 use basic_sync::storage::JournaledStorage;
+use basic_sync::storage::RedbStorage;
 use tokio::net::TcpListener;
 
 use super::site::OpenedSite;
@@ -25,6 +27,7 @@ pub(super) struct Opened {
     pub(super) api: TcpListener,
     pub(super) api_listeners: Listeners,
     pub(super) traffic: OpenedTraffic,
+    pub(super) own: generations::Own,
 }
 
 /// The part that serves peers and clients.
@@ -57,6 +60,9 @@ impl Opened {
         paths::create_dir_all(data_dir, 0o700).map_err(data_dir_error)?;
         paths::directory(data_dir, Intent::Write).map_err(data_dir_error)?;
         app_account::find(&settings.process);
+        let is_new = !RedbStorage::file_in(data_dir)
+            .try_exists()
+            .map_err(data_dir_error)?;
         // Open the store first, because its lock keeps a second agent out of the directory.
         let store = JournaledStorage::open(data_dir, STORE_CACHE_BYTES)?;
         let configured = config
@@ -83,6 +89,11 @@ impl Opened {
         let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
 
         let app = settings::app(config).await?;
+        let own = generations::Own {
+            generation: keys.generation,
+            is_new,
+            started: SystemTime::now(),
+        };
         let traffic = OpenedTraffic {
             node: Node {
                 store,
@@ -101,6 +112,7 @@ impl Opened {
             api,
             api_listeners,
             traffic,
+            own,
         })
     }
 }

@@ -7,10 +7,12 @@ use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::deploy::{self, Deployments};
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::Files;
+use basic_agent_wiring::generations::Generations;
 use basic_agent_wiring::locality::Locality;
 use tokio::sync::watch;
 use tracing::info;
 
+use super::succession::Succession;
 use crate::api::{self, Api};
 use crate::config::{Config, Loaded, Settings};
 use crate::error::RunError;
@@ -134,7 +136,15 @@ impl Agent {
             untrusted_forwarder: proxy.untrusted_forwarder(),
             files: &files,
         };
-        let features = features::start(&context, &mut tasks).await?;
+        let (features, backups) = features::start(&context, &mut tasks).await?;
+        let generations = Generations::new(
+            opened.own,
+            config,
+            cluster.clone(),
+            core.connector.clone(),
+            core.rpc.clone(),
+            core.records.clone(),
+        );
         let directories = traffic.directories.clone();
         let redis = traffic.roles.writer.redis().clone();
         let loaded = reloader.loaded().borrow().clone();
@@ -153,6 +163,8 @@ impl Agent {
         tasks.spawn(API_TASK, serving);
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
+            succession: Arc::new(Succession::new(generations, backups.clone())),
+            backups,
             apps,
             deployments,
             reloaded,

@@ -156,7 +156,7 @@ impl Traffic {
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
             .with_holds(holds.clone());
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
-        if !config.node.is_witness() && !config.node.is_standby_site() {
+        if !config.node.is_witness() && !config.node.is_dormant() {
             tasks.spawn(
                 "app health",
                 health::announce(cluster.clone(), supervisor.health()),
@@ -383,7 +383,7 @@ fn start_routing(
         );
         return registry;
     }
-    if reloaded.borrow().node.is_standby_site() {
+    if reloaded.borrow().node.is_dormant() {
         return registry;
     }
     tasks.spawn(

@@ -63,6 +63,7 @@ impl Roles {
             directories,
         } = stores;
         let has_server = settings.database.server().is_some();
+        let barrier = basic_agent_wiring::hold::barrier(settings, directories.as_ref());
         let jobs = Jobs::with_directories(
             &settings.jobs,
             cluster.clone(),
@@ -100,6 +101,18 @@ impl Roles {
             database_server::redis_launcher(),
         )
         .map_err(RunError::feature("Redis"))?;
+        if let Some(barrier) = barrier {
+            primary
+                .iter()
+                .for_each(|it| it.set_barrier(barrier.clone()));
+            database
+                .iter()
+                .for_each(|it| it.set_barrier(barrier.clone()));
+            redis
+                .store()
+                .iter()
+                .for_each(|it| it.set_barrier(barrier.clone()));
+        }
         tasks.spawn("Redis", running);
         let writer = Writer::new(
             cluster.identity().id.as_str(),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use basic_agent_autopilot::backup_service::Flusher;
 use basic_agent_autopilot::backup_service::{CurrentBackups, Node, Service};
 use basic_agent_autopilot::cluster_backups::ClusterBackups;
 use basic_agent_autopilot::containers::Containers;
@@ -15,13 +16,21 @@ use crate::agent::core::Core;
 use crate::api::{self, Features};
 use crate::tasks::Tasks;
 
-pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+pub(super) fn start(
+    context: &Context<'_>,
+    tasks: &mut Tasks,
+    features: &mut Features,
+) -> CurrentBackups {
     let Context { settings, core, .. } = *context;
     let config = settings.config();
     if !config.launch.command.words().is_empty() || !settings.services.is_empty() {
         features.monitored.push(context.apps.supervisor().clone());
     }
     features.monitored.push(context.apps.clone());
+    tasks.spawn(
+        "interrupted restarts",
+        context.apps.clone().finish_restarts(core.records.clone()),
+    );
     let supervisor = context.apps.supervisor().clone();
     let redis = context.roles.writer.redis().store().cloned();
     if let Some(containers) =
@@ -53,10 +62,13 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         features.monitored.push(advisor.clone());
         advisor
     });
+    let flusher = Flusher::new(backups.clone(), core.cluster.clone(), core.rpc.clone());
     features.routes.extend([
-        api::autopilot::routes_following(context.apps.clone(), backups, advisor),
+        api::handover::routes(context.roles.writer.clone(), flusher, context.audit.clone()),
+        api::autopilot::routes_following(context.apps.clone(), backups.clone(), advisor),
         api::discovery::routes(core.cluster.clone()),
     ]);
+    backups
 }
 
 /// Starts the scheduled and continuous backups, their drills, and the report on the data's safety.

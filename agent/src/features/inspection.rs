@@ -17,7 +17,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         settings.clone(),
         context.directories.cloned(),
     );
-    if !context.settings.node.is_witness() && !context.settings.node.is_standby_site() {
+    if !context.settings.node.is_witness() && !context.settings.node.is_dormant() {
         choices::serve(&context.core.rpc, settings);
         tasks.spawn("app inspection", inspections.clone().run());
         features.monitored.push(inspections.clone());

@@ -16,6 +16,7 @@ mod splits;
 use std::sync::Arc;
 
 use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::backup_service::CurrentBackups;
 use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_links::Links;
 use basic_agent_observe::monitor::Monitor;
@@ -69,7 +70,10 @@ pub(crate) struct Context<'a> {
     pub(crate) files: &'a Files,
 }
 
-pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Features, RunError> {
+pub(crate) async fn start(
+    context: &Context<'_>,
+    tasks: &mut Tasks,
+) -> Result<(Features, CurrentBackups), RunError> {
     let mut features = Features {
         database: context.database.cloned(),
         traces: context.traces.clone(),
@@ -81,11 +85,11 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     site::start(context, tasks, &mut features);
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
-    autopilot::start(context, tasks, &mut features);
+    let backups = autopilot::start(context, tasks, &mut features);
     deploy::start(context, tasks, &mut features);
     directories::start(context, &mut features);
     restores::start(context, tasks, &mut features)?;
     inspection::start(context, tasks, &mut features);
     files::start(context, tasks, &mut features).await?;
-    Ok(features)
+    Ok((features, backups))
 }

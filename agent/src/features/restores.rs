@@ -1,6 +1,11 @@
-//! Rollbacks of the database server, and the standby site.
+//! Rollbacks, the standby site, and the finding of a site that was replaced.
+
+use std::sync::Arc;
 
 use basic_agent_autopilot::standby::StandbySite;
+use basic_agent_autopilot::unfinished::Unfinished;
+use basic_agent_control::generation::Replacement;
+use basic_agent_wiring::generations::Replaced;
 
 use super::Context;
 use crate::api::{self, Features};
@@ -21,6 +26,20 @@ pub(super) fn start(
         features.monitored.push(opened.clone());
         site = Some(opened);
     }
+    if node.is_replaced()
+        && let Some(replacement) = Replacement::read(&node.data_dir)
+            .map_err(RunError::feature("the record of the replacement"))?
+    {
+        features
+            .monitored
+            .push(Arc::new(Replaced::new(&replacement, &node.data_dir)));
+    }
+    let unfinished = Unfinished::new(context.core.records.clone());
+    features.monitored.push(Arc::new(unfinished.clone()));
+    features.routes.push(api::restores::progress_routes(
+        unfinished,
+        context.audit.clone(),
+    ));
     let primary = context.roles.primary.clone();
     let routes = api::restores::routes(primary, site, context.audit.clone());
     features.routes.push(routes);

@@ -32,6 +32,8 @@ pub mod process;
 pub mod program;
 #[doc(hidden)]
 pub mod saved;
+#[doc(hidden)]
+pub mod shutdown;
 pub mod systemd;
 #[doc(hidden)]
 pub mod text;

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 const INFIX: &str = ".saved-";
+/// This precedes the time in the name of a copy that an override of the voters has displaced.
+const DISPLACED: &str = "displaced-";
 
 /// A saved file.
 #[derive(Clone, Debug)]
@@ -41,6 +43,21 @@ pub fn path(original: &Path) -> PathBuf {
     let mut path = original.to_owned().into_os_string();
     path.push(format!("{INFIX}{}", timestamp()));
     path.into()
+}
+
+/// Like [`path`], for data that may have acknowledged writes which the cluster lacks since an override of the voters.
+#[doc(hidden)]
+pub fn displaced_path(original: &Path) -> PathBuf {
+    let mut path = original.to_owned().into_os_string();
+    path.push(format!("{INFIX}{DISPLACED}{}", timestamp()));
+    path.into()
+}
+
+/// Whether [`displaced_path`] has named this copy.
+#[doc(hidden)]
+pub fn is_displaced(name: &str) -> bool {
+    name.rsplit_once(INFIX)
+        .is_some_and(|(_, rest)| rest.starts_with(DISPLACED))
 }
 
 /// Whether this is the very name of a saved copy, and not that of its WAL, or of one that an operator has renamed.

@@ -98,7 +98,18 @@ impl Properties {
 
 impl Unit {
     pub async fn find(name: &str) -> Self {
-        let triggers = query(name, "TriggeredBy").await.unwrap_or_default();
+        Self::try_find(name)
+            .await
+            .unwrap_or_else(|_| Self::triggered_by(name, ""))
+    }
+
+    /// Like [`Unit::find`], which leaves the sockets out if systemd does not respond.
+    #[doc(hidden)]
+    pub async fn try_find(name: &str) -> io::Result<Self> {
+        Ok(Self::triggered_by(name, &query(name, "TriggeredBy").await?))
+    }
+
+    fn triggered_by(name: &str, triggers: &str) -> Self {
         let sockets = triggers
             .split_whitespace()
             .filter(|unit| unit.ends_with(".socket"));

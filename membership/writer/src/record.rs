@@ -124,6 +124,12 @@ impl Version {
         self.group == other.group
     }
 
+    /// Whether this version's group has replaced another, as an override of the voters does.
+    #[doc(hidden)]
+    pub fn follows_override(&self) -> bool {
+        self.group.epoch > 0
+    }
+
     pub(crate) fn follows(&self, other: &Self) -> bool {
         self.group == other.group && self.revision == other.revision + 1
     }

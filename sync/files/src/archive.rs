@@ -86,11 +86,26 @@ pub(crate) struct Item {
 #[non_exhaustive]
 pub struct Archive {
     pipe: PipeReader,
-    writer: Option<JoinHandle<io::Result<Vec<String>>>>,
+    writer: Option<JoinHandle<io::Result<Vec<Gap>>>>,
     /// The names of the directories.
     pub directories: Vec<String>,
     /// Descriptions of what the archive omits. Known once it has been read to its end.
     pub omitted: Vec<String>,
+    /// The same, with the reasons.
+    #[doc(hidden)]
+    pub gaps: Vec<Gap>,
+}
+
+/// Something that an archive omits.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum Gap {
+    /// The operator has chosen to leave these files out.
+    Ignored(String),
+    Unreadable {
+        what: String,
+        cause: String,
+    },
 }
 
 impl Settings {
@@ -143,6 +158,7 @@ impl Directories {
             writer: Some(writer),
             directories: trees.iter().map(|tree| tree.name.clone()).collect(),
             omitted: Vec::new(),
+            gaps: Vec::new(),
         })
     }
 
@@ -193,7 +209,7 @@ impl Directories {
     }
 
     /// Returns what it omits.
-    fn write(&self, mut to: impl Write) -> io::Result<Vec<String>> {
+    fn write(&self, mut to: impl Write) -> io::Result<Vec<Gap>> {
         let (settings, mut omitted) = (&self.0.archiving, Vec::new());
         codec::write(&mut to, &VERSION)?;
         for tree in &self.0.trees {
@@ -210,13 +226,16 @@ impl Directories {
                     }
                     Err(error) => {
                         let (directory, path) = (&tree.name, display(&key));
-                        omitted.push(format!("the SQLite file {directory}/{path}: {error}"));
+                        omitted.push(Gap::Unreadable {
+                            what: format!("the SQLite file {directory}/{path}"),
+                            cause: error.to_string(),
+                        });
                     }
                 }
             }
         }
         codec::write(&mut to, &None::<Item>)?;
-        omitted.extend(settings.ignored_files());
+        omitted.extend(settings.ignored_files().map(Gap::Ignored));
         to.flush().map(|()| omitted)
     }
 }
@@ -457,8 +476,13 @@ impl Read for Archive {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let length = self.pipe.read(bytes)?;
         if let Some(writer) = self.writer.take_if(|_| length == 0 && !bytes.is_empty()) {
-            self.omitted = (writer.join())
+            self.gaps = (writer.join())
                 .map_err(|_| io::Error::other("reading the directories failed"))??;
+            let describe = |gap: &Gap| match gap {
+                Gap::Ignored(what) => what.clone(),
+                Gap::Unreadable { what, cause } => format!("{what}: {cause}"),
+            };
+            self.omitted = self.gaps.iter().map(describe).collect();
         }
         Ok(length)
     }

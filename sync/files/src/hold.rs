@@ -32,7 +32,7 @@ const CLOSE_WAIT: Duration = Duration::from_millis(250);
 const PURGE_WAIT: Duration = Duration::from_millis(250);
 /// How much later than a request its estimated start may be.
 pub(crate) const START_ERROR: Duration = Duration::from_millis(50);
-const POLL: Duration = Duration::from_millis(100);
+pub(crate) const POLL: Duration = Duration::from_millis(100);
 const FILE_POLL: Duration = Duration::from_millis(2);
 
 /// Where the changes of a request are when its response is released. A greater value is a worse outcome.
@@ -162,7 +162,7 @@ impl Tree {
 
     /// Waits for the files that the scanner has postponed, and that the request may have written. Returns `false` if
     /// one of them is still being written.
-    async fn await_writers(&self, sent: Instant, is_write: bool) -> bool {
+    pub(crate) async fn await_writers(&self, sent: Instant, is_write: bool) -> bool {
         let asked = Instant::now();
         let deadline = |events: &Unrecorded, closed: Option<Instant>| match closed {
             _ if events.first > asked => None,
@@ -190,7 +190,7 @@ impl Tree {
         }
     }
 
-    async fn await_ticket(&self, ticket: u64, gives_up: impl Fn() -> bool) -> bool {
+    pub(crate) async fn await_ticket(&self, ticket: u64, gives_up: impl Fn() -> bool) -> bool {
         let mut finished = self.watcher.finished.subscribe();
         while self.is_scanned() && !gives_up() {
             let waiting = finished.wait_for(|finished| *finished >= ticket);

@@ -33,6 +33,7 @@ mod maintenance;
 mod mirror;
 mod owners;
 mod peers;
+mod publish;
 mod report;
 mod root;
 mod scan;
@@ -63,6 +64,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+#[doc(hidden)]
+pub use archive::Gap;
 pub use archive::{Archive, FilesRestored, SqliteAccess};
 pub use check::{ArchiveCheck, check_archive};
 #[doc(hidden)]

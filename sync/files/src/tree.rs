@@ -61,6 +61,8 @@ pub(crate) struct Tree {
     /// The number of files and their size, for reports, which must not wait for the index.
     pub(crate) totals: watch::Sender<(u64, u64)>,
     pub(crate) progress: watch::Sender<Progress>,
+    /// No query has to wait for a change from before this time.
+    pub(crate) published: watch::Sender<Instant>,
     /// Ends the feed sessions. It is cancelled from the start until the directory has been scanned.
     pub(crate) sessions: watch::Sender<CancellationToken>,
     /// The paths whose content some session is fetching.
@@ -125,6 +127,7 @@ impl Tree {
             head: watch::Sender::new(index.summary.head),
             totals: watch::Sender::new((index.summary.files, index.summary.bytes)),
             progress: watch::Sender::default(),
+            published: watch::Sender::new(Instant::now()),
             sessions: watch::Sender::new(sessions),
             fetching: watch::Sender::default(),
             problems: Mutex::default(),

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use basic_sql::{
-    Code, Difference, Error, Failover, Outcome, Plan, Report, Restored, State, Verification,
+    Code, Consent, Difference, Error, Failover, Omission, Outcome, Override, Plan, Report,
+    Restored, State, Verification,
 };
 use basic_writer::frame::read;
 use futures_util::future::join_all;
@@ -165,14 +166,26 @@ impl basic_sql::Primary for Primary {
         Ok(plan)
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the released function is an operator's request"
+    )]
     async fn set_writer(&self, node: &str) -> Result<()> {
+        self.change_writer(node, Consent::Override(Override::by_operator()))
+            .await
+    }
+
+    fn successors(&self) -> Vec<String> {
+        self.view().successors()
+    }
+
+    async fn change_writer(&self, node: &str, consent: Consent) -> Result<()> {
         let is_open = |view: &View| view.route() == Route::Open(node.to_owned());
         // Another change of the writer record may have come first.
         let is_dropped = |view: &View| {
             (view.record()).is_none_or(|record| !view.election.is_designated(node, record))
         };
-        // The operator was warned of an override only if one was needed at the start.
-        let may_override = !self.view().election.waiting_for().is_empty();
+        let consent = consent.if_blocked(!self.view().election.waiting_for().is_empty());
         let backlog = |_| {
             let message =
                 format!("{node} has not applied the writer's log, so the writer was not changed");
@@ -183,7 +196,7 @@ impl basic_sql::Primary for Primary {
             .map_err(backlog)?;
         let handover = async {
             loop {
-                self.update(|view| view.appoint(node, may_override, Instant::now()))?;
+                self.update(|view| view.appoint(node, consent, Instant::now()))?;
                 self.until(|view| is_open(view) || is_dropped(view)).await;
                 if is_open(&self.view()) {
                     return Ok(());
@@ -191,7 +204,10 @@ impl basic_sql::Primary for Primary {
                 sleep(TICK).await;
             }
         };
-        let late = |_| Error::new(Code::NoWriter, format!("{node} did not take over"));
+        let late = |_| {
+            Error::new(Code::NoWriter, format!("{node} did not take over"))
+                .next("see `basic-agent database status`")
+        };
         timeout(HANDOVER_TIMEOUT, handover).await.map_err(late)?
     }
 
@@ -301,6 +317,10 @@ impl basic_sql::Primary for Primary {
     }
 
     async fn backup(&self, file: &File) -> Result<Vec<String>> {
+        Ok(Omission::sentences(&self.backup_and_report(file).await?))
+    }
+
+    async fn backup_and_report(&self, file: &File) -> Result<Vec<Omission>> {
         if self.0.config.has_server() {
             self.dump(file).await
         } else {

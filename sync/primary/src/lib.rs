@@ -159,6 +159,7 @@ struct Shared {
     config: Arc<Config>,
     connect: Connect,
     connect_client: OnceLock<Connect>,
+    barrier: OnceLock<basic_sql::Barrier>,
     launcher: Launcher,
     voter: Voter,
     store: Arc<pages::Store>,
@@ -202,6 +203,7 @@ impl Primary {
             config,
             connect,
             connect_client: OnceLock::new(),
+            barrier: OnceLock::new(),
             launcher,
             voter,
             access,
@@ -221,6 +223,12 @@ impl Primary {
     #[doc(hidden)]
     pub fn set_client_connector(&self, connect: Connect) {
         self.0.connect_client.get_or_init(|| connect);
+    }
+
+    /// Makes the requests of this node's clients wait at `barrier`. Call it before the relay runs.
+    #[doc(hidden)]
+    pub fn set_barrier(&self, barrier: basic_sql::Barrier) {
+        self.0.barrier.get_or_init(|| barrier);
     }
 
     /// Runs the node until the future is dropped, which stops the server. Set the membership first.

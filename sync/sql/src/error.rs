@@ -82,6 +82,8 @@ pub enum Code {
     Advice,
     /// A risk of the chosen settings. It is shown, but does not count against the cluster's health.
     Hint,
+    /// An override of the voters has replaced data that may have acknowledged writes. That data is saved.
+    Displaced,
     // The last three keep their released numbers, and serde needs `Other` at the end.
     /// The request or setting is wrong.
     Invalid = 20,
@@ -139,9 +141,12 @@ impl Error {
                 "start or upgrade that node's agent with [database] configured, or remove the node"
             }
             Code::NoWriter => {
-                "restore the other nodes, or choose a writer with `basic-agent database writer NODE`"
+                "restore the other nodes or the network. Only if those hosts are gone for good and stay off, override the vote with `basic-agent database writer NODE`"
             }
             Code::Unacknowledged => "check whether it took effect before you repeat it",
+            Code::Displaced => {
+                "copy the missing writes from the saved data into the cluster, and then delete it"
+            }
             Code::Collision => "wait; this ends once the writer reaches this node",
             Code::Isolated => {
                 "start the other nodes and check [peer] seeds and the firewall; if they are gone for good, run `basic-agent database writer NODE` on this node"

@@ -25,6 +25,7 @@ pub mod fuzzing;
 mod history;
 mod multiset;
 mod object;
+mod omission;
 mod ownership;
 mod record;
 mod replica;
@@ -46,8 +47,12 @@ pub use cluster::{
     Topology, Transfer, Verification,
 };
 pub use cluster::{Backup, Restore, Restored, extract_dump};
+#[doc(hidden)]
+pub use cluster::{Barrier, Consent, Override};
 pub use dump::{copy_sqlite, replace_sqlite};
 pub use error::{Code, Error};
+#[doc(hidden)]
+pub use omission::{Omission, OmissionKind};
 pub use ownership::share_sqlite_files;
 pub use replica::{
     Clash, Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution,

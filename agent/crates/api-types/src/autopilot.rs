@@ -304,6 +304,10 @@ pub struct KeptBackup {
     pub file: BackupFile,
     /// What it lacks, in words; `null` if this node has no record of it.
     pub omitted: Option<Vec<String>>,
+    /// The same, with the reasons. Only the agent that has listed the backup has them.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub omissions: Option<Vec<basic_sql::Omission>>,
 }
 
 /// How many nodes the load calls for.

@@ -51,11 +51,11 @@ kinds! {
         DatabaseSchemaConflict, DatabaseDrift, DatabaseDifferentRows, DatabaseUnsupported, DatabaseTrigger,
         DatabaseIds, DatabaseMissingObjects, DatabaseConflicts, DatabasePeer, DatabaseNoWriter,
         DatabaseUnacknowledged, DatabaseCollision, DatabaseRedundancy, DatabaseIsolated, DatabaseServer,
-        DatabaseAdvice, DatabaseInvalid, DatabaseNotFound, SqliteUnwritable, OnlyWitnesses,
+        DatabaseAdvice, DatabaseDisplaced, DatabaseInvalid, DatabaseNotFound, SqliteUnwritable, OnlyWitnesses,
         RedisConnection, RedisAuthentication, RedisFull, RedisBusy, RedisPeer, RedisNoWriter,
-        RedisRedundancy, RedisServer, RedisAdvice, RedisInvalid,
+        RedisRedundancy, RedisServer, RedisAdvice, RedisDisplaced, RedisInvalid,
         WriterMissing, WriterRedundancy, WriterIneligible;
-    WritesRefused;
+    WritesRefused: SiteReplaced;
     ConfigNotApplied;
     ConfigConflict;
     ConfigAborted;
@@ -93,7 +93,7 @@ kinds! {
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,
         ContinuousBackupBehind, ContinuousBackupPartial, BaseCopyFailed, BackupPlaceTaken,
         BackupHostCopied, BackupKeyChanged, DrillFailed, DrillOverdue, StandbySiteBehind,
-        StandbySiteFailed, StandbySiteOutdated;
+        StandbySiteFailed, StandbySiteOutdated, RestoreUnfinished;
     TooFewNodes;
     TokenExpiring: CertificateExpiring, CertificateExpired;
     TenantQuota;

@@ -113,3 +113,26 @@ impl WriterStatus {
         }
     }
 }
+
+/// A request to move the writer by a vote.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Handover {
+    /// The next writer. By default, the agent chooses an in-sync standby.
+    pub node: Option<String>,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
+/// A completed handover.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct HandedOver {
+    /// The node that accepts writes now.
+    pub writer: String,
+    /// The writer before. It is the same node if there was nothing to do.
+    pub previous: Option<String>,
+    /// Why the previous writer did not first complete its continuous backup. The new one continues it.
+    pub backup_error: Option<String>,
+}

@@ -10,6 +10,8 @@
 
 pub mod access;
 pub mod alerts;
+#[doc(hidden)]
+pub mod app_reason;
 pub mod audit;
 pub mod autopilot;
 pub mod data;

@@ -91,6 +91,9 @@ pub struct StandbySite {
     pub error: Option<String>,
     /// What the backup lacks, in words.
     pub omitted: Vec<String>,
+    /// After a promotion, whether the other site had stopped cleanly and stored all its writes. `null` if that is unknown.
+    #[serde(default)]
+    pub ended_cleanly: Option<bool>,
 }
 
 /// A request to make a standby site the cluster.
@@ -125,7 +128,27 @@ pub struct BackupNotes {
     pub directories: Vec<String>,
     /// What it lacks, in words.
     pub omitted: Vec<String>,
+    /// The same, with the reasons. An earlier release has stored none.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omissions: Option<Vec<basic_sql::Omission>>,
     /// Its node's settings and secrets, as JSON. Only an encrypted, scheduled backup has them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<String>,
+}
+
+/// Announces a restore that is about to change the cluster in several steps.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RestoreBegun {
+    /// The backup or the time that is restored, in words. The agent keeps 200 characters.
+    pub source: String,
+}
+
+/// Whether a restore was unfinished before the request.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RestoreProgress {
+    pub was_unfinished: bool,
 }

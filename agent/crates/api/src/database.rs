@@ -112,6 +112,7 @@ async fn plan(admin: Admin) -> Reply<Plan> {
 /// Sets the preferred writer.
 #[utoipa::path(put, path = "/v1/database/writer", request_body = SetWriter,
     responses((status = 200, body = DatabaseStatus)))]
+#[expect(clippy::disallowed_methods, reason = "the request is an operator's")]
 async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Reply<DatabaseStatus> {
     admin
         .record(

@@ -76,6 +76,7 @@ async fn show_writer(State(parts): State<Parts>) -> Json<WriterStatus> {
 
 /// Hands the writer's role to a node, even without a majority.
 #[utoipa::path(put, path = "/v1/writer", request_body = SetWriter, responses((status = 200, body = WriterStatus)))]
+#[expect(clippy::disallowed_methods, reason = "the request is an operator's")]
 async fn appoint_writer(
     State(parts): State<Parts>,
     caller: Caller,

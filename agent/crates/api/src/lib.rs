@@ -23,6 +23,8 @@ mod exported;
 mod extract;
 pub mod files;
 mod guard;
+#[doc(hidden)]
+pub mod handover;
 mod history;
 pub mod https;
 pub mod jobs;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use basic_agent_api_types::restore::{self, Promotion, ServerRollback};
+use basic_agent_api_types::restore::{RestoreBegun, RestoreProgress};
 use basic_agent_autopilot::Primary;
 use basic_agent_autopilot::standby::StandbySite;
+use basic_agent_autopilot::unfinished::Unfinished;
 use basic_agent_control::operations::AuditLog;
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
@@ -14,7 +16,27 @@ use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::extract::JsonBody;
+use crate::extract::Params;
 use crate::problem::{Problem, Reply};
+
+const SOURCE_CHARS_MAX: usize = 200;
+
+#[derive(serde::Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Ending {
+    /// An operator keeps the data as it is, which the audit log records.
+    #[serde(default)]
+    dismiss: bool,
+    by: Option<String>,
+    why: Option<String>,
+}
+
+#[derive(Clone)]
+struct ProgressParts {
+    unfinished: Unfinished,
+    audit: AuditLog,
+}
 
 #[derive(Clone)]
 struct Parts {
@@ -38,6 +60,46 @@ pub fn routes(
             site,
             audit,
         })
+}
+
+/// The routes with which a restore marks its beginning and its end.
+pub fn progress_routes(unfinished: Unfinished, audit: AuditLog) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(begin_restore, end_restore))
+        .with_state(ProgressParts { unfinished, audit })
+}
+
+/// Records that a restore begins. That is a finding until it ends.
+#[utoipa::path(put, path = "/v1/restore/unfinished", request_body = RestoreBegun, responses((status = 200, body = RestoreProgress)))]
+async fn begin_restore(
+    State(parts): State<ProgressParts>,
+    JsonBody(request): JsonBody<RestoreBegun>,
+) -> Reply<RestoreProgress> {
+    let mut progress = RestoreProgress::default();
+    progress.was_unfinished = parts
+        .unfinished
+        .begin(request.source.chars().take(SOURCE_CHARS_MAX).collect())
+        .await?;
+    Ok(Json(progress))
+}
+
+/// Records that a restore has finished, or that an operator keeps the data as an interrupted one has left it.
+#[utoipa::path(delete, path = "/v1/restore/unfinished", params(Ending), responses((status = 200, body = RestoreProgress)))]
+async fn end_restore(
+    State(parts): State<ProgressParts>,
+    caller: Caller,
+    Params(ending): Params<Ending>,
+) -> Reply<RestoreProgress> {
+    let mut progress = RestoreProgress::default();
+    progress.was_unfinished = parts.unfinished.end().await?;
+    if ending.dismiss && progress.was_unfinished {
+        let actor = caller.actor(ending.by, ending.why)?;
+        parts
+            .audit
+            .note("restore-dismiss", &actor, json!({}))
+            .await?;
+    }
+    Ok(Json(progress))
 }
 
 /// Replaces the database server's data with a directory that `restore --at` has replayed on this host.

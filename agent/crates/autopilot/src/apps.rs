@@ -1,7 +1,11 @@
 //! The supervised apps and services of all nodes: their state, and restarts that fail no request.
 
+mod interrupted;
+
 use std::fmt;
 use std::future::ready;
+use std::io;
+use std::sync::OnceLock;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -10,14 +14,15 @@ use basic_agent_api_types::autopilot::{
 };
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::operations::{Action, Actor, AuditEntry, OperationError, Operations};
+use basic_agent_control::operations::{Actor, AuditEntry, OperationError, Operations};
 use basic_agent_control::records::Batch;
+use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::Balancer;
 use basic_membership::{Cluster, Member};
 use basic_sql::{Database, Topology};
 use serde_json::json;
-use tokio::sync::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -40,7 +45,10 @@ pub struct Apps {
     operations: Operations,
     proxy: LocalProxy,
     pub(crate) proxies: Proxies,
-    restarting: Mutex<()>,
+    /// Its one permit is held during a restart.
+    restarting: Arc<Semaphore>,
+    /// The released constructor lacks them, so [`Apps::finish_restarts`] sets them late.
+    records: OnceLock<Records>,
 }
 
 /// What a node's agent launches.
@@ -104,6 +112,11 @@ impl Apps {
             let supervisor = running(&asked);
             async move { Ok(supervisor?.launch(limit).await) }
         });
+        let restarting = Arc::new(Semaphore::new(1));
+        let asked = restarting.clone();
+        rpc.handle(interrupted::IS_RESTARTING, move |()| {
+            ready(Ok(asked.available_permits() == 0))
+        });
         Arc::new(Self {
             supervisor,
             cluster,
@@ -111,7 +124,8 @@ impl Apps {
             operations,
             proxy,
             proxies,
-            restarting: Mutex::default(),
+            restarting,
+            records: OnceLock::new(),
         })
     }
 
@@ -150,14 +164,19 @@ impl Apps {
         list
     }
 
-    /// Lets the app of this writer, which is draining, finish the requests that other proxies have sent straight to it.
+    /// Lets the app of this node, which is draining, finish the requests that other proxies have sent straight to it.
     #[doc(hidden)]
     pub async fn finish_requests(&self, limit: Duration) {
-        if self.supervisor.follows_writer() && self.supervisor.is_running() {
-            let node = &self.supervisor.context.node;
+        if !self.supervisor.is_running() {
+            return;
+        }
+        let node = &self.supervisor.context.node;
+        if self.supervisor.follows_writer() {
             (self.proxies)
                 .await_all(node, limit.min(DRAIN_MAX), |it| it.in_flight == 0)
                 .await;
+        } else {
+            self.await_idle(node, limit).await;
         }
     }
 
@@ -172,7 +191,7 @@ impl Apps {
     /// Takes a node's app out of rotation, replaces its processes and those of its services, and waits until every
     /// proxy uses it again. Each step may take `limit`.
     ///
-    /// Cancelling this leaves the node with the weight 0.
+    /// If this is cancelled, the node returns to the rotation by itself.
     pub async fn restart(
         &self,
         node: &str,
@@ -185,7 +204,10 @@ impl Apps {
             app: before,
             services,
         } = self.supervised(node).await?;
-        let _restarting = self.restarting.try_lock().map_err(|_| RestartError::Busy)?;
+        let _restarting = self
+            .restarting
+            .try_acquire()
+            .map_err(|_| RestartError::Busy)?;
         // Requests for an app on the writer wait instead, which that node arranges itself.
         let in_place = self.supervisor.context.is_app_on_writer();
         let has_app = before.state != ProcessState::Unsupervised;
@@ -194,8 +216,8 @@ impl Apps {
         // A drain would also move the writers of the database and of Redis, and so break their connections.
         let is_taken_out = leaves_rotation && was_used;
         if is_taken_out {
-            let action = Action::Weight(Some(0));
-            self.operations.decide(node, action, actor, force).await?;
+            self.withdraw(node, member.directive.weight, actor, force)
+                .await?;
         }
         if leaves_rotation {
             self.await_idle(node, limit).await;
@@ -210,8 +232,8 @@ impl Apps {
             if outcome.is_err() {
                 self.await_unhealthy(&member).await;
             }
-            let action = Action::Weight(member.directive.weight);
-            self.operations.decide(node, action, actor, force).await?;
+            self.reinstate(node, member.directive.weight, actor, force)
+                .await?;
         }
         let failed = |reason| RestartError::Failed(node.to_owned(), reason);
         let app = outcome.map_err(failed)?;
@@ -251,6 +273,7 @@ impl Apps {
             .await;
         let app = app.map_err(|error| not_ready(error.to_string()))?;
         let services = self.services(member).await;
+        let services = services.map_err(|error| not_ready(error.to_string()))?;
         match app.state {
             ProcessState::Unsupervised if services.is_empty() => {
                 Err(RestartError::Unsupervised(node.to_owned()))
@@ -288,18 +311,20 @@ impl Apps {
     }
 
     /// An agent of an earlier release has none.
-    async fn services(&self, member: &Member) -> Vec<ServiceProcess> {
-        let services = self.rpc.call(member, SERVICES, &(), CALL_TIMEOUT).await;
-        services.unwrap_or_default()
+    async fn services(&self, member: &Member) -> io::Result<Vec<ServiceProcess>> {
+        match self.rpc.call(member, SERVICES, &(), 2 * CALL_TIMEOUT).await {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Vec::new()),
+            services => services,
+        }
     }
 
     /// The services and workers that a member runs because it is the writer.
-    pub(crate) async fn writer_services(&self, member: &Member) -> Vec<ServiceProcess> {
-        let mut services = self.services(member).await;
+    pub(crate) async fn writer_services(&self, member: &Member) -> io::Result<Vec<ServiceProcess>> {
+        let mut services = self.services(member).await?;
         services.retain(|it| {
             it.kind != ServiceKind::App && it.on_writer && !matches!(it.phase, Phase::Stopped)
         });
-        services
+        Ok(services)
     }
 
     /// Describes a service or a worker that has not come back from its restart.
@@ -309,7 +334,10 @@ impl Apps {
             let has_evidence = service.is_checked || service.error.is_some();
             service.kind != ServiceKind::App && is_down && has_evidence
         };
-        let service = self.services(member).await.into_iter().find(has_failed)?;
+        let service = match self.services(member).await {
+            Ok(services) => services.into_iter().find(has_failed)?,
+            Err(error) => return Some(format!("its services cannot be checked: {error}")),
+        };
         let cause = service.failure();
         let cause = cause.unwrap_or_else(|| "it is not ready".to_owned());
         Some(format!("its service {} fails: {cause}", service.name))

@@ -5,7 +5,8 @@
 
 use std::time::Instant;
 
-use basic_agent_api_types::autopilot::{NOT_SERVING, Phase, SERVICE_FAILS};
+use basic_agent_api_types::app_reason;
+use basic_agent_api_types::autopilot::Phase;
 use basic_balancer::probe::AppState;
 
 use crate::life_cycle::LifeCycle;
@@ -28,7 +29,7 @@ pub(crate) struct Verdict {
 impl Part<'_> {
     fn named(&self, cause: &str) -> String {
         match self.service {
-            Some(name) => format!("{SERVICE_FAILS}{name} fails: {cause}"),
+            Some(name) => app_reason::service(name, cause),
             None => cause.to_owned(),
         }
     }
@@ -77,10 +78,7 @@ pub(crate) fn of_writer(parts: &[Part<'_>], is_restarting: bool, now: Instant) -
         None => AppState::Healthy,
     };
     let reason = match delay.filter(|_| state != AppState::Unknown) {
-        Some(delay) => Some(format!(
-            "{NOT_SERVING}{}",
-            failure.as_deref().unwrap_or(delay)
-        )),
+        Some(delay) => Some(app_reason::waiting(failure.as_deref().unwrap_or(delay))),
         None => failure,
     };
     Verdict { state, reason }

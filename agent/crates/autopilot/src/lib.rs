@@ -35,6 +35,8 @@ pub use basic_os::{process, systemd};
 pub use basic_agent_backup::service as backup_service;
 #[doc(hidden)]
 pub use basic_agent_backup::standby;
+#[doc(hidden)]
+pub use basic_agent_backup::unfinished;
 pub use basic_agent_backup::{
     continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
 };

@@ -88,7 +88,12 @@ impl Proxies {
         let polling = async {
             loop {
                 let views = self.0.call_all(TRAFFIC, &node, CALL_TIMEOUT).await;
-                if views.iter().flat_map(|(_, view)| view).all(condition) {
+                // A proxy that is too busy to respond may well have requests. One that is down has none.
+                let is_down = |error: &std::io::Error| error.kind() != std::io::ErrorKind::TimedOut;
+                if views
+                    .iter()
+                    .all(|(_, view)| view.as_ref().map_or_else(is_down, condition))
+                {
                     return;
                 }
                 sleep(POLL_INTERVAL).await;

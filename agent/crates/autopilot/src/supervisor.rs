@@ -9,9 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fmt, io};
 
-use basic_agent_api_types::autopilot::{
-    AppProcess, NOT_SERVING, Phase, ProcessState, ServiceProcess,
-};
+use basic_agent_api_types::app_reason::{self, AppReason};
+use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceProcess};
 use basic_agent_api_types::exact::Finding;
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -25,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::CALL_TIMEOUT;
 #[doc(hidden)]
 pub use crate::context::Surroundings;
 use crate::context::{Context, Variables};
@@ -321,7 +321,7 @@ impl Supervisor {
         let Verdict { state, reason } = if let Some(reason) = withdrawal {
             Verdict {
                 state: AppState::Unknown,
-                reason: Some(format!("{NOT_SERVING}{reason}")),
+                reason: Some(app_reason::waiting(&reason)),
             }
         } else if self.context.is_app_on_writer() {
             health::of_writer(&parts, is_restarting, now)
@@ -330,9 +330,8 @@ impl Supervisor {
         };
         let checks = &parts[0].life.checks;
         self.health.send_if_modified(|health| {
-            let delay = |reason: &Option<String>| reason.clone().filter(|it| it.starts_with(NOT_SERVING));
-            let is_new = health.state != state || delay(&health.last_error) != delay(&reason);
-            if health.state != state {
+            let is_new = health.state != state || AppReason::waiting(health.last_error.as_deref()) != AppReason::waiting(reason.as_deref());
+if health.state != state {
                 info!(app = %self.context.app, ?state, error = reason.as_deref(), "app health changed");
                 health.since = SystemTime::now();
             }
@@ -349,21 +348,41 @@ impl Supervisor {
         let Some(directories) = env::var_os("STATE_DIRECTORY") else {
             return;
         };
-        let mut names = String::new();
-        for service in &self.services {
-            if service.is_on_writer()
-                && let Ok(Some(name)) = service.launched_unit().await
-            {
-                let unit = Unit::find(&name).await;
-                names.extend(unit.names().flat_map(|name| [name, "\n"]));
-            }
-        }
         let Some(directory) = env::split_paths(&directories).next() else {
             return;
         };
-        if let Err(error) = write_list(&directory.join(LEASED_UNITS), &names) {
-            warn!(%error, "cannot list the units that systemd must kill together with the agent");
+        loop {
+            let mut names = String::new();
+            let mut is_complete = true;
+            for service in self.services.iter().filter(|it| it.is_on_writer()) {
+                match leased_unit(service).await {
+                    Ok(unit) => names.extend(
+                        unit.iter()
+                            .flat_map(Unit::names)
+                            .flat_map(|name| [name, "\n"]),
+                    ),
+                    Err(_) => {
+                        is_complete = false;
+                        names.extend(service.unit().into_iter().flat_map(|name| [name, "\n"]));
+                    }
+                }
+            }
+            if let Err(error) = write_list(&directory.join(LEASED_UNITS), &names) {
+                warn!(%error, "cannot list the units that systemd must kill together with the agent");
+            }
+            if is_complete {
+                return;
+            }
+            // systemd may be too busy to respond while the host boots.
+            tokio::time::sleep(CALL_TIMEOUT).await;
         }
+    }
+}
+
+async fn leased_unit(service: &Service) -> std::io::Result<Option<Unit>> {
+    match service.launched_unit().await? {
+        Some(name) => Unit::try_find(&name).await.map(Some),
+        None => Ok(None),
     }
 }
 

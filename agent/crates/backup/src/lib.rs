@@ -10,6 +10,7 @@
 //! - `service`, `setup`: run these with the settings in force, and give a node those of `backup setup`.
 //! - [`drill`]: restores the backups on trial.
 //! - `standby`: applies another cluster's continuous backup.
+//! - `unfinished`: reports a restore that has not finished.
 //! - [`safety`]: sums up how safe the data is.
 //!
 //! In a command's process:
@@ -43,6 +44,9 @@ pub mod standby;
 pub mod storage;
 
 use std::time::Duration;
+
+#[doc(hidden)]
+pub mod unfinished;
 
 #[doc(hidden)]
 pub use console::Console;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::pending;
+use std::io;
 use std::sync::Arc;
 
 use basic_agent_api_types::exact::Finding;
@@ -17,14 +18,18 @@ use basic_primary::Primary;
 use basic_sql::Database;
 use basic_sync::net::Handle;
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{debug, info};
 
+use crate::CALL_TIMEOUT;
 use crate::continuous::Continuous;
+use crate::continuous::Occasion;
 use crate::drill::Drills;
 use crate::place::{Hosts, Place};
 use crate::schedule::Backups;
 use crate::setup;
 use crate::storage::Location;
+
+const FLUSH: &str = "backups.flush.1";
 
 /// The parts of a node that its backups use.
 pub struct Node {
@@ -50,6 +55,13 @@ pub struct Service {
 /// The backups of the settings in force, if those have a place. Clones share them.
 #[derive(Clone, Debug)]
 pub struct CurrentBackups(watch::Receiver<Option<Arc<Backups>>>);
+
+/// Asks the writer, on whichever node, to complete its continuous backup.
+#[derive(Clone, Debug)]
+pub struct Flusher {
+    cluster: Cluster,
+    rpc: Rpc,
+}
 
 impl Service {
     /// Also serves the calls of the other agents, and of `backup setup`. Blocks.
@@ -126,6 +138,80 @@ impl Node {
 impl CurrentBackups {
     pub fn get(&self) -> Option<Arc<Backups>> {
         self.0.borrow().clone()
+    }
+
+    /// Reads the owner record of the storage, for [`Self::until_replaced`]. An unreachable storage shows nothing.
+    pub async fn read_owner(&self) {
+        if let Some(place) = self.get().and_then(|it| it.place().cloned())
+            && let Err(error) = place.read_owner().await
+        {
+            debug!(%error, "cannot read the owner of the backups");
+        }
+    }
+
+    /// Returns the place of the backups once that has shown that a recovery has replaced this cluster.
+    pub async fn until_replaced(&self) -> String {
+        let mut current = self.0.clone();
+        loop {
+            let place = current
+                .borrow_and_update()
+                .as_ref()
+                .and_then(|it| it.place().cloned());
+            let replaced = async {
+                let Some(place) = place else {
+                    return pending().await;
+                };
+                place.until_replaced().await;
+                place.access.location.to_string()
+            };
+            tokio::select! {
+              biased;
+              location = replaced => return location,
+              Ok(()) = current.changed() => {}
+            }
+        }
+    }
+
+    /// The directory or the URL of the continuous backup, if there is one.
+    pub fn continuous_place(&self) -> Option<String> {
+        let backups = self.get().filter(|it| it.continuous().is_some())?;
+        Some(backups.place()?.access.location.to_string())
+    }
+
+    /// On the writer, stores all that the continuous backup still lacks. Elsewhere, and without one, there is nothing to do.
+    pub async fn flush(&self, occasion: Occasion) -> io::Result<()> {
+        match self.get().and_then(|it| it.continuous().cloned()) {
+            Some(continuous) => continuous.flush(occasion).await.map_err(io::Error::other),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Flusher {
+    /// Also serves the other agents' calls.
+    pub fn new(backups: CurrentBackups, cluster: Cluster, rpc: Rpc) -> Self {
+        rpc.handle(FLUSH, move |()| {
+            let backups = backups.clone();
+            async move {
+                backups
+                    .flush(Occasion::Handover)
+                    .await
+                    .map_err(|error| error.to_string())
+            }
+        });
+        Self { cluster, rpc }
+    }
+
+    /// Returns once the writer `node` has stored all that it had acknowledged. An older agent cannot be asked to.
+    pub async fn flush_on(&self, node: &str) -> io::Result<()> {
+        let members = self.cluster.members();
+        let member = members.iter().find(|it| it.id.as_str() == node);
+        let member = member.ok_or_else(|| io::Error::other("it has left"))?;
+        let limit = Occasion::Handover.limit() + CALL_TIMEOUT;
+        match self.rpc.call(member, FLUSH, &(), limit).await {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+            flushed => flushed,
+        }
     }
 }
 

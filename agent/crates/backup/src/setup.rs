@@ -265,7 +265,7 @@ fn duty(loaded: &Loaded) -> Duty {
 /// Writes the files, and returns what they held.
 async fn swap(files: Vec<Content>) -> io::Result<Vec<Content>> {
     let write = |Content { path, bytes }| {
-        let earlier = fs::read(&path).ok();
+        let earlier = basic_os::paths::if_present(fs::read(&path))?;
         match bytes {
             Some(bytes) => replace(&path, &bytes)?,
             None => fs::remove_file(&path)?,

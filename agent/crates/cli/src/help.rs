@@ -25,7 +25,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Nodes",
         &[
-            "members", "drain", "undrain", "leave", "remove", "fail", "revive", "token",
+            "members", "handover", "drain", "undrain", "leave", "remove", "fail", "revive", "token",
         ],
     ),
     (

@@ -74,6 +74,7 @@ impl Join {
         if let Some(id) = configured.as_ref().filter(|_| !self.setup.force) {
             refuse_taken(id, config, &token)?;
         }
+        basic_agent_setup::join::adopt_generation(configured.as_ref(), config, &token)?;
         // Check this before marking the node as rejoined, or a failed join would still undo its
         // removal.
         let place = place_of_secret(&node.loaded, token.secret())?;

@@ -29,6 +29,7 @@ mod exported;
 mod files;
 mod flags;
 mod follow;
+mod handover;
 mod help;
 mod https;
 mod init;
@@ -152,6 +153,11 @@ enum Command {
     ///
     /// `repair`, `adopt` and `uninstall` act on the node you contact.
     Database(database::Database),
+    /// Make another node the writer, without losing a write.
+    ///
+    /// It needs a majority of the nodes, and never overrides their vote. The present writer first completes the continuous
+    /// backup. Exit code 1 if the node has not become the writer.
+    Handover(handover::Handover),
     /// Inspect and repair the app's replicated directories.
     Directories(directories::Directories),
     /// Read, write and watch the documents that are replicated to every node.
@@ -278,6 +284,7 @@ impl Cli {
             Command::KillUnits(kill) => block_on(kill.execute()),
             Command::RunScript(script) => script.execute(),
             Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
+            Command::Handover(handover) => block_on(handover.execute(&environment, output)),
             Command::Exec(exec) => exec.execute(&environment, output),
             Command::Manpages(manpages) => manpages.execute(),
             Command::Jobs(jobs) => jobs.execute(&environment, output),

@@ -6,6 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 use std::{env, io};
 
+use basic_agent_setup::replaced;
+use basic_agent_wiring::generations;
 use clap::Args;
 
 use basic_agent_backup::standby::StandbyFiles;
@@ -60,9 +62,12 @@ impl Run {
             let file = file.display();
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
-        Takeover::finish(&settings, &mut Output::stdio())?;
-        basic_agent_setup::containers::prepare(&settings)?;
-        let reduced = standby::prepare(&loaded, &mut Output::stdio())?;
+        let mut reduced = replaced::prepare(&loaded)?;
+        if reduced.is_none() {
+            Takeover::finish(&settings, &mut Output::stdio())?;
+            basic_agent_setup::containers::prepare(&settings)?;
+            reduced = standby::prepare(&loaded, &mut Output::stdio())?;
+        }
         let is_standby_site = reduced.is_some();
         // The promoted node would take a raised limit for the original one, which its app gets.
         if !is_standby_site && let Err(error) = OpenFiles::raise() {
@@ -81,6 +86,12 @@ impl Run {
             return Err(CliError::Agent(
                 format!("the site is promoted, and the agent must be started again: {error}")
                     .into(),
+            ));
+        }
+        if generations::is_restart_wanted() {
+            let error = start_again();
+            return Err(CliError::Agent(
+                format!("the agent must be started again: {error}").into(),
             ));
         }
         outcome.map_err(|error| CliError::Agent(Box::new(error)))

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::access::AccessPolicy;
-use basic_agent_api_types::autopilot::NOT_SERVING;
+use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
@@ -80,7 +80,12 @@ impl Status {
                 ))?;
             }
             let Findings { mut findings } = response.json()?;
-            findings.extend(findings_of_others(client, &status.own_id).await);
+            match findings_of_others(client, &status.own_id).await {
+                Ok(others) => findings.extend(others),
+                Err(error) => output.remark(format_args!(
+                    "warning: the other nodes' findings are unknown: {error}"
+                )),
+            }
             output.text(&describe(
                 &status,
                 &findings,
@@ -112,7 +117,10 @@ struct Findings {
 }
 
 /// What only other nodes know, such as a failed job or backup on the writer. It does not affect the exit code.
-async fn findings_of_others(client: &Client, own: &str) -> Vec<Finding> {
+async fn findings_of_others(
+    client: &Client,
+    own: &str,
+) -> Result<Vec<Finding>, crate::ClientError> {
     #[derive(serde::Deserialize)]
     struct Reported {
         #[serde(flatten)]
@@ -123,10 +131,13 @@ async fn findings_of_others(client: &Client, own: &str) -> Vec<Finding> {
     struct All {
         findings: Vec<Reported>,
     }
-    // An older agent lacks the route.
-    let all = client.get(Target::new("/v1/findings")).await.ok();
-    let all = all.and_then(|response| response.json::<All>().ok());
-    let mut others = all.map(|it| it.findings).unwrap_or_default();
+    let mut others = match client.get(Target::new("/v1/findings")).await {
+        // An older agent lacks the route, and another account may read only this node's status.
+        Err(crate::ClientError::Refused { refusal }) if refusal.status().is_client_error() => {
+            return Ok(Vec::new());
+        }
+        response => response?.json::<All>()?.findings,
+    };
     others.retain(|it| it.reported_by.iter().all(|node| node != own));
     let attribute = |mut it: Reported| {
         let _ = write!(
@@ -136,7 +147,7 @@ async fn findings_of_others(client: &Client, own: &str) -> Vec<Finding> {
         );
         it.finding
     };
-    others.into_iter().map(attribute).collect()
+    Ok(others.into_iter().map(attribute).collect())
 }
 
 /// The full report. Text from the agent is sanitized for the terminal. Writing to a string cannot
@@ -253,7 +264,7 @@ fn app(status: &Report, now: SystemTime) -> Option<String> {
     let app = reported(&status.app)?;
     let url = shown(&app.url);
     if let (Some(true), Some(reason)) = (app.healthy, &app.reason)
-        && reason.starts_with(NOT_SERVING)
+        && AppReason::parse(reason).is_waiting
     {
         return Some(format!("{url} is {}", shown(reason)));
     }

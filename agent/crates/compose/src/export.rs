@@ -85,7 +85,7 @@ impl Compose {
     pub async fn update_image(&self, server: &Server) -> io::Result<Image> {
         let container = self.container_of(&server.service).await?;
         let directory = ComposeConfig::image_directory(&self.data_dir, &server.service);
-        let old = Image::open(&directory).ok();
+        let old = basic_os::paths::if_present(Image::open(&directory))?;
         let refused = old
             .as_ref()
             .filter(|it| it.refused.as_ref() == Some(&container.image));

@@ -54,6 +54,7 @@ impl Compose {
 
     /// Writes the file, unless it is up to date. Never replaces one of the user's.
     pub async fn write_override(&self) -> io::Result<()> {
+        self.check_deployed()?;
         let project = self.project().await?;
         let mut document = render(&self.config, &project, &self.managed, &self.placed.lock());
         for (name, service) in &project.services {
@@ -74,6 +75,7 @@ impl Compose {
                 );
                 return Err(io::Error::other(message));
             }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let draft = Draft::new_in(atomic::directory_of(&path), ".basic-agent")?;
@@ -88,12 +90,11 @@ impl Compose {
     pub(crate) fn remove_override(&self) -> io::Result<()> {
         let variables = self.config.directory.join(".env");
         if let Some(line) = self.variable_line()
-            && let Ok(text) = paths::read_to_string(&variables)
+            && let Some(content) = paths::if_present(paths::read(&variables))?
         {
-            let kept = text
-                .split_inclusive('\n')
-                .filter(|it| it.trim_end() != line);
-            paths::write(&variables, String::from_iter(kept), 0o644)?;
+            let lines = content.split_inclusive(|byte| *byte == b'\n');
+            let kept = Vec::from_iter(lines.filter(|it| it.trim_ascii_end() != line.as_bytes()));
+            paths::write(&variables, kept.concat(), 0o644)?;
         }
         let path = self.override_path();
         match paths::read_to_string(&path) {
@@ -119,7 +120,9 @@ impl Compose {
             return Ok(());
         };
         let path = self.config.directory.join(".env");
-        let text = paths::read_to_string(&path).unwrap_or_default();
+        // A value in another encoding must not make the file count as empty.
+        let content = paths::if_present(paths::read(&path))?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&content);
         if text.lines().rfind(|it| it.contains("COMPOSE_FILE=")) == Some(&line) {
             return Ok(());
         }
@@ -129,6 +132,14 @@ impl Compose {
             "\n"
         };
         writeln!(paths::append(&path, 0o644)?, "{separator}{line}")
+    }
+
+    /// Fails if the record of the deployed image cannot be read. [`Compose::image_of`] would name an older image then.
+    pub(crate) fn check_deployed(&self) -> io::Result<()> {
+        if let Some(stored) = paths::if_present(paths::read(self.deployed_path()))? {
+            serde_json::from_slice::<Deployed>(&stored)?;
+        }
+        Ok(())
     }
 
     /// The image that a service runs with. A change of the project's own image ends a deployment's choice.

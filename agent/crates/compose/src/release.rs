@@ -14,6 +14,7 @@ use crate::server::{Kind, SNAPSHOT, Server};
 impl Compose {
     /// Fails if the project by itself would run older code or older data than the cluster has.
     pub async fn check_release(&self, servers: &[Server]) -> io::Result<()> {
+        self.check_deployed()?;
         let project = self.project().await?;
         let refuse = |message: String| Err(io::Error::other(message));
         for (name, service) in &project.services {
@@ -54,7 +55,10 @@ impl Compose {
 /// The agent keeps the append-only file on, and the server saves a snapshot after it only if it stops in order.
 fn is_snapshot_outdated(directory: &Path) -> bool {
     let changed = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
-    let logs = fs::read_dir(directory.join("appendonlydir"));
+    let Ok(logs) = basic_os::paths::if_present(fs::read_dir(directory.join("appendonlydir")))
+    else {
+        return true;
+    };
     let logs = logs.into_iter().flatten().flatten();
     logs.filter_map(|it| changed(&it.path())).max() > changed(&directory.join(SNAPSHOT))
 }

@@ -80,7 +80,7 @@ pub use config::{
     ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
 };
 #[doc(hidden)]
-pub use config::{REHEARSAL_LABEL, STANDBY_SITE_LABEL};
+pub use config::{REHEARSAL_LABEL, REPLACED_LABEL, STANDBY_SITE_LABEL};
 pub use conflict::Conflict;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 #[doc(hidden)]

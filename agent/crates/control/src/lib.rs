@@ -8,6 +8,7 @@
 //! Features built on it:
 //! - `operations`: operator decisions about nodes, and the audit log.
 //! - `keys`: the cluster keys, their rotation, and join tokens.
+//! - `generation`: tells a recovered cluster from the one that it replaces.
 //! - `access`: access tokens, tenants and quotas.
 //! - `servers`, `sessions`: registered app servers, and session consistency.
 //! - `maintenance`, `scrub`: restore, repair, quarantined writes and background verification.
@@ -21,6 +22,8 @@
 
 pub mod access;
 pub mod clock;
+#[doc(hidden)]
+pub mod generation;
 pub mod instrumentation;
 pub mod keys;
 pub mod maintenance;

@@ -120,7 +120,9 @@ impl Rpc {
             write(&mut stream, &request).await?;
             read::<Outcome>(&mut stream).await
         };
-        let response = timeout(limit, calling).await??.map_err(io::Error::other)?;
+        let response = timeout(limit, calling)
+            .await??
+            .map_err(|text| refusal(method, text))?;
         Ok(serde_json::from_str(response.get())?)
     }
 
@@ -173,7 +175,22 @@ impl Rpc {
 
     async fn dispatch(&self, method: &str, request: &RawValue) -> Outcome {
         let handler = self.handlers.get(method).map(|found| Arc::clone(&found));
-        handler.ok_or_else(|| format!("this agent does not serve {method}"))?(request).await
+        handler.ok_or_else(|| not_served(method))?(request).await
+    }
+}
+
+/// Every release refuses an unknown method with this text, so it must not change.
+fn not_served(method: &str) -> String {
+    format!("this agent does not serve {method}")
+}
+
+/// The wire has only a text. An unknown method becomes [`io::ErrorKind::Unsupported`], so that a caller can tell an
+/// older agent from a call that has failed.
+fn refusal(method: &str, text: String) -> io::Error {
+    if text == not_served(method) {
+        io::Error::new(io::ErrorKind::Unsupported, text)
+    } else {
+        io::Error::other(text)
     }
 }
 

@@ -207,12 +207,14 @@ impl Reception {
             return links.admit(key, start).await;
         }
         let current = self.credentials.current();
-        let config = current.server_config(&self.protocols);
+        let alpn = |protocol: &Protocol| self.credentials.alpn(*protocol);
+        let config = current.server_config(self.protocols.iter().map(alpn).collect());
         let accepted = start.into_stream(config).await;
         let tls = accepted.map_err(Refusal::of)?;
         let session = tls.get_ref().1;
         let peer = self.credentials.peer_name(session.peer_certificates())?;
-        let protocol = session.alpn_protocol().and_then(Protocol::from_alpn);
+        let is_agreed = |protocol: &Protocol| session.alpn_protocol() == Some(&alpn(protocol));
+        let protocol = self.protocols.iter().copied().find(is_agreed);
         let protocol = protocol.ok_or(Refusal::NoCommonProtocol)?;
         let queue = self
             .routes

@@ -185,7 +185,9 @@ pub enum ConnectError {
         ours: String,
     },
     /// The agent does not currently serve the protocol.
-    #[error("the agent at {address} does not serve {protocol}: is it a different version?")]
+    #[error(
+        "the agent at {address} does not serve {protocol}: is it a different version, or has a recovery replaced its cluster or ours?"
+    )]
     NotServed {
         /// The peer's address.
         address: SocketAddr,
@@ -240,14 +242,15 @@ impl Shared {
     ) -> Result<(PeerStream, PeerName), Refusal> {
         stream::configure(&tcp, protocol.unheard_max()).map_err(Refusal::of)?;
         let current = self.credentials.current();
-        let connector = TlsConnector::from(current.client_config(protocol));
+        let alpn = self.credentials.alpn(protocol);
+        let connector = TlsConnector::from(current.client_config(alpn.clone()));
         let tls = connector
             .connect(current.server_name(), stream::buffered(tcp))
             .await
             .map_err(Refusal::of)?;
         let session = tls.get_ref().1;
         let peer = self.credentials.peer_name(session.peer_certificates())?;
-        if session.alpn_protocol() != Some(protocol.alpn().as_bytes()) {
+        if session.alpn_protocol() != Some(alpn.as_slice()) {
             return Err(Refusal::NoCommonProtocol);
         }
         Ok((PeerStream::new(tls, current.generation(), None), peer))

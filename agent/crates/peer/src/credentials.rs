@@ -32,6 +32,8 @@ use super::selection::{AuthorityVerifier, Candidate, Candidates};
 #[derive(Clone)]
 pub struct Credentials {
     shared: Arc<Shared>,
+    /// See [`Credentials::scoped`].
+    scope: Arc<str>,
 }
 
 struct Shared {
@@ -105,6 +107,27 @@ impl Credentials {
         Ok(())
     }
 
+    /// Connects only to agents with the same `scope`, which is appended to the protocols' names. [`Protocol::Join`]
+    /// is exempt, so that agents can learn why the other protocols are refused.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scoped(self, scope: &str) -> Credentials {
+        Credentials {
+            scope: scope.into(),
+            ..self
+        }
+    }
+
+    /// The protocol's ALPN name in this scope.
+    pub(super) fn alpn(&self, protocol: Protocol) -> Vec<u8> {
+        let scope = if protocol == Protocol::Join {
+            ""
+        } else {
+            &self.scope
+        };
+        [protocol.alpn(), scope].concat().into_bytes()
+    }
+
     /// This agent's cluster and node names.
     pub(super) fn identity(&self) -> &AgentUri {
         &self.shared.identity
@@ -133,6 +156,7 @@ impl Credentials {
                 naming,
                 current: ArcSwap::from_pointee(tls),
             }),
+            scope: Arc::from(""),
         }
     }
 }
@@ -188,16 +212,16 @@ pub(super) struct Tls {
 
 impl Tls {
     /// The configuration of a listener that serves these protocols.
-    pub(super) fn server_config(&self, protocols: &[Protocol]) -> Arc<ServerConfig> {
+    pub(super) fn server_config(&self, protocols: Vec<Vec<u8>>) -> Arc<ServerConfig> {
         let mut config = self.server.clone();
-        config.alpn_protocols = protocols.iter().copied().map(alpn_bytes).collect();
+        config.alpn_protocols = protocols;
         Arc::new(config)
     }
 
     /// The configuration of a client that asks for this protocol.
-    pub(super) fn client_config(&self, protocol: Protocol) -> Arc<ClientConfig> {
+    pub(super) fn client_config(&self, protocol: Vec<u8>) -> Arc<ClientConfig> {
         let mut config = self.client.clone();
-        config.alpn_protocols = vec![alpn_bytes(protocol)];
+        config.alpn_protocols = vec![protocol];
         Arc::new(config)
     }
 
@@ -294,10 +318,6 @@ fn identity(cluster: &str, node: &str) -> Result<AgentUri, CredentialsError> {
         cluster: cluster.to_owned(),
         node: node.to_owned(),
     })
-}
-
-fn alpn_bytes(protocol: Protocol) -> Vec<u8> {
-    protocol.alpn().as_bytes().to_vec()
 }
 
 #[cfg(test)]

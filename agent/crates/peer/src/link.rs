@@ -72,9 +72,7 @@ impl LinkKey {
         let tcp = TcpStream::connect(address).await?;
         stream::configure(&tcp, TCP_USER_TIMEOUT)?;
         let current = self.credentials.current();
-        let mut config = Arc::unwrap_or_clone(current.client_config(super::Protocol::Sync));
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        let connecting = TlsConnector::from(Arc::new(config))
+        let connecting = TlsConnector::from(current.client_config(ALPN.to_vec()))
             .connect(current.server_name(), stream::buffered(tcp));
         let opened = connecting.await.map_err(Refusal::of);
         opened
@@ -120,9 +118,8 @@ impl LinkKeys {
         key: LinkKey,
         start: StartHandshake<stream::Socket>,
     ) -> Result<(), Refusal> {
-        let mut config = Arc::unwrap_or_clone(key.credentials.current().server_config(&[]));
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        let tls = start.into_stream(Arc::new(config)).await;
+        let config = key.credentials.current().server_config(vec![ALPN.to_vec()]);
+        let tls = start.into_stream(config).await;
         let tls = tls.map_err(Refusal::of)?;
         stream::configure(tls.get_ref().0.get_ref(), TCP_USER_TIMEOUT).map_err(Refusal::of)?;
         let queued = self.queue.try_send(key.opened(tls.into())?);

@@ -23,6 +23,7 @@ pub(super) struct Setup<'a> {
     pub(super) node: &'a str,
     pub(super) cluster: &'a str,
     pub(super) secret: &'a str,
+    pub(super) scope: &'a str,
     pub(super) routes: Routes,
     pub(super) limits: Limits,
 }
@@ -33,6 +34,7 @@ impl Default for Setup<'_> {
             node: "n1",
             cluster: "c1",
             secret: SECRET,
+            scope: "",
             routes: Routes::new(),
             limits: Limits {
                 handshake_timeout: TIMEOUT,
@@ -61,6 +63,7 @@ impl Setup<'_> {
             node,
             cluster,
             secret,
+            scope,
             routes,
             limits,
         } = self;
@@ -68,7 +71,7 @@ impl Setup<'_> {
             .expect("a free port")
             .into_parts();
         let address = listener.address();
-        let credentials = credentials(secret, cluster, node);
+        let credentials = credentials(secret, cluster, node).scoped(scope);
         let connector = Connector::new(&credentials, TIMEOUT);
         let statistics = Arc::new(Statistics::default());
         let counters = statistics.clone();
@@ -359,6 +362,33 @@ async fn another_cluster_with_the_same_secret_is_refused_by_both_sides() {
     assert_eq!((theirs.as_str(), ours.as_str()), ("c1", "c9"));
     eventually("the listener counts it", || b.refused().other_cluster == 1).await;
     assert!(queue.try_recv().is_err());
+}
+
+#[tokio::test]
+async fn agents_of_different_scopes_share_only_the_join_protocol() {
+    let mut routes = Routes::new();
+    let _queues = Protocol::ALL.map(|protocol| routes.serve(protocol, 4));
+    let recovered = Setup {
+        scope: ".g2",
+        routes,
+        ..Setup::default()
+    }
+    .start();
+    for (scope, is_same) in [("", false), (".g1", false), (".g2", true)] {
+        let other = Setup {
+            scope,
+            ..Setup::default()
+        }
+        .start();
+        for protocol in Protocol::ALL {
+            let connected = other.connector.connect(recovered.address, protocol).await;
+            assert_eq!(
+                connected.is_ok(),
+                is_same || protocol == Protocol::Join,
+                "{scope} {protocol}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

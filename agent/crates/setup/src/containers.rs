@@ -106,7 +106,7 @@ impl ProjectTakeover {
             stop(&compose, &Vec::from_iter(settings.containers().into_keys())).await?;
             for (server, image) in servers.iter().zip(images) {
                 let info = match server.kind {
-                    Kind::Redis => save_redis(&compose, server, settings).await,
+                    Kind::Redis => save_redis(&compose, server, settings).await?,
                     _ => None,
                 };
                 stop(&compose, &[&server.service]).await?;
@@ -193,18 +193,48 @@ async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
 }
 
 /// A server without persistence does not save when it stops. Returns its `INFO persistence`, if it has saved.
-async fn save_redis(compose: &Compose, server: &Server, settings: &Settings) -> Option<String> {
-    let container = compose.container_of(&server.service).await.ok()?;
-    let project = compose.project().await.ok()?;
-    let mut access = redis::settings(settings.redis.as_ref()?, "");
+async fn save_redis(
+    compose: &Compose,
+    server: &Server,
+    settings: &Settings,
+) -> io::Result<Option<String>> {
+    let listed = compose.containers().await?;
+    let found = listed.iter().find(|it| it.service() == server.service);
+    let Some((found, redis)) = found.zip(settings.redis.as_ref()) else {
+        return Ok(None);
+    };
+    let container = compose.engine.container(&found.id).await?;
+    let project = compose.project().await?;
     let address = container.addresses().into_iter().next();
-    access.host = address.filter(|_| container.state.running)?.to_string();
-    access.port = server.kind.port(project.service(&server.service).ok()?);
-    if let Err(error) = access.call(&["SAVE"]).await {
-        warn!(%error, "cannot save the data in Redis, so only what it saves when it stops is kept");
-        return None;
+    let Some(address) = address.filter(|_| container.state.running) else {
+        return Ok(None);
+    };
+    let mut access = redis::settings(redis, "");
+    access.host = address.to_string();
+    access.port = server.kind.port(project.service(&server.service)?);
+    match access.call(&["SAVE"]).await {
+        Ok(_) => {}
+        // A repeated attempt finds the idle container, and a joining host's own server may have another password.
+        Err(error)
+            if matches!(
+                error.code,
+                basic_sql::Code::Connection | basic_sql::Code::Authentication
+            ) =>
+        {
+            warn!(%error, "cannot save the data in Redis, so only what it saves when it stops is kept");
+            return Ok(None);
+        }
+        Err(error) => {
+            return Err(io::Error::other(format!(
+                "cannot save the data in Redis: {error}"
+            )));
+        }
     }
-    access.call(&["INFO", "persistence"]).await.ok()
+    access
+        .call(&["INFO", "persistence"])
+        .await
+        .map(Some)
+        .map_err(io::Error::other)
 }
 
 /// Moves what an earlier cluster has left in the directory of a stopped Redis out of the way. The agent would load that

@@ -6,19 +6,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_agent_config::{Config, FlagValue, HostPort, Loaded, PeerSecret, SET, SecretError};
+use basic_agent_control::generation::Generation;
 use basic_agent_control::keys::JoinToken;
 use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol};
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::namesake;
 use basic_membership::{Identity, NodeId};
+use basic_sync::storage::RedbStorage;
 use futures_util::future::select_ok;
 use tokio::time::timeout;
 
+use crate::error::{about, refuse};
 use crate::node::{self, NewNode};
 use crate::{Error, SetupError, block_on};
 
 /// The timeout for each address in the token.
 const ATTEMPT_MAX: Duration = Duration::from_secs(3);
+
+/// The name in the certificate of a node that has no id yet.
+const JOINING: &str = "joining";
 
 /// What was found at one address of the token.
 pub struct Attempt {
@@ -43,7 +49,9 @@ pub enum Outcome {
 
 /// Tries the token's addresses in order, until a node responds.
 pub fn contact(id: &NodeId, config: &Config, token: &JoinToken) -> Result<Vec<Attempt>, Error> {
-    let connector = connector(id, config, token)?;
+    let data_dir = &config.node.data_dir;
+    let generation = Generation::read(data_dir).map_err(about(data_dir))?;
+    let connector = connector(id, config, token, generation)?;
     let mut attempts = Vec::new();
     block_on(async {
         let own = Own {
@@ -130,7 +138,7 @@ pub fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(
     if kept.is_some() {
         return Ok(());
     }
-    let connector = connector(id, config, token)?;
+    let connector = connector(id, config, token, Generation::default())?;
     block_on(async {
         // Ask all addresses concurrently; one response is enough. A token always has at least one
         // address.
@@ -141,6 +149,50 @@ pub fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(
             Ok((None, _)) | Err(_) => Ok(()),
         }
     })?
+}
+
+/// Gives a new node the generation of the cluster, and rejects a node that has data of another one. If no node
+/// responds, the agent asks again when it starts.
+pub fn adopt_generation(
+    id: Option<&NodeId>,
+    config: &Config,
+    token: &JoinToken,
+) -> Result<(), Error> {
+    let nameless = JOINING.parse().map_err(SetupError::Name)?;
+    let connector = connector(
+        id.unwrap_or(&nameless),
+        config,
+        token,
+        Generation::default(),
+    )?;
+    let asking = token
+        .addresses()
+        .iter()
+        .map(|address| Box::pin(generation_at(&connector, address)));
+    let Ok((theirs, _)) = block_on(async { select_ok(asking).await })? else {
+        return Ok(());
+    };
+    let data_dir = &config.node.data_dir;
+    if theirs == Generation::read(data_dir).map_err(about(data_dir))? {
+        return Ok(());
+    }
+    if RedbStorage::file_in(data_dir)
+        .try_exists()
+        .map_err(about(data_dir))?
+    {
+        let what =
+            "this node and that cluster are separated by a recovery, so their data must not meet";
+        return Err(refuse(
+            what,
+            format!(
+                "stop the agent, move {} away, and join with --detect --force",
+                node::quoted(data_dir)
+            ),
+        ));
+    }
+    basic_os::paths::create_dir_all(data_dir, 0o700)
+        .and_then(|()| theirs.write(data_dir))
+        .map_err(about(data_dir))
 }
 
 /// Advertises the address from which this host reaches the cluster, unless the flags give one.
@@ -188,13 +240,17 @@ pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, Err
         .node
         .id
         .as_ref()
-        .map_or("joining", |id| id.as_str())
+        .map_or(JOINING, |id| id.as_str())
         .parse();
-    let connector = connector(&id.map_err(SetupError::Name)?, &config, token)?;
+    let id = id.map_err(SetupError::Name)?;
+    let unscoped = connector(&id, &config, token, Generation::default())?;
     block_on(async {
         let mut errors = Vec::new();
         for address in token.addresses() {
             let asked = async {
+                let generation = generation_at(&unscoped, address).await?;
+                let connector =
+                    connector(&id, &config, token, generation).map_err(io::Error::other)?;
                 choices::ask(
                     &connector,
                     resolve(address).await.ok_or(io::ErrorKind::NotFound)?,
@@ -220,6 +276,11 @@ async fn living_at(connector: &Connector, address: &HostPort) -> io::Result<Opti
     namesake::ask(connector, found).await
 }
 
+async fn generation_at(connector: &Connector, address: &HostPort) -> io::Result<Generation> {
+    let found = resolve(address).await.ok_or(io::ErrorKind::NotFound)?;
+    namesake::ask_generation(connector, found).await
+}
+
 async fn resolve(address: &HostPort) -> Option<SocketAddr> {
     let resolved = timeout(
         ATTEMPT_MAX,
@@ -232,14 +293,22 @@ async fn resolve(address: &HostPort) -> Option<SocketAddr> {
 }
 
 /// A connector to the token's nodes that presents this id.
-fn connector(id: &NodeId, config: &Config, token: &JoinToken) -> Result<Connector, SetupError> {
+fn connector(
+    id: &NodeId,
+    config: &Config,
+    token: &JoinToken,
+    generation: Generation,
+) -> Result<Connector, SetupError> {
     let keys = [PeerKeys::derive(token.secret().expose().as_bytes())];
     let cluster = config.node.cluster.as_str();
     let credentials = match config.peer.certificate_files() {
         Some(files) => Credentials::from_files(&files, cluster, id.as_str()),
         None => Credentials::from_keys(&keys, cluster, id.as_str()),
     };
-    Ok(Connector::new(&credentials?, ATTEMPT_MAX))
+    Ok(Connector::new(
+        &credentials?.scoped(&generation.scope()),
+        ATTEMPT_MAX,
+    ))
 }
 
 /// A node that is set up already and stays as it is.

@@ -33,6 +33,8 @@ pub mod plan;
 pub mod preflight;
 mod recover;
 #[doc(hidden)]
+pub mod replaced;
+#[doc(hidden)]
 pub mod standby;
 #[doc(hidden)]
 pub mod systemd;

@@ -127,7 +127,9 @@ fn set_aside(
 ) -> Result<Option<PathBuf>> {
     let directory = match paths::canonicalize(directory, Intent::Write) {
         Ok(directory) => directory,
-        Err(error) if paths::is_refusal(&error) => return Err(about(directory)(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(about(directory)(error));
+        }
         Err(_) => {
             undo.push(keep_failed(directory, time))?;
             return Ok(None);

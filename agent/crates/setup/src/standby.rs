@@ -41,7 +41,12 @@ pub fn prepare(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Load
     let path = files.agent_settings();
     let write = || {
         replace(&files.node_settings(), loaded.to_file().as_bytes())?;
-        replace(&path, settings(loaded)?.as_bytes())
+        replace(
+            &path,
+            dormant(loaded, &KEPT_APP_KEYS, STANDBY_SITE_LABEL)?
+                .to_string()
+                .as_bytes(),
+        )
     };
     write().map_err(about(&path))?;
     Ok(Some(node::existing(&path)?))
@@ -77,13 +82,18 @@ fn finish_promotion(
     files.remove().map_err(about(data_dir))
 }
 
-fn settings(loaded: &Loaded) -> io::Result<String> {
-    let mut settings = reduced(loaded, &KEPT_TABLES, &KEPT_APP_KEYS, STANDBY_SITE_LABEL)?;
+/// The settings of an agent that runs nothing of the app's, and that no client or node can reach.
+pub(crate) fn dormant(
+    loaded: &Loaded,
+    app_keys: &[&str],
+    label: &str,
+) -> io::Result<toml_edit::DocumentMut> {
+    let mut settings = reduced(loaded, &KEPT_TABLES, app_keys, label)?;
     if let Some(peer) = settings.get_mut("peer").and_then(|it| it.as_table_mut()) {
         peer.retain(|key, _| key == "secret_file");
     }
     for name in ["peer", "proxy"] {
         settings.entry(name).or_insert(table())["listen"] = value(PRIVATE_ADDRESS);
     }
-    Ok(settings.to_string())
+    Ok(settings)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
+use basic_agent_control::generation::Generation;
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use basic_os::account::Account;
@@ -49,6 +50,9 @@ pub struct Choices {
     pub owners: BTreeMap<PathBuf, String>,
     /// The version of the app that `deploy` has last installed there. Only a backup has it.
     pub version: Option<String>,
+    /// The cluster's generation. Only a backup has it.
+    #[doc(hidden)]
+    pub generation: Generation,
 }
 
 impl Choices {
@@ -105,6 +109,7 @@ pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
     let directories = settings.directories.paths.values().chain(&beside);
     Ok(Choices {
         keys: Some(keys),
+        generation: Generation::read(&settings.node.data_dir)?,
         version,
         owners: directories.filter_map(owned).collect(),
         // A restored disk may have the same.
@@ -170,6 +175,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         settings: text,
         files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
         keys: None,
+        generation: Generation::default(),
         version: None,
         owners: BTreeMap::new(),
         password: content(&loaded.config.database.password_file)?,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::NOT_SERVING;
+use basic_agent_api_types::app_reason::AppReason;
 pub use basic_agent_api_types::millis;
 use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Cluster, Member};
@@ -20,7 +20,7 @@ pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) 
     loop {
         let found = health.borrow_and_update().clone();
         let reason = (found.last_error.as_deref())
-            .filter(|it| !found.is_healthy() || it.starts_with(NOT_SERVING));
+            .filter(|it| !found.is_healthy() || AppReason::parse(it).is_waiting);
         let since_ms = millis(found.since);
         let announced = cluster.set_metadata(|metadata| {
             metadata
@@ -59,7 +59,7 @@ pub fn delay(cluster: &Cluster, node: &str) -> Option<String> {
         )
     };
     match &writer.metadata.app.reason {
-        Some(reason) if reason.starts_with(NOT_SERVING) => {
+        Some(reason) if AppReason::parse(reason).is_waiting => {
             Some(format!("the app on {node} is {reason}"))
         }
         // A proxy that is stopping too finishes its requests while it can.

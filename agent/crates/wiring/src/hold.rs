@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_agent_config::Settings;
 use basic_balancer::{EndpointId, GateFuture, ResponseGate};
 use basic_directories::{Directories, Outcome};
 use basic_membership::Cluster;
 use basic_primary::Primary;
+use basic_sql::Barrier;
 use basic_writer::{Quorum, Voter};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -92,6 +94,16 @@ impl Holds {
         let decided = quorum.wait_for(|quorum| is_alone(quorum) || !quorum.has_majority());
         matches!(timeout(VOTE_WAIT, decided).await, Ok(Ok(quorum)) if is_alone(&quorum))
     }
+}
+
+/// What a node's writes to the database and to Redis wait for, so that no process on another node learns of a file
+/// before it is there. `None` if there are no files, or all processes run on one node.
+#[doc(hidden)]
+pub fn barrier(settings: &Settings, directories: Option<&Directories>) -> Option<Barrier> {
+    let directories = directories
+        .filter(|_| crate::primary::runs_on_all_nodes(settings))?
+        .clone();
+    Some(Arc::new(move || directories.publish()))
 }
 
 impl ResponseGate for Holds {

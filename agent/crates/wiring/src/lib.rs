@@ -25,6 +25,7 @@
 //! - [`choices`]: gives a joining node this one's settings.
 //! - [`readiness`]: decides when a starting node has caught up.
 //! - [`reload`], [`probes`]: apply changed settings to the running parts.
+//! - `generations`: notices that a recovery has replaced this cluster.
 //! - `rehearsal`: the settings of a node that must not act in its cluster's name.
 //! - [`scrub`]: compares all nodes' data periodically.
 //! - [`settings`]: converts the settings to each crate's configuration.
@@ -38,6 +39,8 @@ pub mod directories;
 pub mod error;
 #[doc(hidden)]
 pub mod forwarding;
+#[doc(hidden)]
+pub mod generations;
 pub mod health;
 pub mod hold;
 pub mod isolation;

@@ -1,12 +1,14 @@
 //! Checks whether a joining node's id belongs to a live member.
 //!
 //! A [`Protocol::Join`] client has the id in its certificate, so it sends no request. The response is one JSON
-//! value: the peer address of the live member with that id, or `null`.
+//! value: the peer address of the live member with that id, or `null`. A second value follows unless the agent is of
+//! its cluster's first [`Generation`].
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use basic_agent_control::generation::Generation;
 use basic_membership::{Cluster, NodeId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -20,11 +22,25 @@ const RESPONSE_BYTES_MAX: u64 = 256;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Responds to each connection until the channel closes.
-pub async fn answer(mut incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
+pub async fn answer(incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
+    answer_as(incoming, cluster, Generation::default()).await;
+}
+
+/// Like [`answer`], for an agent of any generation.
+#[doc(hidden)]
+pub async fn answer_as(
+    mut incoming: mpsc::Receiver<Incoming>,
+    cluster: Cluster,
+    generation: Generation,
+) {
     while let Some(Incoming { stream, peer, .. }) = incoming.recv().await {
         // Serve sequentially, because a response fits in the kernel's buffer. A write error means
         // that the client has disconnected.
-        let _ = timeout(TIMEOUT, respond(stream, live_address(&peer, &cluster))).await;
+        let _ = timeout(
+            TIMEOUT,
+            respond(stream, live_address(&peer, &cluster), generation),
+        )
+        .await;
     }
 }
 
@@ -34,12 +50,28 @@ pub async fn answer(mut incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
 /// There is no response, for example because the agent is unreachable or too old to support the
 /// request.
 pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Option<SocketAddr>> {
+    Ok(exchange(connector, address).await?.0)
+}
+
+/// Asks the agent at `address` for its generation. The connector's scope does not matter.
+#[doc(hidden)]
+pub async fn ask_generation(connector: &Connector, address: SocketAddr) -> io::Result<Generation> {
+    Ok(exchange(connector, address).await?.1)
+}
+
+async fn exchange(
+    connector: &Connector,
+    address: SocketAddr,
+) -> io::Result<(Option<SocketAddr>, Generation)> {
     let connected = connector.connect(address, Protocol::Join).await;
     let (stream, _) = connected.map_err(io::Error::other)?;
     let mut response = Vec::new();
     let mut stream = stream.take(RESPONSE_BYTES_MAX);
     timeout(TIMEOUT, stream.read_to_end(&mut response)).await??;
-    Ok(serde_json::from_slice(&response)?)
+    let mut values = serde_json::Deserializer::from_slice(&response);
+    let live_address = serde::Deserialize::deserialize(&mut values)?;
+    let generation = values.into_iter().next().transpose()?;
+    Ok((live_address, generation.unwrap_or_default()))
 }
 
 fn live_address(name: &PeerName, cluster: &Cluster) -> Option<SocketAddr> {
@@ -49,9 +81,15 @@ fn live_address(name: &PeerName, cluster: &Cluster) -> Option<SocketAddr> {
     member.map(|member| member.peer)
 }
 
-async fn respond(mut stream: PeerStream, live_address: Option<SocketAddr>) -> io::Result<()> {
-    stream
-        .write_all(&serde_json::to_vec(&live_address)?)
-        .await?;
+async fn respond(
+    mut stream: PeerStream,
+    live_address: Option<SocketAddr>,
+    generation: Generation,
+) -> io::Result<()> {
+    let mut response = serde_json::to_string(&live_address)?;
+    if generation != Generation::default() {
+        response = format!("{response} {}", generation.to_file());
+    }
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await
 }

@@ -55,12 +55,20 @@ fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config
         }
         _ => return None,
     };
-    own.has_app_on_all_nodes = settings.run_on != RunOn::Writer
-        || (settings.services.values()).any(|it| it.run_on != RunOn::Writer);
+    own.has_app_on_all_nodes = runs_on_all_nodes(settings);
     if settings.replicates_sqlite_files() {
         own.directories.clone_from(&settings.directories.paths);
     }
     Some(own)
+}
+
+/// Whether the app or one of its services also runs on the standbys.
+pub(crate) fn runs_on_all_nodes(settings: &Settings) -> bool {
+    settings.run_on != RunOn::Writer
+        || settings
+            .services
+            .values()
+            .any(|it| it.run_on != RunOn::Writer)
 }
 
 /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.

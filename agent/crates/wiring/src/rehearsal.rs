@@ -2,6 +2,8 @@
 
 use toml_edit::{DocumentMut, Item};
 
+use crate::choices::named_files;
+
 /// Every other table stores, sends or runs something: backups, sinks, alerts, hooks, traces and jobs.
 const KEPT_TABLES: [&str; 17] = [
     "node",
@@ -39,6 +41,39 @@ pub fn restrict(settings: &mut DocumentMut) {
             let run_on = service.get("run_on").and_then(Item::as_str);
             run_on == Some("all") && service.get("health").is_some()
         });
+    }
+}
+
+/// Removes the settings that name a key or a credential from the tables that [`restrict`] drops. Their other
+/// settings stay, because the set-up still has to find their units and crontab lines.
+#[doc(hidden)]
+pub fn remove_outward_files(settings: &mut DocumentMut) {
+    settings.remove("backup");
+    for (name, item) in settings.iter_mut() {
+        if let Some(table) = item
+            .as_table_mut()
+            .filter(|_| !KEPT_TABLES.contains(&name.get()))
+        {
+            named_files(table)
+                .into_iter()
+                .for_each(|file| *file = Item::None);
+        }
+    }
+}
+
+/// Removes the variables and the shared files of the app and its services.
+#[doc(hidden)]
+pub fn remove_app_secrets(settings: &mut DocumentMut) {
+    settings.remove("files");
+    if let Some(app) = settings.get_mut("app").and_then(Item::as_table_mut) {
+        app.remove("environment");
+        app.remove("environment_file");
+    }
+    let services = settings.get_mut("services").and_then(Item::as_table_mut);
+    for (_, service) in services.into_iter().flat_map(|it| it.iter_mut()) {
+        if let Some(service) = service.as_table_like_mut() {
+            service.remove("environment_file");
+        }
     }
 }
 

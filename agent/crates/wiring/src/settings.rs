@@ -38,12 +38,17 @@ pub fn membership(
 ) -> Result<basic_membership::Config, RunError> {
     let cluster = config.node.cluster.as_str().parse()?;
     let mut settings = basic_membership::Config::new(cluster, identity, advertised);
-    settings.roster = Some(config.node.data_dir.join("roster.json"));
+    // A replaced node must not look for the other members.
+    settings.roster = (!config.node.is_replaced()).then(|| roster_file(config));
     settings.seeds = config.peer.seeds.iter().map(ToString::to_string).collect();
     settings.gossip_interval = config.gossip.interval;
     settings.initial_interval = config.gossip.interval.min(settings.max_interval);
     settings.phi_threshold = config.gossip.phi;
     Ok(settings)
+}
+
+pub(crate) fn roster_file(config: &Config) -> std::path::PathBuf {
+    config.node.data_dir.join("roster.json")
 }
 
 /// The metadata that the node announces at startup. `origin` identifies its replica, `api` is the
@@ -54,7 +59,7 @@ pub fn metadata(config: &Config, origin: &str, api: SocketAddr, app: Option<Stri
     metadata.app.address = app;
     metadata.app.since_ms = health::millis(SystemTime::now());
     // These have no app that could fail.
-    metadata.app.healthy = config.node.is_witness() || config.node.is_standby_site();
+    metadata.app.healthy = config.node.is_witness() || config.node.is_dormant();
     metadata.weight = u32::from(config.app.weight);
     metadata.labels.clone_from(&config.node.labels);
     metadata.replica = Some(origin.to_owned());

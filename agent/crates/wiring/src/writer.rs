@@ -12,7 +12,7 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_membership::Cluster;
 use basic_primary::{Permit, Primary};
-use basic_sql::{Database, Error, Primary as _, Topology};
+use basic_sql::{Code, Consent, Database, Error, Override, Primary as _, Topology};
 
 use crate::redis::RedisNode;
 
@@ -79,17 +79,48 @@ impl Writer {
         status
     }
 
-    /// Hands the role to `node`.
+    /// Hands the role to `node`, and overrides the voters if they cannot agree.
     ///
     /// # Errors
     /// If that node cannot take it, or the cluster has no writer.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the released function is an operator's request"
+    )]
     pub async fn appoint(&self, node: &str) -> Result<(), Error> {
-        match (&self.bare, &self.database) {
-            (Some(bare), _) => bare.set_writer(node).await,
-            (None, Some(database)) if database.report().mode != Topology::Shared => database.set_writer(node).await,
-            _ => Err(Error::new(basic_sql::Code::Invalid, "this cluster has no writer")
-                .next("it has one with a replicated database, with [jobs], or with [app] run_on = \"writer\"")),
+        self.change(node, Consent::Override(Override::by_operator()))
+            .await
+    }
+
+    /// Hands the role to `node` by a vote, which loses no acknowledged write.
+    #[doc(hidden)]
+    pub async fn hand_over(&self, node: &str) -> Result<(), Error> {
+        self.change(node, Consent::Vote).await
+    }
+
+    /// Checks that `wanted` would keep the role. Without it, chooses the best such node.
+    #[doc(hidden)]
+    pub fn successor(&self, wanted: Option<&str>) -> Result<String, Error> {
+        let able = match (&self.bare, self.replicated()) {
+            (Some(bare), _) => bare.successors(),
+            (None, Some(database)) => database.successors(),
+            (None, None) => return Err(no_writer()),
+        };
+        choose_successor(wanted, &able, &self.status().status)
+    }
+
+    async fn change(&self, node: &str, consent: Consent) -> Result<(), Error> {
+        match (&self.bare, self.replicated()) {
+            (Some(bare), _) => bare.change_writer(node, consent).await,
+            (None, Some(database)) => database.change_writer(node, consent).await,
+            (None, None) => Err(no_writer()),
         }
+    }
+
+    fn replicated(&self) -> Option<&Database> {
+        self.database
+            .as_ref()
+            .filter(|it| it.report().mode != Topology::Shared)
     }
 
     /// Waits until there is a writer, unless the database does.
@@ -276,5 +307,62 @@ pub(super) fn for_client(error: Error) -> String {
     match error.code {
         basic_sql::Code::Unacknowledged => format!("{error}; {}", error.next),
         _ => error.message,
+    }
+}
+
+fn no_writer() -> Error {
+    Error::new(Code::Invalid, "this cluster has no writer").next(
+        "it has one with a replicated database, with [jobs], or with [app] run_on = \"writer\"",
+    )
+}
+
+/// `able` has the nodes that would keep the role, the best first. Any other would hand it straight back.
+fn choose_successor(
+    wanted: Option<&str>,
+    able: &[String],
+    status: &DatabaseStatus,
+) -> Result<String, Error> {
+    let refuse = |code, message: String| {
+        Err(Error::new(code, message)
+            .next("see `basic-agent status`, and repeat the command once the cause is gone"))
+    };
+    let missing = &status.failover.waiting_for;
+    match wanted {
+   Some(node) if able.iter().any(|it| it == node) || status.report.writer.as_deref() == Some(node) => Ok(node.to_owned()),
+   None if !able.is_empty() => Ok(able[0].clone()),
+   Some(node) if !status.report.nodes.iter().any(|it| it.node == node) => Err(Error::new(Code::NotFound, format!("there is no node {node} with a copy of the data")).next("`basic-agent members` lists the nodes")),
+   _ if !missing.is_empty() => refuse(Code::NoWriter, format!("the writer cannot be changed by a vote while this node cannot reach {}", missing.join(", "))),
+   Some(node) => refuse(Code::NoWriter, format!("{node} cannot become the writer: it is unreachable, drained, unhealthy or not in sync")),
+   None => refuse(Code::NoWriter, "no other node can become the writer: each is unreachable, drained, unhealthy or not in sync".to_owned()),
+ }
+}
+
+#[cfg(test)]
+mod tests {
+    use basic_sql::{Failover, NodeReport, Report};
+
+    use super::*;
+
+    #[test]
+    fn a_handover_goes_only_to_a_node_that_would_keep_the_role() {
+        let node = |name: &str| NodeReport {
+            node: name.to_owned(),
+            ..NodeReport::default()
+        };
+        let report = Report {
+            writer: Some("n1".to_owned()),
+            nodes: ["n1", "n2", "n3"].map(node).into(),
+            ..Report::default()
+        };
+        let status = DatabaseStatus::new(report, Failover::default());
+        let able = ["n3".to_owned()];
+        let choose =
+            |wanted, able: &[String]| choose_successor(wanted, able, &status).map_err(|it| it.code);
+        assert_eq!(choose(None, &able).as_deref(), Ok("n3"));
+        assert_eq!(choose(Some("n3"), &able).as_deref(), Ok("n3"));
+        assert_eq!(choose(Some("n1"), &able).as_deref(), Ok("n1"));
+        assert_eq!(choose(Some("n2"), &able), Err(Code::NoWriter));
+        assert_eq!(choose(Some("n9"), &able), Err(Code::NotFound));
+        assert_eq!(choose(None, &[]), Err(Code::NoWriter));
     }
 }

@@ -87,7 +87,7 @@ export function DatabaseView({ cluster }: ClusterProps) {
               <Action
                 label="Make writer"
                 subject={node}
-                run={(reason) => request("PUT", "database/writer", { body: { node, ...reason } })}
+                run={(reason) => request("POST", "writer/handover", { body: { node, ...reason } })}
               >
                 <p>
                   {primary
@@ -97,7 +97,7 @@ export function DatabaseView({ cluster }: ClusterProps) {
                 {failover.waiting_for.length > 0 && (
                   <p class="notice warn">
                     {t(
-                      "This overrides the vote. Acknowledged writes that exist only on {0} may be lost. Stop the old writer first.",
+                      "This node cannot reach {0}, so the vote may fail. Only the command line can override it.",
                       failover.waiting_for.join(", "),
                     )}
                   </p>

@@ -171,6 +171,15 @@ pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
         .collect()
 }
 
+/// `None` if the path does not exist. Every other error stays one, because it does not show that nothing is there.
+#[doc(hidden)]
+pub fn if_present<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
 /// Whether the error is that of a link which must not be followed.
 pub fn is_refusal(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_none()

@@ -25,6 +25,19 @@ impl Primary {
         self.view().own.role == Role::Open
     }
 
+    /// Whether this node is the writer, and another could take the role over.
+    #[doc(hidden)]
+    pub fn can_hand_over(&self) -> bool {
+        let view = self.view();
+        view.own.role == Role::Open && view.election.is_needed()
+    }
+
+    /// Closes the connections of this writer's clients, and admits no more until the agent restarts.
+    #[doc(hidden)]
+    pub fn refuse_clients(&self) {
+        self.update(|view| view.refuses_clients = true);
+    }
+
     /// Writes what was committed after `since`, or a base copy, and returns once all of that is acknowledged. `None`
     /// means that this writer's log does not continue `since`. Then, and after an error, the output must be discarded.
     ///

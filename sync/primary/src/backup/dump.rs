@@ -9,22 +9,20 @@ use basic_os::saved;
 use basic_sql::{Code, Error, Restored};
 
 use crate::engine::accounts::Restoration;
-use crate::engine::script::{
-    Replacement, SavedCopy, TRAILER, has_tables, other_database, preamble, read_preamble,
-};
+use crate::engine::script::{Replacement, SavedCopy, TRAILER, has_tables, preamble, read_preamble};
 use crate::engine::{Engine, Session};
 use crate::{Primary, Result};
 
 impl Primary {
     /// Writes the script, and returns what it lacks.
-    pub(crate) async fn dump(&self, mut file: &File) -> Result<Vec<String>> {
+    pub(crate) async fn dump(&self, mut file: &File) -> Result<Vec<basic_sql::Omission>> {
         let (engine, session) = self.writer_session().await?;
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
         file.write_all(preamble(&self.0.config, &engine.definitions().await?)?.as_bytes())?;
         let mut omitted = engine.dump(file).await?;
         file.write_all(TRAILER.as_bytes())?;
-        omitted.extend(others.iter().map(other_database));
+        omitted.extend(others.iter().map(basic_sql::Omission::other_database));
         Ok(omitted)
     }
 

@@ -15,7 +15,7 @@ use super::drill::read_tables;
 use super::workspace::Workspace;
 use crate::data::directory::Directory;
 use crate::engine::log_stream::LogCursor;
-use crate::engine::script::{TRAILER, other_database, preamble};
+use crate::engine::script::{TRAILER, preamble};
 use crate::engine::unpacker::Unpacker;
 use crate::engine::{self, Contents, Engine, Replayer, Session};
 use crate::process::tool::{self, Running, Tool};
@@ -179,8 +179,8 @@ impl Replay {
         file.write_all(preamble(&config, &definitions)?.as_bytes())?;
         let mut omitted = engine.dump(&file).await?;
         file.write_all(TRAILER.as_bytes())?;
-        omitted.extend(others.iter().map(other_database));
-        Ok(omitted)
+        omitted.extend(others.iter().map(basic_sql::Omission::other_database));
+        Ok(basic_sql::Omission::sentences(&omitted))
     }
 
     /// Reads every table of the URL's database, and then stops the server as a recovery does.

@@ -76,7 +76,8 @@ impl Primary {
         self.admit().await?;
         // The directory that is saved must have every commit.
         if !self.is_open_writer() {
-            basic_sql::Primary::set_writer(self, &self.0.config.node).await?;
+            basic_sql::Primary::change_writer(self, &self.0.config.node, basic_sql::Consent::Vote)
+                .await?;
         }
         self.update(|view| {
             let has_majority = view.quorum.has_majority();

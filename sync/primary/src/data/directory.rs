@@ -65,6 +65,8 @@ enum Claim {
 pub(crate) enum Previous {
     /// The directory may have the only copy of some rows, so it is saved and reported.
     Unique,
+    /// The directory may have acknowledged writes that an override has left behind, so it is saved and reported as an error.
+    Displaced,
     /// The copy lacks only commits that were never acknowledged. The directory is saved until the node is in sync.
     Unacknowledged,
     /// The directory has at most accounts and settings, and is saved.
@@ -288,6 +290,10 @@ impl Directory {
         let moved = match previous {
             Previous::Unique => Self {
                 path: saved::path(&self.path),
+                owner: self.owner,
+            },
+            Previous::Displaced => Self {
+                path: saved::displaced_path(&self.path),
                 owner: self.owner,
             },
             Previous::Unacknowledged => self.diverged(),

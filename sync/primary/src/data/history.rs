@@ -142,6 +142,14 @@ impl Lineage {
         later.clone().next().is_some() && later.all(is_voted)
     }
 
+    /// Whether an override of the voters lies between this database's last writer and that of `source`.
+    pub(crate) fn is_overridden_by(&self, source: &Self) -> bool {
+        let elected = |lineage: &Self| lineage.epochs.last()?.elected;
+        elected(self)
+            .zip(elected(source))
+            .is_some_and(|(own, theirs)| !own.same_group(&theirs))
+    }
+
     /// Notes that the last writer began with every acknowledged write.
     pub(crate) fn set_elected(&mut self, version: Version) {
         if let Some(epoch) = self.epochs.last_mut() {

@@ -204,7 +204,7 @@ pub(crate) trait Engine: Send + Sync {
     /// What [`Engine::dump`] lacks. This method and the next two connect to the relay.
     async fn definitions(&self) -> Result<Definitions>;
     /// Appends the engine's dump of the URL's database, and returns what that lacks.
-    async fn dump(&self, file: &File) -> Result<Vec<String>>;
+    async fn dump(&self, file: &File) -> Result<Vec<basic_sql::Omission>>;
     /// Replaces the URL's database, and saves it with every commit if it has tables. Returns what was left undone.
     async fn replace(&self, new: Replacement<'_>) -> Result<Vec<String>>;
     /// See [`crate::Primary::write_log`]. The log after a base copy may overlap it.

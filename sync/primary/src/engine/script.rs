@@ -118,10 +118,6 @@ pub(crate) fn has_tables() -> Error {
     .next("use --all --force, or --as-new --delete-newer; the current database is saved to a file")
 }
 
-pub(crate) fn other_database(name: impl std::fmt::Display) -> String {
-    format!("the database {name} on the same server")
-}
-
 fn header(config: &Config, version: u32) -> String {
     let url = config.endpoint();
     if url.is_postgres {

@@ -344,6 +344,11 @@ pub(super) fn save(path: &Path) -> io::Result<Option<PathBuf>> {
     save_as(path, saved::path(&resolved(path)))
 }
 
+/// Like [`save`], for a database whose last commits an override of the voters has displaced.
+pub(super) fn save_displaced(path: &Path) -> io::Result<Option<PathBuf>> {
+    save_as(path, saved::displaced_path(&resolved(path)))
+}
+
 /// Keeps a whole copy of the database `name` in the directory `trash`, and evicts the oldest others beyond its limits.
 pub(super) fn save_in_trash(path: &Path, name: &str, trash: &Path) -> io::Result<()> {
     if Fingerprint::of(path).inode().is_none() {

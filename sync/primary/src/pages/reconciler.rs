@@ -309,6 +309,7 @@ impl Reconciler {
         self.remember(|state| {
             let member = state.member.get_or_insert_default();
             member.lineage.begin(id, version.term, start);
+            member.lineage.set_elected(version);
             member.intact = true;
             member.led = true;
         })?;
@@ -510,6 +511,9 @@ impl Reconciler {
             }
             FilesDecision::Save => {}
         }
+        let is_displaced = origin == crate::state::replacement::Origin::Member
+            && !facts.can_follow
+            && member.is_some_and(|it| it.lineage.is_overridden_by(lineage));
         let mut names = std::collections::BTreeSet::from_iter(self.store.names().to_vec());
         names.extend(path.map(|_| MAIN.to_owned()));
         let store = self.store.clone();
@@ -517,7 +521,12 @@ impl Reconciler {
             let _access = store.close();
             let mut saved_main = None;
             for name in names.iter().filter(|name| has_tables || *name != MAIN) {
-                let saved = copy::save(&store.path(name)?).map_err(store.about(name))?;
+                let save = if is_displaced {
+                    copy::save_displaced
+                } else {
+                    copy::save
+                };
+                let saved = save(&store.path(name)?).map_err(store.about(name))?;
                 if name == MAIN {
                     saved_main = saved;
                 }
@@ -610,7 +619,7 @@ fn undone_overwrite(path: &Path, copy: &str, node: &str) -> Error {
         "a program replaced or overwrote {path}, which is not replicated, so that was undone; the program's file is saved as {copy}"
     );
     let next = format!(
-        "to make it the cluster's data in place of all commits since, take a backup, run `basic-agent database writer {node}`, and on {node} run `sqlite3 {path} \".restore {copy}\"`; then delete the saved file. An app must restore with SQLite's backup API"
+        "to make it the cluster's data in place of all commits since, take a backup, run `basic-agent handover {node}`, and on {node} run `sqlite3 {path} \".restore {copy}\"`; then delete the saved file. An app must restore with SQLite's backup API"
     );
     Error::new(Code::Advice, message).next(next)
 }

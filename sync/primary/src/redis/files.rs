@@ -24,8 +24,12 @@ pub(super) fn has_log(directory: &Directory) -> Result<bool> {
 /// temporary file. During any other rewrite, its log stays complete.
 pub(super) fn is_first_rewrite(directory: &Directory) -> Result<bool> {
     let is_temporary = |name: &String| name.starts_with("temp-") && name.ends_with(".incr");
-    let has_temporary = |name: &String| entries(directory, name).iter().any(is_temporary);
-    Ok(!has_log(directory)? || directory.names()?.iter().any(has_temporary))
+    for name in directory.names()? {
+        if entries(directory, &name)?.iter().any(is_temporary) {
+            return Ok(true);
+        }
+    }
+    Ok(!has_log(directory)?)
 }
 
 /// Removes the zeros that a power cut leaves in place of an unsynced tail. The server itself drops a partial command.
@@ -38,7 +42,7 @@ pub(super) fn trim_log(directory: &Directory) -> Result<()> {
             .ok()
     };
     for log in logs(directory)? {
-        let names = entries(directory, &log).into_iter();
+        let names = entries(directory, &log)?.into_iter();
         let Some(last) = names.filter(|it| number(it).is_some()).max_by_key(number) else {
             continue;
         };
@@ -91,14 +95,22 @@ pub(super) fn remove_directory(directory: &Directory) -> Result<()> {
 /// The names of the files and directories that are logs.
 fn logs(directory: &Directory) -> Result<Vec<String>> {
     let is_manifest = |it: &String| it.ends_with(".manifest") && !it.starts_with("temp-");
-    let mut names = directory.names()?;
-    names.retain(|name| name == SINGLE_LOG || entries(directory, name).iter().any(is_manifest));
-    Ok(names)
+    let mut logs = Vec::new();
+    for name in directory.names()? {
+        if name == SINGLE_LOG || entries(directory, &name)?.iter().any(is_manifest) {
+            logs.push(name);
+        }
+    }
+    Ok(logs)
 }
 
-/// A file has none.
-fn entries(directory: &Directory, name: &str) -> Vec<String> {
-    directory.child(name).names().unwrap_or_default()
+/// A file has none. A directory that cannot be listed is an error, because it may be the log.
+fn entries(directory: &Directory, name: &str) -> Result<Vec<String>> {
+    let child = directory.child(name);
+    match paths::if_present(child.path.metadata())? {
+        Some(metadata) if metadata.is_dir() && name != "lost+found" => child.names(),
+        _ => Ok(Vec::new()),
+    }
 }
 
 fn length_without_zeros(file: &File, mut length: u64) -> Result<u64> {

@@ -99,6 +99,7 @@ struct Shared {
     config: Config,
     connect: Connect,
     connect_client: OnceLock<Connect>,
+    barrier: OnceLock<basic_sql::Barrier>,
     launcher: Launcher,
     voter: Voter,
     mesh: Arc<Mesh<View>>,
@@ -142,6 +143,7 @@ impl Redis {
             config,
             connect,
             connect_client: OnceLock::new(),
+            barrier: OnceLock::new(),
             launcher,
             voter,
             access,
@@ -161,6 +163,12 @@ impl Redis {
     #[doc(hidden)]
     pub fn set_client_connector(&self, connect: Connect) {
         self.0.connect_client.get_or_init(|| connect);
+    }
+
+    /// Makes the requests of this node's clients wait at `barrier`. Call it before the relay runs.
+    #[doc(hidden)]
+    pub fn set_barrier(&self, barrier: basic_sql::Barrier) {
+        self.0.barrier.get_or_init(|| barrier);
     }
 
     /// Runs the node until the future is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.

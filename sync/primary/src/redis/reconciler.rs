@@ -287,7 +287,13 @@ impl<'a> Reconciler<'a> {
         };
         if own_data.is_some() && own_data != self.saved {
             if self.session.info("keyspace").await?.keys() > 0 {
-                server::save(&mut self.session, &self.directory).await?;
+                let is_displaced = self.stored.led && self.redis.view().is_overridden();
+                let prefix = if is_displaced {
+                    server::DISPLACED_PREFIX
+                } else {
+                    server::SAVED_PREFIX
+                };
+                server::save(&mut self.session, &self.directory, prefix).await?;
             }
             self.saved = own_data;
         }

@@ -88,6 +88,10 @@ impl Relay for Redis {
         }
     }
 
+    fn barrier(&self) -> Option<basic_sql::Barrier> {
+        self.0.barrier.get().cloned()
+    }
+
     fn no_writer(&self) -> Error {
         self.view().refusal()
     }

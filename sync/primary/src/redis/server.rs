@@ -27,6 +27,8 @@ const SOCKET_FILE: &str = "basic-agent.sock";
 /// The name of the log's directory, and the stem of the other files, of a server that only reads its configuration.
 const PROBE: &str = "basic-agent-probe";
 pub(super) const SAVED_PREFIX: &str = "basic-agent-saved-";
+/// The prefix of the data of a writer that an override of the voters has replaced.
+pub(super) const DISPLACED_PREFIX: &str = "basic-agent-displaced-";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Clients and standbys reach the server only through the agents. A copy replaces its data only once it
@@ -260,13 +262,13 @@ pub(super) fn advise(exit: Error) -> Error {
 }
 
 /// Writes a snapshot that no copy replaces.
-pub(super) async fn save(session: &mut Session, directory: &Directory) -> Result<()> {
+pub(super) async fn save(session: &mut Session, directory: &Directory, prefix: &str) -> Result<()> {
     let snapshot = directory.join(&session.setting("dbfilename").await?);
     let usual = std::mem::replace(&mut session.timeout, SAVE_TIMEOUT);
     let outcome = session.call(&["SAVE"]).await;
     session.timeout = usual;
     outcome?;
-    let saved = directory.join(&format!("{SAVED_PREFIX}{}.rdb", saved::timestamp()));
+    let saved = directory.join(&format!("{prefix}{}.rdb", saved::timestamp()));
     tracing::warn!(
         ?saved,
         "replacing this node's Redis data with the cluster's"
@@ -322,6 +324,26 @@ pub(super) fn warnings(directory: &Directory, info: &Info) -> Vec<Error> {
             format!("the server cannot write its files in {path}"),
             "read the agent's output, and check the disk and the free memory",
         );
+    }
+    match saved::list(&directory.path, DISPLACED_PREFIX) {
+        Ok(copies) => {
+            for copy in copies {
+                let message = format!(
+                    "an override of the vote has displaced this node's data, whose last writes the cluster may lack; it is saved in {}",
+                    copy.path.display()
+                );
+                warn(
+                    Code::Displaced,
+                    message,
+                    "copy the missing keys from that file into the cluster, and then delete it",
+                );
+            }
+        }
+        Err(error) => warn(
+            Code::Server,
+            format!("cannot look for saved data in {path}: {error}"),
+            "check the directory",
+        ),
     }
     let copies = saved::list(&directory.path, SAVED_PREFIX).unwrap_or_default();
     if let Some(newest) = copies.first() {

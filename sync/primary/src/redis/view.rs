@@ -245,7 +245,12 @@ impl View {
             && !old.version.same_group(&new.version)
             && new.writer.name == self.quorum.node.name
         {
-            self.overrides_until = now + OVERRIDE_TIME;
+            // A rollback founds a group too, on an open writer with a majority. Nobody needs to override the vote for that node.
+            let is_rollback =
+                old.writer == new.writer && old.phase == Phase::Open && self.quorum.has_majority();
+            if !is_rollback {
+                self.overrides_until = now + OVERRIDE_TIME;
+            }
         }
         self.cluster = record;
     }
@@ -499,6 +504,12 @@ impl View {
         } else if is_left_out && self.local.synced != self.term {
             self.local.position.is_current = false;
         }
+    }
+
+    /// Whether an override of the voters lies between the term of this server's data and the record.
+    pub(super) fn is_overridden(&self) -> bool {
+        let versions = self.local.position.term.zip(self.record());
+        versions.is_some_and(|(term, record)| !term.same_group(&record.version))
     }
 
     /// Founds the record with the best data, or repeats an operator's override of the cluster's.

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::IpAddr;
 
+use basic_sql::Barrier;
 use basic_sql::{Error, Stream};
 use basic_writer::Version;
 use futures_util::StreamExt as _;
@@ -14,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
+use super::barrier::Ordered;
 use super::transport::{
     BIND_INTERVAL, CLIENTS_MAX, Client, Listeners, ROUTE_TIMEOUT, accept_for, join,
 };
@@ -40,6 +42,9 @@ pub(crate) trait Relay: Clone + Send + Sync + 'static {
         &self,
         client: IpAddr,
     ) -> impl Future<Output = Result<Option<Upstream<Self::Local>>>> + Send;
+    /// What the requests of this node's clients wait for, if anything.
+    fn barrier(&self) -> Option<Barrier>;
+
     /// Why no writer was reached in time.
     fn no_writer(&self) -> Error;
     /// Sends the error in the server's protocol.
@@ -170,6 +175,9 @@ async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
             Server::Remote(server) => server,
         };
         timeout(ROUTE_TIMEOUT, relay.log_in(&mut client.stream, server)).await??;
+    }
+    if let Some(barrier) = relay.barrier() {
+        client.stream = Box::new(Ordered::new(client.stream, barrier));
     }
     let has_waited = accepted.elapsed() >= TICK;
     relay

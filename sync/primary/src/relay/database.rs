@@ -53,6 +53,10 @@ impl Relay for Primary {
         self.connect_client(Some(client)).await
     }
 
+    fn barrier(&self) -> Option<basic_sql::Barrier> {
+        self.0.barrier.get().cloned()
+    }
+
     fn no_writer(&self) -> Error {
         let unready = || Error::new(Code::NoWriter, "no node's database is ready for writes");
         self.view().refusal().unwrap_or_else(unready)

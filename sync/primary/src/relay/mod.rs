@@ -5,10 +5,12 @@
 //! - `replication`, `peers`: a standby's connection to its source, and connections to other agents.
 //! - `cancellation`: holds a response that may depend on a commit which no standby has.
 //! - `clients`: leads a client to the writer's server, for the database and for Redis.
+//! - `barrier`: holds a client's queries until the other nodes have this node's files.
 //! - `container`: listeners inside the container that has the server's name.
 //! - `socket_login`, `database`: the database's part of that.
 
 pub(crate) mod activity;
+mod barrier;
 pub(crate) mod cancellation;
 pub(crate) mod clients;
 pub(crate) mod container;

@@ -31,6 +31,8 @@ pub(crate) enum Obstacle {
     Superseded,
     /// The standby has commits that the source lacks, and they may have been acknowledged.
     Diverged,
+    /// The same, and an override of the voters is the cause.
+    Displaced,
     /// The standby has followed the source, but cannot get or apply the rest of the log, or a rollback has ended that.
     Behind,
     /// The standby has made changes of its own.
@@ -114,6 +116,8 @@ impl Obstacle {
             Some(Self::Behind)
         } else if is_writer && own.lineage.is_superseded_by(source) {
             Some(Self::Superseded)
+        } else if own.lineage.is_overridden_by(source) {
+            Some(Self::Displaced)
         } else {
             Some(Self::Diverged)
         }
@@ -128,6 +132,7 @@ impl ServerFacts {
             Origin::Member => match self.obstacle {
                 None => Decision::Follow,
                 Some(Obstacle::Superseded) => Replace(Previous::Unacknowledged),
+                Some(Obstacle::Displaced) => Replace(Previous::Displaced),
                 Some(Obstacle::Behind) => Replace(Previous::Redundant),
                 Some(Obstacle::OwnChanges { is_repeated: true }) => Decision::Halt,
                 Some(Obstacle::Diverged | Obstacle::OwnChanges { .. }) => Replace(Previous::Unique),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use basic_os::saved;
 use basic_sql::{Code, Error, Failover, NodeReport, Plan, Report, State, Topology};
 
 use crate::Config;
@@ -90,14 +91,7 @@ impl View {
                 format!("the disk of {} is full", self.config.data_dir.display()),
             ));
         }
-        if !local.saved.is_empty() {
-            let message = format!(
-                "a new copy has replaced data that may exist nowhere else; it is saved in {}",
-                local.saved.join(", ")
-            );
-            let next = "delete it once you need nothing from it; after `adopt` or an override it may have any rows";
-            problems.push(Error::new(Code::Advice, message).next(next));
-        }
+        problems.extend(saved_problems(&local.saved));
         problems
     }
 
@@ -155,6 +149,31 @@ impl View {
         }
         report
     }
+}
+
+/// The problems that name these saved copies.
+fn saved_problems(copies: &[String]) -> Vec<Error> {
+    let (displaced, others): (Vec<_>, Vec<_>) = copies
+        .iter()
+        .map(String::as_str)
+        .partition(|path| saved::is_displaced(path));
+    let mut problems = Vec::new();
+    if !displaced.is_empty() {
+        let message = format!(
+            "an override of the vote has displaced this node's last commits, which may have been acknowledged. The cluster lacks them; they are saved in {}",
+            displaced.join(", ")
+        );
+        problems.push(Error::new(Code::Displaced, message));
+    }
+    if !others.is_empty() {
+        let message = format!(
+            "a new copy has replaced data that may exist nowhere else; it is saved in {}",
+            others.join(", ")
+        );
+        let next = "delete it once you need nothing from it; after `adopt` or an override it may have any rows";
+        problems.push(Error::new(Code::Advice, message).next(next));
+    }
+    problems
 }
 
 pub(crate) fn empty_plan(config: &Config, version: &str) -> Plan {

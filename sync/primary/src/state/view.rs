@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_sql::{Code, Error, Failover, Membership, State};
+use basic_sql::{Code, Consent, Error, Failover, Membership, State};
 use basic_writer::{
     Confirmation, Election, Health, Node, Phase, Quorum, Record, Reports, Store, Version,
 };
@@ -98,6 +98,8 @@ pub(crate) struct View {
     /// Responses wait until this position is durable, because a commit whose wait is cancelled reports success.
     pub(crate) held: Option<Position>,
     pub(crate) leaving: bool,
+    /// The agent is stopping, and its backup must have the last commit, so the server gets no more clients.
+    pub(crate) refuses_clients: bool,
     pub(crate) shutdown: Option<Shutdown>,
     pub(crate) requests: Requests,
     /// The app or a job that the agent has launched for the writer still runs.
@@ -194,6 +196,7 @@ impl View {
             rollback: None,
             held: None,
             leaving: false,
+            refuses_clients: false,
             shutdown: None,
             requests: Requests::default(),
             app_runs: false,
@@ -284,6 +287,7 @@ impl View {
     pub(crate) fn access(&self) -> Access {
         let route = self.route();
         let serves = self.own.is_leading()
+            && !self.refuses_clients
             && self.local.service == Service::Serving
             && !matches!(route, Route::Refused(_));
         // A peer may still be busy with the last handover, while this node has not opened yet.
@@ -388,11 +392,28 @@ impl View {
             .is_some_and(|peer| peer.is_leading() || peer.intact && is_former)
     }
 
-    /// Hands over to `node` by a vote if that loses nothing, and otherwise overrides the voters.
+    /// The other nodes that would keep the writer's role, the in-sync standbys first.
+    pub(crate) fn successors(&self) -> Vec<String> {
+        let Some(record) = self.record() else {
+            return Vec::new();
+        };
+        let is_standby = |node: &String| record.standbys.iter().any(|it| it.name == *node);
+        let able = self.reports.iter().filter(|(node, report)| {
+            **node != record.writer.name
+                && report.health == Health::Ready
+                && report.preferred
+                && !report.leaving
+        });
+        let mut able = Vec::from_iter(able);
+        able.sort_by_key(|(node, report)| (!is_standby(node), report.has_backlog));
+        able.into_iter().map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Hands over to `node` by a vote if that loses nothing, and otherwise needs an override.
     pub(crate) fn appoint(
         &mut self,
         node: &str,
-        may_override: bool,
+        consent: Consent,
         now: Instant,
     ) -> Result<(), Error> {
         let able = self
@@ -414,7 +435,7 @@ impl View {
         if election.designate(
             successor,
             is_open,
-            may_override,
+            consent.overrides(),
             now,
             &self.quorum,
             &self.reports,

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::view::{State, View};
 use super::wire::Request;
 use super::writer::HANDOVER_TIMEOUT;
-use super::{Database, TICK, blocking};
+use super::{Consent, Database, Override, TICK, blocking};
 use crate::error::{Code, Error, Result};
 use crate::replica::{
     self, Audit, Conflict, Conflicts, Delta, Difference, Digests, Outcome, Overwritten, Plan,
@@ -61,9 +61,29 @@ impl Database {
     }
 
     /// Hands the writer's role to `node`, also without a majority, and waits for the handover.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the released function is an operator's request"
+    )]
     pub async fn set_writer(&self, node: &str) -> Result<()> {
+        self.change_writer(node, Consent::Override(Override::by_operator()))
+            .await
+    }
+
+    /// The nodes to which the writer can hand over and which would keep the role, the best first.
+    #[doc(hidden)]
+    pub fn successors(&self) -> Vec<String> {
+        match self.primary() {
+            Some(primary) => primary.successors(),
+            None => self.view().successors(),
+        }
+    }
+
+    /// Makes `node` the writer, and waits until it accepts writes.
+    #[doc(hidden)]
+    pub async fn change_writer(&self, node: &str, consent: Consent) -> Result<()> {
         if let Some(primary) = self.primary() {
-            return primary.set_writer(node).await;
+            return primary.change_writer(node, consent).await;
         }
         let is_open = |view: &View| {
             view.status(node).is_some_and(|status| status.open)
@@ -71,13 +91,13 @@ impl Database {
                     .record()
                     .is_none_or(|record| record.writer.name == node && view.accepts_writes(record))
         };
-        // The operator was warned of an override only if one was needed at the start.
-        let may_override = self.view().blocked_election().is_some();
+        let consent = {
+            let view = self.view();
+            consent.if_blocked(view.record().is_none() || view.blocked_election().is_some())
+        };
         let handover = async {
             loop {
-                let refusal = self.view().blocked_election().filter(|_| !may_override);
-                refusal.map_or(Ok(()), Err)?;
-                self.update(|view| view.appoint(node, self.now()))?;
+                self.update(|view| view.appoint(node, consent, self.now()))?;
                 // Another change of the writer record may have come first.
                 let is_dropped = |view: &View| {
                     view.record()
@@ -90,7 +110,10 @@ impl Database {
                 sleep(TICK).await;
             }
         };
-        let late = || Error::new(Code::NoWriter, format!("{node} did not take over"));
+        let late = || {
+            Error::new(Code::NoWriter, format!("{node} did not take over"))
+                .next("see `basic-agent database status`")
+        };
         timeout(HANDOVER_TIMEOUT * 2, handover)
             .await
             .map_err(|_| late())?

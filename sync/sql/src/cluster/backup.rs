@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::view::{State, View};
 use super::wire::Request;
 use super::{Database, blocking};
+use crate::Omission;
 use crate::dump::{self, listed};
 use crate::engine::{self, Dialect, Select as _};
 use crate::error::{Code, Error, Result};
@@ -43,6 +44,19 @@ pub struct Backup {
     content: Box<dyn Read + Send + Sync>,
     /// What it lacks, in words.
     pub omitted: Vec<String>,
+    /// The same, with the reasons.
+    #[doc(hidden)]
+    pub omissions: Vec<Omission>,
+}
+
+impl Backup {
+    fn new(content: Box<dyn Read + Send + Sync>, omissions: Vec<Omission>) -> Self {
+        Self {
+            content,
+            omitted: Omission::sentences(&omissions),
+            omissions,
+        }
+    }
 }
 
 /// How a backup is restored.
@@ -103,7 +117,7 @@ impl Database {
             let (content, mut omitted) = self.dump(primary).await?;
             let columns = self.float_columns().await?;
             omitted.extend(dump::rounding(&qualified(columns)));
-            return Ok(Backup { content, omitted });
+            return Ok(Backup::new(content, omitted));
         }
         self.require_ready("a backup would lack rows")?;
         self.on_worker(|worker| {
@@ -133,13 +147,13 @@ impl Database {
                 Box::new(dump.file)
             }
             Err(error) => {
-                omitted.push(format!("{}: {error}", beyond_rows(Some(inventory))));
+                omitted.push(Omission::failed(beyond_rows(Some(inventory)), error));
                 Box::new(io::empty())
             }
         };
         let line = Cursor::new(serde_json::to_string(&supplement)? + "\n");
         let content = Box::new(rows.chain(line).chain(dump));
-        Ok(Backup { content, omitted })
+        Ok(Backup::new(content, omitted))
     }
 
     /// Like [`Database::restore_as`] with [`Restore::RollBack`].
@@ -300,7 +314,7 @@ impl Database {
     }
 
     /// What neither the rows nor a dump of this node can restore.
-    fn never_included(&self, inventory: &Inventory) -> Vec<String> {
+    fn never_included(&self, inventory: &Inventory) -> Vec<Omission> {
         let (view, mut omitted) = (self.view(), Vec::new());
         let has_copies = !view.config.shared && !view.membership.others.is_empty();
         if has_copies && !inventory.tables.is_empty() {
@@ -315,7 +329,7 @@ impl Database {
                 view.own.conflicts
             ));
         }
-        omitted
+        omitted.into_iter().map(Omission::inherent).collect()
     }
 
     /// The columns that a dump rounds, each with its table.

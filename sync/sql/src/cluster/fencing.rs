@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use basic_writer::{Election, Health, Node, Phase, Quorum, Record, Report, Reports, Version};
 use serde::{Deserialize, Serialize};
 
+use super::Consent;
 use super::hold::unacknowledged;
 use super::redundancy::Failover;
 use super::view::{State, Status, View};
@@ -252,8 +253,13 @@ impl View {
         Some(version.term).filter(|term| is_writer && *term > self.own.term)
     }
 
-    /// Hands over to `node` by a vote if that loses nothing, and otherwise overrides the voters.
-    pub(super) fn appoint_fenced(&mut self, node: &str, now: Instant) -> Result<()> {
+    /// Hands over to `node` by a vote if that loses nothing, and otherwise needs an override.
+    pub(super) fn appoint_fenced(
+        &mut self,
+        node: &str,
+        consent: Consent,
+        now: Instant,
+    ) -> Result<()> {
         let id = self
             .status(node)
             .and_then(|status| status.vote.as_ref()?.id);
@@ -266,8 +272,25 @@ impl View {
         };
         let (successor, reports) = (Node::new(node, id), self.reports(&record));
         let is_open = self.accepts_writes(&record);
-        (self.fencing.election).designate(successor, is_open, true, now, &quorum, &reports);
-        Ok(())
+        let election = &mut self.fencing.election;
+        if election.designate(
+            successor,
+            is_open,
+            consent.overrides(),
+            now,
+            &quorum,
+            &reports,
+        ) {
+            return Ok(());
+        }
+        Err(
+            super::Failover::refusal(&quorum, election.waiting_for()).unwrap_or_else(|| {
+                Error::new(
+                    Code::NoWriter,
+                    "the cluster no longer uses the writer record",
+                )
+            }),
+        )
     }
 
     /// Whether a stopping node has passed on its roles, or cannot.

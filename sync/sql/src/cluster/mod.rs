@@ -2,7 +2,9 @@
 
 mod admin;
 mod backup;
+mod barrier;
 mod bootstrap;
+mod consent;
 mod exposure;
 mod fencing;
 mod hold;
@@ -45,6 +47,8 @@ use tokio::time::{sleep, timeout};
 
 pub use admin::{LostValues, Verification};
 pub use backup::{Backup, Restore, Restored, extract_dump};
+pub use barrier::Barrier;
+pub use consent::{Consent, Override};
 pub use hold::{Acknowledgement, Permit};
 pub use link::{Joining, Link, Position, Transfer};
 pub use primary::Primary;
@@ -90,6 +94,7 @@ struct Shared {
     connect: Connect,
     /// The released [`Database::delegate`] sets it late.
     primary: OnceLock<Arc<dyn Primary>>,
+    barrier: OnceLock<Barrier>,
     mesh: Arc<Mesh<View>>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
     jobs: mpsc::SyncSender<Job>,
@@ -153,6 +158,7 @@ impl Database {
             config,
             connect,
             primary: primary.map(OnceLock::from).unwrap_or_default(),
+            barrier: OnceLock::new(),
             serving,
             jobs,
             worker,

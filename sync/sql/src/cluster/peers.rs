@@ -52,7 +52,10 @@ impl Database {
                 return sending.await.map_err(broken);
             }
             Ok(Request::Pull(base)) => match self.export(base).await {
-                Ok(delta) => return connection.send_file(delta).await,
+                Ok(delta) => {
+                    self.pass_barrier().await;
+                    return connection.send_file(delta).await;
+                }
                 Err(error) => Err(Error::new(
                     Code::Peer,
                     format!("{} cannot send its changes: {error}", self.0.config.node),

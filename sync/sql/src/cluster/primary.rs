@@ -11,7 +11,8 @@ use tempfile::SpooledTempFile;
 use tokio::sync::watch;
 
 use super::backup::Restored;
-use super::{Database, Failover, Report, Verification};
+use super::{Consent, Database, Failover, Report, Verification};
+use crate::Omission;
 use crate::error::{Code, Error, Result};
 use crate::replica::{Outcome, Plan};
 
@@ -30,10 +31,31 @@ pub trait Primary: Send + Sync {
     async fn stop(&self);
     async fn plan(&self) -> Result<Plan>;
     async fn set_writer(&self, node: &str) -> Result<()>;
+    /// An implementation with only the released methods cannot promise a vote.
+    #[doc(hidden)]
+    #[expect(clippy::disallowed_methods, reason = "the operator has consented")]
+    async fn change_writer(&self, node: &str, consent: Consent) -> Result<()> {
+        match consent {
+            Consent::Override(_) => self.set_writer(node).await,
+            Consent::Vote => Err(Error::new(
+                Code::Invalid,
+                "this database has no handover by vote",
+            )),
+        }
+    }
+    #[doc(hidden)]
+    fn successors(&self) -> Vec<String> {
+        Vec::new()
+    }
     async fn verify(&self) -> Verification;
     async fn adopt(&self, as_source: bool) -> Result<Outcome>;
     /// Appends a dump to `file`, and returns what it lacks.
     async fn backup(&self, file: &File) -> Result<Vec<String>>;
+    /// Like [`Primary::backup`], with the reasons.
+    #[doc(hidden)]
+    async fn backup_and_report(&self, file: &File) -> Result<Vec<Omission>> {
+        Ok(Omission::of_stored(None, &self.backup(file).await?))
+    }
     async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome>;
     /// Like [`Primary::restore`], and reports what it has left out.
     async fn restore_and_report(&self, dump: File, delete_newer: bool) -> Result<Restored> {
@@ -107,10 +129,10 @@ impl Database {
     pub(super) async fn dump(
         &self,
         primary: &dyn Primary,
-    ) -> Result<(Box<dyn Read + Send + Sync>, Vec<String>)> {
+    ) -> Result<(Box<dyn Read + Send + Sync>, Vec<Omission>)> {
         self.0.config.create_directory()?;
         let mut file = tempfile::tempfile_in(&self.0.config.directory)?;
-        let omitted = primary.backup(&file).await?;
+        let omitted = primary.backup_and_report(&file).await?;
         file.rewind()?;
         Ok((Box::new(file), omitted))
     }

@@ -483,7 +483,7 @@ fn a_handover_waits_for_the_writers_id_counters() {
     let (new, now) = ((old + 1) % 3, *world.clock.lock());
     let database = &world.agents[old].as_ref().unwrap().database;
     database
-        .update(|view| view.appoint(NAMES[new], now))
+        .update(|view| view.appoint(NAMES[new], super::Consent::Vote, now))
         .unwrap();
     world.run(30, false);
     assert_eq!(world.writer(), Some(new));

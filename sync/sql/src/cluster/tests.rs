@@ -138,7 +138,12 @@ fn a_minority_refuses_writes_until_an_operator_decides() {
         .for_each(|view| view.own.needs_majority = true);
     world.isolated = Some(0);
     assert_eq!(world.run(), "!bb");
-    world.views[0].appoint("a", world.now).unwrap();
+    let refused = world.views[0].appoint("a", super::Consent::Vote, world.now);
+    assert_eq!(refused.unwrap_err().code, crate::Code::NoWriter);
+    assert_eq!(world.run(), "!bb");
+    #[expect(clippy::disallowed_methods, reason = "the test is the operator")]
+    let consent = super::Consent::Override(super::Override::by_operator());
+    world.views[0].appoint("a", consent, world.now).unwrap();
     assert_eq!(world.run(), "abb");
 }
 

@@ -536,7 +536,12 @@ impl Worker {
         let is_linked_standby = self.database.view().own.standby;
         problems.extend(self.strays.problem(now, is_linked_standby));
         problems.extend(self.strays.keyless_problem(now));
-        problems.extend(self.journal.problems());
+        let follows_override = self
+            .database
+            .view()
+            .record()
+            .is_some_and(|it| it.version.follows_override());
+        problems.extend(self.journal.problems(follows_override));
         problems.extend(self.unused_problem());
         if let Some(Session {
             replica,

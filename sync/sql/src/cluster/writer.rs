@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::Consent;
 use super::view::{State, Status, View};
 use crate::error::{Code, Error, Result};
 use crate::vector::Vector;
@@ -118,8 +119,25 @@ impl View {
                 .any(|peer| peer.writing_to.contains(node))
     }
 
-    /// Makes `node` the writer on an operator's word.
-    pub(super) fn appoint(&mut self, node: &str, now: Instant) -> Result<()> {
+    /// The other nodes that would keep the writer's role, the in-sync standbys first.
+    pub(super) fn successors(&self) -> Vec<String> {
+        let is_standby = |node: &String| {
+            self.record()
+                .is_some_and(|record| record.standbys.iter().any(|it| it.name == *node))
+        };
+        let able = self.nodes().filter(|(node, status)| {
+            self.own.writer() != Some(node.as_str()) && self.is_candidate(status)
+        });
+        let mut able = Vec::from_iter(able);
+        able.sort_by_key(|(node, status)| Reverse((is_standby(node), status.vector.total())));
+        able.into_iter().map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Proposes `node` as the writer.
+    pub(super) fn appoint(&mut self, node: &str, consent: Consent, now: Instant) -> Result<()> {
+        if let Some(refusal) = self.blocked_election().filter(|_| !consent.overrides()) {
+            return Err(refusal);
+        }
         let refuse = |code, cause: &str| {
             Err(Error::new(
                 code,
@@ -150,7 +168,15 @@ impl View {
                 Code::SchemaChanged,
                 "the current writer is paused and has writes that no other node has",
             ),
-            Some(_) if self.record().is_some() => self.appoint_fenced(node, now),
+            Some(_) if self.record().is_some() => self.appoint_fenced(node, consent, now),
+            Some(_)
+                if !consent.overrides() && (!self.has_majority() || self.isolation.is_some()) =>
+            {
+                refuse(
+                    Code::NoWriter,
+                    "this node cannot reach a majority of the cluster",
+                )
+            }
             Some(_) => {
                 self.isolation = None;
                 self.claim(node.to_owned(), !self.has_majority());

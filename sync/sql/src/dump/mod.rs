@@ -18,7 +18,7 @@ pub use sqlite::{copy_sqlite, replace_sqlite};
 
 use crate::engine::{self, Dialect, joined};
 use crate::error::Result;
-use crate::{Config, DatabaseUrl};
+use crate::{Config, DatabaseUrl, Omission};
 
 /// The names that a message lists.
 const NAMES_MAX: usize = 100;
@@ -26,7 +26,7 @@ const NAMES_MAX: usize = 100;
 /// A dump, and what it lacks.
 pub(crate) struct Dump {
     pub(crate) file: File,
-    pub(crate) omitted: Vec<String>,
+    pub(crate) omitted: Vec<Omission>,
 }
 
 /// Whether a dump holds the contents of the agent's tables.

@@ -11,6 +11,7 @@ use basic_os::program::Program;
 
 use super::{Scope, ask, listed, program};
 use crate::DatabaseUrl;
+use crate::Omission;
 use crate::engine::{self, Dialect, check_version, joined};
 use crate::error::{Code, Error, Result};
 
@@ -29,19 +30,23 @@ const VERSIONED_TABLES: &str = "SELECT table_name FROM information_schema.tables
     WHERE table_schema = DATABASE() AND table_type = 'SYSTEM VERSIONED'";
 
 /// Describes the loss of precision in these columns, if there are any.
-pub(crate) fn rounding(columns: &[String]) -> Option<String> {
+pub(crate) fn rounding(columns: &[String]) -> Option<Omission> {
     let names = listed(columns);
-    (!columns.is_empty()).then(|| format!("digits after the sixth in the FLOAT columns {names}"))
+    (!columns.is_empty()).then(|| {
+        Omission::inherent(format!(
+            "digits after the sixth in the FLOAT columns {names}"
+        ))
+    })
 }
 
 /// Returns what the dump lacks.
-pub(super) fn dump(url: &DatabaseUrl, scope: Scope, mut file: &File) -> Result<Vec<String>> {
+pub(super) fn dump(url: &DatabaseUrl, scope: Scope, mut file: &File) -> Result<Vec<Omission>> {
     let complete = dump_with(url, scope, "--routines", file);
     // One routine that the account cannot read must not cost the tables.
     complete.or_else(|error| {
         file.set_len(0).and_then(|()| file.rewind())?;
         let mut omitted = dump_with(url, scope, "--skip-routines", file)?;
-        omitted.push(format!("routines: {error}"));
+        omitted.push(Omission::failed("routines", error));
         Ok(omitted)
     })
 }
@@ -51,7 +56,7 @@ fn dump_with(
     scope: Scope,
     routines: &str,
     mut file: &File,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Omission>> {
     let (mut command, is_mariadb) = client(url, "mariadb-dump", "mysqldump")?;
     let (mut db, mut omitted) = (engine::connect(url)?, Vec::new());
     command.args(["--single-transaction", routines, "--hex-blob"]);
@@ -60,16 +65,24 @@ fn dump_with(
     command.args((!is_mariadb).then_some("--set-gtid-purged=OFF"));
     match db.query("SHOW EVENTS", &[]) {
         Ok(_) => drop(command.arg("--events")),
-        Err(_) => omitted.push("events, if any: the account lacks the EVENT privilege".to_owned()),
+        Err(_) => omitted.push(Omission::failed(
+            "events, if any",
+            "the account lacks the EVENT privilege",
+        )),
     }
     if db.query(SEES_ROUTINES, &[])?.is_empty() {
-        omitted.push("routines, if any: the account has no privilege on them".to_owned());
+        omitted.push(Omission::failed(
+            "routines, if any",
+            "the account has no privilege on them",
+        ));
     }
     let versioned = db.query(VERSIONED_TABLES, &[])?;
     let versioned: Vec<_> = versioned.iter().map(|row| row[0].text()).collect();
     if !versioned.is_empty() {
         let names = listed(&versioned);
-        omitted.push(format!("the history of the system-versioned {names}"));
+        omitted.push(Omission::inherent(format!(
+            "the history of the system-versioned {names}"
+        )));
     }
     // The dump program fails on a view that names a table or a column that is gone.
     for view in db.query("SHOW FULL TABLES WHERE table_type = 'VIEW'", &[])? {
@@ -77,7 +90,9 @@ fn dump_with(
         let fields = format!("SHOW FIELDS FROM {}", Dialect::Mysql.quote(&view));
         if (db.query(&fields, &[])).is_err_and(|it| it.message.ends_with(INVALID_VIEW)) {
             command.arg(format!("--ignore-table={}.{view}", url.name));
-            omitted.push(format!("the view {view}, which is invalid"));
+            omitted.push(Omission::inherent(format!(
+                "the view {view}, which is invalid"
+            )));
         }
     }
     if scope == Scope::Application {

@@ -131,8 +131,8 @@ impl Journal {
         }
     }
 
-    /// One for each table and reason.
-    pub(crate) fn problems(&mut self) -> Vec<Error> {
+    /// One for each table and reason. After an override of the voters, a deposed writer's changes may have been acknowledged.
+    pub(crate) fn problems(&mut self, follows_override: bool) -> Vec<Error> {
         let (length, mut counts) = (self.length(), std::mem::take(&mut self.counts));
         if length < self.counted {
             (self.counted, counts) = (0, BTreeMap::new());
@@ -161,6 +161,13 @@ impl Journal {
                 }
             };
             let next = "list the lost values with `basic-agent database conflicts overwritten`, and dismiss them with --clear";
+            if follows_override && *reason == Loss::Unacknowledged {
+                let message = format!(
+                    "{message}. An override of the vote may have displaced acknowledged writes; they are saved in {}",
+                    self.path.display()
+                );
+                return Error::new(Code::Displaced, message).table(table).next(next);
+            }
             Error::new(Code::Conflicts, message).table(table).next(next)
         };
         self.counts.iter().map(problem).collect()

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::autopilot::{AppProcess, BEING_UPDATED, ProcessState, ServiceProcess};
+use basic_agent_api_types::app_reason::{AppReason, Cause};
+use basic_agent_api_types::autopilot::{AppProcess, ProcessState, ServiceProcess};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::{CommandLine, DeployConfig};
@@ -269,7 +270,7 @@ impl Run {
             if !moves_writer
                 && self
                     .writer_services()
-                    .await
+                    .await?
                     .iter()
                     .any(|it| it.node == *node)
             {
@@ -364,8 +365,18 @@ impl Run {
     async fn await_jobs(&mut self, writer: &str) -> Result<(), String> {
         let began = Instant::now();
         let mut awaited = BTreeMap::new();
+        let mut is_known = true;
         while began.elapsed() < self.config.timeout {
-            let runs = self.fitness(writer).await.unwrap_or_default().runs;
+            let Some(Fitness { runs, .. }) = self.fitness(writer).await else {
+                // A node that does not respond may be in the middle of a job.
+                if !self.is_present(writer) {
+                    return Err(format!("{writer} is down"));
+                }
+                is_known = false;
+                sleep(JUDGING_INTERVAL).await;
+                continue;
+            };
+            is_known = true;
             for (job, run) in &runs {
                 if !awaited.contains_key(job) {
                     awaited.insert(job.clone(), *run);
@@ -378,7 +389,9 @@ impl Run {
             }
             sleep(JUDGING_INTERVAL).await;
         }
-        Ok(())
+        is_known
+            .then_some(())
+            .ok_or_else(|| format!("{writer} does not report whether its jobs run"))
     }
 
     /// A standby that has just returned to the rotation may need a moment to qualify.
@@ -409,7 +422,7 @@ impl Run {
                 == Some(node);
             if is_fit
                 && !is_named
-                && let Err(error) = deployments.parts.writer.appoint(node).await
+                && let Err(error) = deployments.parts.writer.hand_over(node).await
             {
                 cause = error.to_string();
             }
@@ -452,10 +465,10 @@ impl Run {
         ))
         .await?;
         let began = Instant::now();
-        let at_start = self.writer_services().await;
+        let at_start = self.writer_services().await?;
         loop {
             self.judge().await?;
-            if let Some(it) = crashed(&at_start, &self.writer_services().await) {
+            if let Some(it) = crashed(&at_start, &self.writer_services().await?) {
                 return Err(format!("{}: its service {} has exited", it.node, it.name));
             }
             if began.elapsed() >= self.config.observe {
@@ -482,14 +495,17 @@ impl Run {
     }
 
     /// Those that run the new version.
-    async fn writer_services(&self) -> Vec<ServiceProcess> {
+    async fn writer_services(&self) -> Result<Vec<ServiceProcess>, String> {
         let mut services = Vec::new();
         for node in &self.serving {
             if let Some(member) = self.deployments.member(node) {
-                services.extend(self.deployments.parts.apps.writer_services(&member).await);
+                let own = self.deployments.parts.apps.writer_services(&member).await;
+                services.extend(own.map_err(|error| {
+                    format!("the services of {node} cannot be checked: {error}")
+                })?);
             }
         }
-        services
+        Ok(services)
     }
 
     async fn judge_responses(&self) -> Result<(), String> {
@@ -515,7 +531,7 @@ impl Run {
             .deployments
             .member(node)
             .map(|it| it.metadata.app.clone());
-        let is_withdrawn = |reason: &String| reason.contains(BEING_UPDATED);
+        let is_withdrawn = |reason: &String| AppReason::parse(reason).cause == Cause::Update;
         let unhealthy = announced
             .filter(|it| !it.healthy)
             .and_then(|it| it.reason)

@@ -211,7 +211,7 @@ impl Monitored for Deployments {
             && supervisor.all().any(|it| it.has_schedule())
             && self.parts.writer.status().is_writer;
         let held_jobs = if holds_jobs {
-            "; scheduled jobs wait, unless `basic-agent database writer NODE` moves them"
+            "; scheduled jobs wait, unless `basic-agent handover NODE` moves them"
         } else {
             ""
         };

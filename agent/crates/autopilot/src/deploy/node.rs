@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::autopilot::{BEING_UPDATED, NOT_SERVING, ProcessState};
+use basic_agent_api_types::app_reason::{self, AppReason};
+use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use basic_agent_api_types::rfc3339;
 use basic_agent_compose::Compose;
@@ -222,7 +223,13 @@ impl Deployments {
     async fn converge(&self) -> bool {
         let working = self.working.lock().await;
         let outcome = self.return_to_current().await;
-        if !self.is_in_progress() || self.is_rolling_back() {
+        // A store that cannot be read does not show that a migration is over.
+        let is_over =
+            |it: &Deployment| !it.state.is_active() || it.state == DeploymentState::RollingBack;
+        if self
+            .list()
+            .is_ok_and(|list| list.items.first().is_none_or(is_over))
+        {
             let context = &self.parts.apps.supervisor().context;
             context.is_migrating.send_replace(false);
             // Code that is unfit for requests is unfit for jobs.
@@ -315,7 +322,7 @@ impl Deployments {
     }
 
     async fn leave_rotation(&self, deployment: &Deployment) {
-        self.withdraw(Some(format!("{BEING_UPDATED}{}", deployment.version)));
+        self.withdraw(Some(app_reason::update(&deployment.version)));
         let apps = &self.parts.apps;
         if self.is_app_on_writer() {
             // The writer hands over by itself now. A standby must not be chosen before the others know.
@@ -332,7 +339,7 @@ impl Deployments {
 
     fn is_announced_as_withdrawn(&self) -> bool {
         let app = self.parts.cluster.metadata().app;
-        !app.healthy && app.reason.is_some_and(|it| it.starts_with(NOT_SERVING))
+        !app.healthy && AppReason::waiting(app.reason.as_deref()).is_some()
     }
 
     async fn install(&self, deployment: &Deployment) -> Result<(), String> {
@@ -426,13 +433,14 @@ impl Deployments {
         }
         let checking = spawn_blocking(move || {
             update.iter().try_for_each(script::check)?;
-            // The update may bring the migration's program, so only a danger counts here.
+            // The update may bring the migration's program, so only its absence is no reason to refuse.
             let migration = migration.and_then(|it| script::check(&it).err());
             migration
-                .filter(|cause| cause.contains("as root"))
+                .filter(|cause| !matches!(cause, script::Unfit::Missing(_)))
                 .map_or(Ok(()), Err)
         });
-        checking.await.map_err(|error| error.to_string())?
+        let checked = checking.await.map_err(|error| error.to_string())?;
+        checked.map_err(|unfit| unfit.to_string())
     }
 
     /// `None` if a version is the tag of an image. Another account does not get the app's variables, which the app may

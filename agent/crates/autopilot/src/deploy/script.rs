@@ -33,18 +33,31 @@ const OUTPUT_MAX: u64 = 1 << 20;
 /// The characters of the last line that an error quotes.
 const QUOTED_MAX: usize = 300;
 
+/// Why a script must not be started.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unfit {
+    #[error("{0} is missing, or is not executable")]
+    Missing(String),
+    #[error("the user {0} does not exist")]
+    NoUser(String),
+    #[error("{name} would run as root, but another account can change {}; give that to root alone, or set [deploy] user", path.display())]
+    Changeable {
+        name: String,
+        path: std::path::PathBuf,
+    },
+}
+
 /// Refuses a command that cannot run, or that would run as root although another account can change it. It blocks.
-pub(super) fn check(command: &AppCommand) -> Result<(), String> {
+pub(super) fn check(command: &AppCommand) -> Result<(), Unfit> {
     let name = &command.words[0];
     let directory = command.directory.as_deref().unwrap_or(".".as_ref());
-    let program = find_program(command, directory)
-        .ok_or_else(|| format!("{name} is missing, or is not executable"))?;
+    let program = find_program(command, directory).ok_or_else(|| Unfit::Missing(name.clone()))?;
     let user = match &command.user {
         Some(name) => {
             Account::find(name)
                 .ok()
                 .flatten()
-                .ok_or_else(|| format!("the user {name} does not exist"))?
+                .ok_or_else(|| Unfit::NoUser(name.clone()))?
                 .user
         }
         None => rustix::process::geteuid().as_raw(),
@@ -64,10 +77,10 @@ pub(super) fn check(command: &AppCommand) -> Result<(), String> {
         .find_map(|file| changeable_part(&file))
         .filter(|_| user == 0)
     {
-        Some(path) => Err(format!(
-            "{name} would run as root, but another account can change {}; give that to root alone, or set [deploy] user",
-            path.display()
-        )),
+        Some(path) => Err(Unfit::Changeable {
+            name: name.clone(),
+            path,
+        }),
         None => Ok(()),
     }
 }

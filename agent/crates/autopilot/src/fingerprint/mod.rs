@@ -267,7 +267,11 @@ impl Fingerprints {
             };
         }
         let images = match self.parts.deployments.compose() {
-            Some(compose) => Images::of(compose).await.unwrap_or_default(),
+            Some(compose) => match Images::of(compose).await {
+                Ok(images) => images,
+                // Without the images, the fingerprint would hide a difference or invent one.
+                Err(_) => return scan.hashes.clone(),
+            },
             None => Images::default(),
         };
         let tasks = self.tasks.clone();

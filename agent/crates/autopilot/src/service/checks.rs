@@ -25,7 +25,7 @@ impl Service {
     pub(super) async fn keep_checking(&self) {
         let mut settings = self.context.settings.clone();
         let node = settings.borrow().node.clone();
-        if !self.is_checked() || node.is_witness() || node.is_standby_site() {
+        if !self.is_checked() || node.is_witness() || node.is_dormant() {
             return;
         }
         let mut target = self.is_app().then(|| self.context.app.clone());

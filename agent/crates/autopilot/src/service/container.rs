@@ -135,7 +135,11 @@ impl Service {
 async fn await_success(compose: &Compose, step: &str) -> io::Result<()> {
     compose.await_operator().await;
     loop {
-        let state = compose.container_of(step).await.unwrap_or_default().state;
+        let containers = compose.containers().await?;
+        let Some(found) = containers.iter().find(|it| it.service() == step) else {
+            return Ok(());
+        };
+        let state = compose.engine.container(&found.id).await?.state;
         match state.exit_code {
             _ if state.running => sleep(POLL_INTERVAL).await,
             0 => return Ok(()),

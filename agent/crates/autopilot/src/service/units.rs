@@ -235,6 +235,16 @@ impl Service {
             // The writer runs it too, so it gets no longer than the app would.
             let limit = self.stop_timeout().await;
             unit.stop(limit.min(self.context.launch.stop_timeout)).await;
+            if matches!(
+                Properties::of(name, "ActiveState")
+                    .await?
+                    .get("ActiveState"),
+                "active" | "reloading"
+            ) {
+                return Ok(Some(Problem::RunsOnStandby(format!(
+                    "{name} cannot be stopped"
+                ))));
+            }
         }
         if !self.is_on_writer() {
             return Ok(None);

@@ -11,7 +11,7 @@ use basic_primary::LogCursor;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::files::Files;
 use super::pieces::{MARK_DISTANCE_MAX, Span};
@@ -56,6 +56,9 @@ pub(super) struct Mark {
     /// The scheduled backups that had begun by now, although they are dated later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) misdated_backups: Vec<Timestamp>,
+    /// The site has stopped cleanly, and the storage has all its writes, files and Redis.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_end: bool,
     /// The id of the agent's run, and for how long that had lasted.
     #[serde(default)]
     run: u64,
@@ -117,6 +120,8 @@ pub(super) struct Queued {
     pub(super) marks: Option<Span>,
     /// The last mark's [`Mark::began`], if the piece has marks.
     pub(super) complete_at: Option<i64>,
+    /// The serial of the last flush request that the stream has answered by this piece's end.
+    pub(super) flushed: u64,
     _space: OwnedSemaphorePermit,
 }
 
@@ -127,6 +132,8 @@ pub(super) struct Cutter {
     marks: Vec<(i64, usize)>,
     /// The last mark's [`Mark::began`].
     complete_at: Option<i64>,
+    /// See [`Queued::flushed`].
+    flushed: u64,
     /// The kind of frame that a write produces.
     kind: u8,
     /// Something was written since the last mark.
@@ -146,7 +153,9 @@ impl Continuous {
     ) -> Result<()> {
         let mut files = Files::new(self, chain, last.as_ref());
         let mut database = last.map(|mark| mark.database);
+        let mut requests = self.flush_request.subscribe();
         loop {
+            let request = *requests.borrow_and_update();
             let began = now();
             let round = Instant::now();
             let is_base = database.is_none();
@@ -167,10 +176,17 @@ impl Continuous {
             }
             let mut mark = self.mark(began, cursor);
             if files.as_ref().is_none_or(|files| files.describe(&mut mark)) {
-                to.mark(&mark)?;
+                // A round that lacks its own files answers no request.
+                let is_complete = mark.files_at.is_none();
+                mark.is_end = request.is_end && is_complete;
+                to.mark(&mark, if is_complete { request.serial } else { 0 })?;
             }
             let delay = 1000 - (now() - ROUND_OFFSET).rem_euclid(1000);
-            sleep(Duration::from_millis(delay.unsigned_abs())).await;
+            let _ = timeout(
+                Duration::from_millis(delay.unsigned_abs()),
+                requests.changed(),
+            )
+            .await;
         }
     }
 
@@ -186,6 +202,7 @@ impl Continuous {
             omits_redis: self.has_redis.load(Ordering::Relaxed),
             files_at: None,
             misdated_backups,
+            is_end: false,
             run: self.run,
             uptime: self.started.elapsed(),
         }
@@ -199,6 +216,7 @@ impl Cutter {
             frames: Vec::new(),
             marks: Vec::new(),
             complete_at: None,
+            flushed: 0,
             kind: DATABASE,
             has_changed: true,
             cadence: Cadence {
@@ -220,7 +238,8 @@ impl Cutter {
         }
     }
 
-    fn mark(&mut self, mark: &Mark) -> io::Result<()> {
+    /// The mark answers the flush requests up to `serial`.
+    fn mark(&mut self, mark: &Mark, serial: u64) -> io::Result<()> {
         // The piece's name must not hide a gap, or a clock that was set back.
         let is_near = |(last, _): &(i64, _)| (0..=MARK_DISTANCE_MAX).contains(&(mark.time - last));
         if !self.marks.last().is_none_or(is_near) {
@@ -230,7 +249,9 @@ impl Cutter {
         self.marks.push((mark.time, self.frames.len()));
         self.complete_at = mark.began;
         let has_changed = std::mem::take(&mut self.has_changed);
-        if self.cadence.is_complete(Instant::now(), has_changed) {
+        let is_awaited = serial > self.flushed;
+        self.flushed = self.flushed.max(serial);
+        if self.cadence.is_complete(Instant::now(), has_changed) || is_awaited {
             self.cut_at_mark()?;
         }
         Ok(())
@@ -255,6 +276,7 @@ impl Cutter {
                     packed,
                     marks,
                     complete_at: marks.and(self.complete_at),
+                    flushed: self.flushed,
                     _space,
                 };
                 return (self.queue.send(piece)).map_err(|_| io::ErrorKind::BrokenPipe.into());

@@ -23,6 +23,8 @@ pub(super) struct Tip {
 pub(crate) struct Newest {
     /// A fetch of exactly this time selects it, even if a clock has shown the time twice.
     pub(crate) time: Timestamp,
+    /// The site has stopped cleanly at this time, and stored everything.
+    pub(crate) is_end: bool,
     /// The scheduled backups that precede it, although they are dated later.
     misdated: Vec<Timestamp>,
 }
@@ -65,6 +67,7 @@ impl Storage {
         };
         Ok(Some(Newest {
             time: Timestamp::from_millisecond(mark.time).map_err(super::other)?,
+            is_end: mark.is_end,
             misdated: mark.misdated_backups,
         }))
     }
@@ -75,7 +78,10 @@ impl Storage {
             return Ok(None);
         };
         // A chain goes on until its successor's first mark is stored, so for a moment it is ahead.
-        let before = self.last_tip(&mut headers).await.ok().flatten();
+        let before = match self.last_tip(&mut headers).await {
+            Err(Error::Corrupt(_) | Error::Missing(_)) => None,
+            before => before?,
+        };
         let ahead = before.filter(|it| !it.chain.is_withdrawn && it.mark.follows(&last.mark));
         Ok(ahead.or(Some(last)))
     }

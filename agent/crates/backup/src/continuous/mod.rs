@@ -17,6 +17,7 @@
 //! - `capture`, `shipper`: produce one chain's pieces, and upload them.
 //! - `files`, `uploader`: store the changed files beside the log, in chunks.
 //! - `redis`: stores snapshots of Redis.
+//! - `flush`: stores the rest before a planned stop or a handover.
 //! - `schedule`, `upkeep`: continue and begin chains; check and delete them.
 //! - `fetch`, `follow`: download a chain up to a moment, and as it grows.
 
@@ -24,6 +25,7 @@ mod capture;
 mod chains;
 mod fetch;
 mod files;
+mod flush;
 mod follow;
 mod pieces;
 mod redis;
@@ -57,6 +59,8 @@ pub(crate) use capture::IDLE_INTERVAL;
 pub(crate) use chains::Newest;
 pub use fetch::Fetched;
 pub(crate) use fetch::Run;
+#[doc(hidden)]
+pub use flush::Occasion;
 pub(crate) use follow::Position;
 use pieces::Span;
 
@@ -104,6 +108,11 @@ pub struct Continuous {
     unlisted: watch::Sender<Vec<Span>>,
     /// The chains whose marks do not count.
     withdrawn: watch::Sender<Vec<String>>,
+    flush_request: watch::Sender<flush::Request>,
+    /// The serial of the last request that a stored piece has answered.
+    flushed: watch::Sender<u64>,
+    /// Two snapshots at once would take the same number.
+    storing_redis: tokio::sync::Mutex<()>,
     /// The parts beside the log that are behind.
     lags: watch::Sender<BTreeMap<Part, Lag>>,
     /// Another cluster with the same id and the same hosts' fingerprints stores a log.
@@ -190,6 +199,9 @@ impl Continuous {
             complete_at: watch::Sender::default(),
             unlisted: watch::Sender::default(),
             withdrawn: watch::Sender::default(),
+            flush_request: watch::Sender::default(),
+            flushed: watch::Sender::default(),
+            storing_redis: tokio::sync::Mutex::default(),
             lags: watch::Sender::default(),
             has_twin: false.into(),
             failure: watch::Sender::default(),

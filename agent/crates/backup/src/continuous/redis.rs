@@ -65,7 +65,8 @@ impl Continuous {
         }
     }
 
-    async fn store_redis(&self, redis: &Redis) -> Result<()> {
+    pub(super) async fn store_redis(&self, redis: &Redis) -> Result<()> {
+        let _storing = self.storing_redis.lock().await;
         let taken = Timestamp::now();
         let file = Arc::new(redis.snapshot().await.map_err(other)?);
         let hashed = file.clone();

@@ -111,6 +111,7 @@ impl Continuous {
                 if !is_withdrawn {
                     self.complete_at.send_replace(queued.complete_at);
                     self.extend_spans(marks).await;
+                    self.flushed.send_modify(|it| *it = queued.flushed.max(*it));
                 }
                 marked.send_replace(true);
             }

@@ -50,8 +50,14 @@ impl Survey {
         self.database |= piece.frame.is_attachment();
         self.directories |= piece.frame.has_files();
         self.redis |= piece.frame.has_redis();
-        if let Ok(Some(notes)) = piece.frame.notes() {
-            self.notes = serde_json::from_slice(&notes).unwrap_or_default();
+        let notes = piece.frame.notes().map_err(|error| error.to_string());
+        let parse = |notes: &[u8]| serde_json::from_slice(notes).map_err(|error| error.to_string());
+        match notes.and_then(|notes| notes.as_deref().map(parse).transpose()) {
+            Ok(Some(notes)) => self.notes = notes,
+            Ok(None) => {}
+            Err(cause) => self.notes.omitted.push(format!(
+                "whatever its notes name, which cannot be read: {cause}"
+            )),
         }
         match &piece.item {
             Item::Manifest(manifest) => self.manifest = manifest.clone(),

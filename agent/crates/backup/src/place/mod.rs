@@ -103,6 +103,7 @@ impl Place {
             if has_changed || Instant::now() >= due {
                 let reading = async { self.access.open().await?.owner().await };
                 if let Ok(read) = reading.await {
+                    self.note_replacement(&read);
                     has_changed |= owner.as_ref() != Some(&read);
                     owner = Some(read);
                 }
@@ -110,6 +111,32 @@ impl Place {
             }
             if has_changed {
                 self.changes.send_replace(());
+            }
+        }
+    }
+
+    /// Reads the owner record now, instead of when [`Self::observe`] is due.
+    pub(crate) async fn read_owner(&self) -> Result<()> {
+        self.note_replacement(&self.access.open().await?.owner().await?);
+        Ok(())
+    }
+
+    /// Returns once the owner record has shown that a recovery has replaced this cluster.
+    pub(crate) async fn until_replaced(&self) {
+        let mut refusal = self.refusal.subscribe();
+        let _ = refusal
+            .wait_for(|it| matches!(it, Some(Refusal::Replaced)))
+            .await;
+    }
+
+    fn note_replacement(&self, owner: &Owner) {
+        match known_ids(&self.records) {
+            Ok(ids) if owner.title(&ids) == Title::Replaced => {
+                self.refusal.send_replace(Some(Refusal::Replaced));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                warn!(%error, "cannot read the ids by which the storage knows this cluster");
             }
         }
     }
@@ -127,7 +154,7 @@ impl Place {
                 let fact = format!("another site has taken over the backups in {place}");
                 Finding::error(Kind::BackupPlaceTaken, fact)
                     .cause("a recovery or a promotion has replaced this cluster, so nothing that is written here is backed up or reaches that site")
-                    .next("send the visitors to the other site, and stop this one; to keep both, give this one another place with `basic-agent backup setup`")
+                    .next("send the visitors to the other site; this one is stopping")
             }
             Some(Refusal::Copied) => {
                 let fact = format!("this host stores no backups in {place}");
@@ -195,9 +222,13 @@ impl Entry {
     }
 }
 
-async fn cluster_ids(records: &Records) -> io::Result<Vec<String>> {
+fn known_ids(records: &Records) -> io::Result<Vec<String>> {
     let known = records.all::<bool>(IDS).map_err(io::Error::other)?;
-    let mut ids: Vec<_> = known.into_iter().map(|(id, _)| id).collect();
+    Ok(known.into_iter().map(|(id, _)| id).collect())
+}
+
+async fn cluster_ids(records: &Records) -> io::Result<Vec<String>> {
+    let mut ids = known_ids(records)?;
     if ids.is_empty() {
         let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         ids.push(format!("{id:016x}"));

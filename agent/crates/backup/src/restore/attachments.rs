@@ -120,8 +120,10 @@ impl Uploads<'_> {
             .parameter("overwrite", "true")
             .parameter(ELAPSED, &began.elapsed().as_millis().to_string());
         match self.send_file(target, copy).await {
-            // An older agent refuses the parameter by name.
-            Err(error) if error.to_string().contains(ELAPSED) => {
+            // An older agent refuses the parameter by name, and has no code for that.
+            Err(Error::Client(basic_agent_client::ClientError::Refused { refusal }))
+                if refusal.status() == 400 && refusal.to_string().contains(ELAPSED) =>
+            {
                 output.remark(
                     "the running agent is older, so uploads during this rollback go to the trash too",
                 );

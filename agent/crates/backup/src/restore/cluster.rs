@@ -24,6 +24,7 @@ use super::attachments::{Report, Uploads};
 use super::directory::require_space;
 use super::moment::no_space;
 use super::preflight::Receiver;
+use super::progress::Progress;
 use super::source::State;
 use crate::{Console, DATABASE_TIMEOUT, Error, unusable};
 
@@ -101,6 +102,8 @@ impl<'a> Cluster<'a> {
                 .map_err(no_space)?;
             archive = Some(file).filter(|_| !self.receiver.directories.is_empty());
         }
+        let source = format!("the state of {:.3}", state.moment);
+        let progress = Progress::begin(self.uploads.client, source, output).await?;
         if archive.is_some() && (state.sqlite.is_some() || state.replay.has_server()) {
             // A killed command cannot say it afterwards.
             output.remark(
@@ -109,10 +112,13 @@ impl<'a> Cluster<'a> {
         }
         if let Some(path) = &state.sqlite {
             let file = File::open(path).map_err(no_space)?;
-            report.note_database(self.uploads.database(file).await?, output);
+            report.note_database(
+                progress.first(self.uploads.database(file).await).await?,
+                output,
+            );
         } else if state.replay.has_server() {
-            let restored = self.replace_server(state, scratch, output).await?;
-            report.note_database(restored, output);
+            let restored = self.replace_server(state, scratch, output).await;
+            report.note_database(progress.first(restored).await?, output);
         }
         if let Some(archive) = archive {
             let files = self.uploads.files_as_of(archive, began, output).await?;
@@ -122,6 +128,7 @@ impl<'a> Cluster<'a> {
                 "{deleted} newer files were moved to the trash; newer SQLite databases in directories remain"
             ));
         }
+        progress.finish().await?;
         output.remark("documents and shared configuration are not part of the continuous backup");
         let deployments = self.deployments().await;
         if let Some(text) = deployments.and_then(|it| undone_migration(&it, state.moment)) {

@@ -17,7 +17,10 @@ const DIRECTORIES: &str = "directories";
 
 /// Fails unless the directory is empty or missing.
 pub(super) fn require_empty(path: &Path) -> Result<(), Error> {
-    if fs::read_dir(path).is_ok_and(|mut it| it.next().is_some()) {
+    let entries = basic_os::paths::if_present(fs::read_dir(path));
+    let entries =
+        entries.map_err(|error| unusable(format!("cannot read {}: {error}", path.display())))?;
+    if entries.is_some_and(|mut it| it.next().is_some()) {
         return Err(unusable(format!("{} is not empty", path.display())));
     }
     Ok(())

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::attachments::{Attachments, Report};
 use super::preflight::Receiver;
+use super::progress::Progress;
 use super::rollback::{self, Done};
 use crate::file::{ArchiveError, Located, Survey};
 use crate::{Console, Error};
@@ -93,8 +94,9 @@ impl FileRestore<'_> {
             client: self.client,
         };
         let mut report = Report::default();
+        let mut progress = Progress::UNTRACKED;
         if self.all || survey.database || survey.directories || survey.redis {
-            report = self.restore_app(&survey, &attachments, output).await?;
+            (report, progress) = self.restore_app(&survey, &attachments, output).await?;
         }
         let skipped = NEVER_RESTORED.iter().filter(|_| self.all || self.as_new);
         let skipped = skipped.chain(ONLY_MERGED.iter().filter(|_| self.as_new));
@@ -116,6 +118,7 @@ impl FileRestore<'_> {
             output.end_progress();
             Documents::Merged(sent?)
         };
+        progress.finish().await?;
         Ok(Outcome {
             survey,
             report,
@@ -129,7 +132,7 @@ impl FileRestore<'_> {
         survey: &Survey,
         attachments: &Attachments<'_>,
         output: &mut dyn Console,
-    ) -> Result<Report, Error> {
+    ) -> Result<(Report, Progress<'_>), Error> {
         let receiver = Receiver::read(attachments.client).await?;
         let mut report = Report::default();
         if !self.force {
@@ -144,8 +147,24 @@ impl FileRestore<'_> {
         }
         let overwrites = self.all || self.as_new;
         let deletes = self.delete_newer || (self.all && self.force);
+        // A merge replaces nothing.
+        let progress = if overwrites {
+            let source = format!(
+                "the backup {}",
+                self.file
+                    .file
+                    .path
+                    .file_name()
+                    .unwrap_or_default()
+                    .display()
+            );
+            Progress::begin(self.client, source, output).await?
+        } else {
+            Progress::UNTRACKED
+        };
         if survey.database && overwrites {
-            report.note_database(attachments.database(self.all, deletes).await?, output);
+            let restored = attachments.database(self.all, deletes).await;
+            report.note_database(progress.first(restored).await?, output);
         } else if survey.database {
             // A merge fills an empty database, and does not fail for any other.
             let restored = match &receiver.status.database {
@@ -178,7 +197,7 @@ impl FileRestore<'_> {
                 output.remark("--delete-newer does not delete files in directories");
             }
         }
-        Ok(report)
+        Ok((report, progress))
     }
 
     /// Decrypts the file and uploads it.

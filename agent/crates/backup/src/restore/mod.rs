@@ -5,6 +5,7 @@
 //!   `directory`, or to a `new_node`; a drill only checks it. `moment` chooses between the first two.
 //! - `recovery`, `recovery_key`: the backup from which a new cluster starts.
 //! - `preflight`, `attachments`: check the receiving node, and send it the database, the files and Redis.
+//! - `progress`: lets the agent report a restore that does not finish.
 
 mod attachments;
 mod cluster;
@@ -13,6 +14,7 @@ mod file;
 mod moment;
 mod new_node;
 mod preflight;
+mod progress;
 mod recovery;
 mod recovery_key;
 mod rollback;

@@ -65,6 +65,9 @@ impl Recovery {
             state.replay.install().await.map_err(unusable)?;
         }
         output.remark(&format!("restored the state of {:.3}", state.moment));
+        if self.has_clean_end {
+            output.remark("the cluster stopped cleanly at that time, so no write is missing");
+        }
         Ok(true)
     }
 
@@ -182,7 +185,9 @@ impl Remainder {
     /// `None` if the file is missing or empty.
     fn open(&self, name: &str) -> Result<Option<File>, Error> {
         let path = self.0.join(name);
-        if !path.metadata().is_ok_and(|it| it.len() > 0) {
+        let metadata = basic_os::paths::if_present(path.metadata())
+            .map_err(|error| Error::Failed(error.into()))?;
+        if metadata.is_none_or(|it| it.len() == 0) {
             return Ok(None);
         }
         File::open(path)

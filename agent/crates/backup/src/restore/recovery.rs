@@ -10,6 +10,7 @@ use basic_agent_api_types::Attribution;
 use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
 use basic_agent_wiring::choices::Choices;
 use basic_membership::replace::replace;
+use basic_sql::{Omission, OmissionKind};
 use basic_sync::backup::{Frame, Sealer};
 use jiff::Timestamp;
 use tempfile::TempDir;
@@ -48,6 +49,10 @@ pub struct Recovery {
     pub location: Location,
     /// The time to restore from the continuous backup, instead of the backup's database and files.
     pub moment: Option<Timestamp>,
+    /// The cluster has stopped cleanly at `moment`, so the backup has all its writes.
+    pub has_clean_end: bool,
+    /// A rehearsal gets the app's environment and shared files too.
+    pub with_secrets: bool,
     /// When Redis held what is restored.
     redis_taken: Option<Timestamp>,
     pub(super) offsite: OffsiteConfig,
@@ -99,6 +104,8 @@ impl Recovery {
             backup: PathBuf::new(),
             location,
             moment: at,
+            has_clean_end: false,
+            with_secrets: false,
             redis_taken: None,
             offsite,
             scratch,
@@ -112,6 +119,7 @@ impl Recovery {
             (None, None) => {
                 let newest = recovery.newest_moment().await?;
                 let newest = newest.filter(|it| taken.is_none_or(|taken| it.follows(taken)));
+                recovery.has_clean_end = newest.as_ref().is_some_and(|it| it.is_end);
                 recovery.moment = newest.map(|it| it.time);
             }
         }
@@ -134,7 +142,10 @@ impl Recovery {
         }
         if recovery.moment.is_some() {
             // The replay reports the other databases that it does not bring back.
-            (survey.notes.omitted).retain(|it| !it.ends_with(" on the same server"));
+            let notes = &mut survey.notes;
+            let mut omissions = Omission::of_stored(notes.omissions.as_deref(), &notes.omitted);
+            omissions.retain(|it| it.kind != OmissionKind::OtherDatabase);
+            notes.omitted = Omission::sentences(&omissions);
         }
         survey.print_omitted(output);
         Ok(recovery)

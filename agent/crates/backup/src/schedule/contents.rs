@@ -9,6 +9,8 @@ use basic_agent_api_types::restore::BackupNotes;
 use basic_agent_config::Loaded;
 use basic_agent_wiring::choices;
 use basic_directories::Archive;
+use basic_directories::Gap;
+use basic_sql::{Omission, OmissionKind};
 use basic_sync::backup::Backup;
 use tokio_util::bytes::Bytes;
 
@@ -28,6 +30,7 @@ pub struct Contents {
     files: Option<Archive>,
     redis: Option<File>,
     notes: BackupNotes,
+    omissions: Vec<Omission>,
     needs_notes: bool,
 }
 
@@ -39,16 +42,16 @@ impl Contents {
         files: Option<Archive>,
         is_witness: bool,
     ) -> Self {
-        let mut notes = BackupNotes::default();
         let witness = "the app's database and files, which a witness does not have";
-        notes.omitted.extend(is_witness.then(|| witness.to_owned()));
+
         Self {
             needs_notes: is_witness || database.is_some() || files.is_some(),
             documents,
             database,
             files,
             redis: None,
-            notes,
+            notes: BackupNotes::default(),
+            omissions: Vec::from_iter(is_witness.then(|| Omission::inherent(witness))),
         }
     }
 
@@ -63,7 +66,8 @@ impl Contents {
             Ok(_) => Some("with the files that they name, they exceed 1 MiB".to_owned()),
             Err(error) => Some(error.to_string()),
         };
-        (self.notes.omitted).extend(omission.map(|cause| format!("the settings: {cause}")));
+        self.omissions
+            .extend(omission.map(|cause| Omission::failed("the settings", cause)));
         self.needs_notes = true;
     }
 
@@ -72,7 +76,7 @@ impl Contents {
         self.needs_notes |= snapshot.is_some();
         match snapshot.transpose() {
             Ok(file) => self.redis = file,
-            Err(error) => self.notes.omitted.push(format!("{REDIS}: {error}")),
+            Err(error) => self.omissions.push(Omission::failed(REDIS, error)),
         }
         self
     }
@@ -87,15 +91,18 @@ impl Contents {
         {
             return Ok(Some(bytes));
         }
-        let omitted = &mut self.notes.omitted;
-        omitted.extend(self.database.take().into_iter().flat_map(|it| it.omitted));
+        let omitted = &mut self.omissions;
+        omitted.extend(self.database.take().into_iter().flat_map(|it| it.omissions));
         if let Some(files) = &mut self.files
             && let Some(bytes) = self.documents.attach_files(files)?
         {
             return Ok(Some(bytes));
         }
         if let Some(files) = self.files.take() {
-            omitted.extend(files.omitted);
+            omitted.extend(files.gaps.into_iter().map(|gap| match gap {
+                Gap::Ignored(what) => Omission::inherent(what),
+                Gap::Unreadable { what, cause } => Omission::failed(what, cause),
+            }));
             self.notes.directories = files.directories;
         }
         if let Some(snapshot) = &mut self.redis
@@ -105,8 +112,14 @@ impl Contents {
         }
         self.redis = None;
         if std::mem::take(&mut self.needs_notes) {
-            let more = omitted.split_off(omitted.len().min(OMITTED_MAX)).len();
-            omitted.extend((more > 0).then(|| format!("{more} more items")));
+            if omitted.len() > OMITTED_MAX {
+                // The limit must not hide a failure.
+                omitted.sort_by_key(|it| it.kind != OmissionKind::Failed);
+                let more = omitted.split_off(OMITTED_MAX).len();
+                omitted.push(Omission::inherent(format!("{more} more items")));
+            }
+            self.notes.omitted = Omission::sentences(omitted);
+            self.notes.omissions = Some(omitted.clone());
             let notes = serde_json::to_vec(&self.notes)?;
             (self.documents.attach_notes(&notes)).map_err(io::Error::other)?;
         }
@@ -116,6 +129,11 @@ impl Contents {
     /// The number of document writes so far.
     pub fn writes(&self) -> u64 {
         self.documents.totals().writes
+    }
+
+    /// Like [`Self::omitted`], with the reasons.
+    pub(crate) fn omissions(&self) -> &[Omission] {
+        &self.omissions
     }
 
     /// What the backup lacks, once it has been read to its end.

@@ -15,6 +15,7 @@ use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
 use basic_os::atomic::{draft, persist, replace};
 use basic_os::paths::{self, Intent};
+use basic_sql::Omission;
 use basic_sql::Position;
 use basic_sync::backup::{Reader, Sealer};
 use jiff::Timestamp;
@@ -49,6 +50,8 @@ struct Series {
     names: Vec<String>,
     /// What each lacks, by name.
     omitted: BTreeMap<String, Vec<String>>,
+    /// The same, with the reasons. An earlier release has stored none.
+    omissions: BTreeMap<String, Vec<Omission>>,
     /// The directory in which the marker file was created.
     marked: Option<PathBuf>,
 }
@@ -66,10 +69,12 @@ impl Local {
 
     /// This node's backups, newest first.
     pub(super) fn kept(&self) -> Vec<KeptBackup> {
-        let mut series = self.stored_series();
+        // The next backup fails on the same error, and reports it.
+        let mut series = self.stored_series().unwrap_or_default();
         let describe = |file: BackupFile| {
             let mut kept = KeptBackup::default();
             kept.omitted = series.omitted.remove(&file.name);
+            kept.omissions = series.omissions.remove(&file.name);
             kept.file = file;
             kept
         };
@@ -86,7 +91,7 @@ impl Local {
         let _turn = STORING.lock().unwrap_or_else(PoisonError::into_inner);
         // The directory may have been unmounted during the dump.
         self.prepare_directory()?;
-        let series = self.stored_series();
+        let series = self.stored_series()?;
         let taken = Timestamp::now();
         begun(taken);
         let name = self.name(taken);
@@ -99,14 +104,14 @@ impl Local {
         note_misdated(&self.directory, taken)?;
         info!(name, "scheduled backup completed");
         if !omitted.is_empty() {
-            warn!(name, ?omitted, "the scheduled backup omits some data");
+            warn!(name, omitted = ?Omission::sentences(&omitted), "the scheduled backup omits some data");
         }
         self.rotate(series, name, omitted, position)
     }
 
     /// Backups below an empty mount point would be lost with the host, unnoticed.
     pub(super) fn prepare_directory(&self) -> io::Result<()> {
-        let series = self.stored_series();
+        let series = self.stored_series()?;
         let marker = self.directory.join(MARKER_FILE);
         // A link that is refused must not look like a missing mount.
         if let Err(error) = paths::directory(&self.directory, Intent::Write)
@@ -126,16 +131,30 @@ impl Local {
         paths::create(marker, 0o666).map(drop)
     }
 
-    fn stored_series(&self) -> Series {
-        let json = fs::read(&self.series).unwrap_or_default();
-        serde_json::from_slice(&json).unwrap_or_default()
+    fn stored_series(&self) -> io::Result<Series> {
+        let json = match fs::read(&self.series) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Series::default()),
+            json => json?,
+        };
+        // A corrupt file would stop the backups for good. Without it, the earlier backups only stay longer.
+        let mut series: Series = serde_json::from_slice(&json).unwrap_or_else(|error| {
+   warn!(%error, file = %self.series.display(), "the list of backups is corrupt; starting a new one");
+   Series::default()
+ });
+        for (name, sentences) in &series.omitted {
+            series
+                .omissions
+                .entry(name.clone())
+                .or_insert_with(|| Omission::of_stored(None, sentences));
+        }
+        Ok(series)
     }
 
     fn rotate(
         &self,
         mut series: Series,
         newest: String,
-        omitted: Vec<String>,
+        omitted: Vec<Omission>,
         position: Position,
     ) -> io::Result<()> {
         let is_continued = series.position.shares_lineage(&position);
@@ -147,8 +166,12 @@ impl Local {
         let mut names = vec![newest.clone()];
         names.extend(older.cloned());
         series.omitted.retain(|name, _| files.contains(name));
-        series.omitted.insert(newest, omitted);
-        for expired in expire(&mut names, self.config.keep.into(), &series.omitted) {
+        series.omissions.retain(|name, _| files.contains(name));
+        series
+            .omitted
+            .insert(newest.clone(), Omission::sentences(&omitted));
+        series.omissions.insert(newest, omitted);
+        for expired in expire(&mut names, self.config.keep.into(), &series.omissions) {
             paths::remove_file(self.directory.join(expired))?;
         }
         series.position = position;
@@ -158,7 +181,7 @@ impl Local {
     }
 
     /// Returns what the backup omits.
-    fn write(&self, file: &mut File, mut contents: Contents) -> io::Result<Vec<String>> {
+    fn write(&self, file: &mut File, mut contents: Contents) -> io::Result<Vec<Omission>> {
         let mut sealer = self.sealer()?;
         file.write_all(&sealer.header())?;
         // Reading the stream verifies it, and splits it into frames to encrypt.
@@ -171,7 +194,7 @@ impl Local {
             }
         }
         reader.finish().map_err(io::Error::other)?;
-        Ok(contents.omitted().to_vec())
+        Ok(contents.omissions().to_vec())
     }
 
     fn sealer(&self) -> io::Result<Sealer> {
@@ -208,19 +231,20 @@ impl Local {
     }
 }
 
-/// Takes the backups beyond `keep` out of `names`, except the newest that omits less than all that stay.
+/// Takes the backups beyond `keep` out of `names`, except the newest that has something which each of the others lacks.
 fn expire(
     names: &mut Vec<String>,
     keep: usize,
-    omitted: &BTreeMap<String, Vec<String>>,
+    omitted: &BTreeMap<String, Vec<Omission>>,
 ) -> Vec<String> {
     let mut expired = names.split_off(names.len().min(keep));
-    let gaps = |name: &String| omitted.get(name).map(Vec::len);
-    let fewest = names.iter().filter_map(gaps).min();
-    if let Some(at) = expired
-        .iter()
-        .position(|name| gaps(name).is_some() && gaps(name) < fewest)
-    {
+    let staying = Vec::from_iter(names.iter().filter_map(|name| omitted.get(name)));
+    let has_more = |name: &String| {
+        omitted.get(name).is_some_and(|own| {
+            !staying.is_empty() && staying.iter().all(|newer| Omission::lacks_more(newer, own))
+        })
+    };
+    if let Some(at) = expired.iter().position(has_more) {
         names.push(expired.remove(at));
     }
     expired
@@ -236,7 +260,7 @@ mod tests {
         let gaps = |name: &String| {
             (
                 name.clone(),
-                vec![String::new(); usize::from(name.as_str() > "b")],
+                vec![Omission::failed("routines", "denied"); usize::from(name.as_str() > "b")],
             )
         };
         let omitted = names.iter().map(gaps).collect();

@@ -294,6 +294,10 @@ impl Backups {
         }
     }
 
+    pub(crate) fn continuous(&self) -> Option<&Arc<Continuous>> {
+        self.continuous.get()
+    }
+
     pub(crate) fn place(&self) -> Option<&Arc<Place>> {
         self.place.as_ref()
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_control::generation::Generation;
 use basic_agent_wiring::choices::Choices;
 use basic_os::atomic;
 use serde::{Deserialize, Serialize};
@@ -100,7 +101,13 @@ impl StandbyFiles {
         if let Some(keys) = &recovery.choices.keys {
             atomic::replace(&self.keys(), keys.as_bytes())?;
         }
+        recovery.choices.generation.write(&self.0)?;
         self.remainder().keep_documents(recovery)
+    }
+
+    /// The generation of the other site, which a promotion must exceed.
+    pub(super) fn followed_generation(&self) -> io::Result<Generation> {
+        Generation::read(&self.0)
     }
 
     pub(super) fn mark_promoted(&self) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Seek as _};
+use std::time::SystemTime;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::{Settings, VERSION_FILE_NAME};
@@ -283,8 +284,8 @@ impl Follower {
         is_old || has_changed
     }
 
-    /// Downloads what the continuous backup lacks.
-    async fn refresh(&mut self) -> Result<(), crate::Error> {
+    /// Downloads what the continuous backup lacks. Returns whether the other site has stopped cleanly.
+    async fn refresh(&mut self) -> Result<bool, crate::Error> {
         self.refreshed = Some(Instant::now());
         let began = Timestamp::now();
         let location = self.location().map_err(crate::unusable)?;
@@ -302,7 +303,7 @@ impl Follower {
         let is_outdated = fingerprint(&recovery.choices) != self.origin.settings;
         self.progress.send_modify(|it| it.is_outdated = is_outdated);
         self.downloaded = Some(began);
-        Ok(())
+        Ok(recovery.has_clean_end)
     }
 
     async fn promote(&mut self, force: bool) -> Result<(), Refusal> {
@@ -335,9 +336,16 @@ impl Follower {
             }
         }
         let mut missed = None;
-        if let Err(error) = self.refresh().await {
-            unless_forced(error.to_string())?;
-            missed = Some(changes_since(self.downloaded));
+        let mut ended_cleanly = None;
+        match self.refresh().await {
+            // The end means nothing to a site that has failed to apply the log before it.
+            Ok(is_clean) => {
+                ended_cleanly = self.progress.borrow().error.is_none().then_some(is_clean);
+            }
+            Err(error) => {
+                unless_forced(error.to_string())?;
+                missed = Some(changes_since(self.downloaded));
+            }
         }
         let storage = self.storage().map_err(failed)?;
         if let Err(error) = watched(&storage, storage.take_over()).await.flatten() {
@@ -348,7 +356,10 @@ impl Follower {
             .take()
             .ok_or_else(|| failed("this site has no data yet"))?;
         self.install(replica).await.map_err(failed)?;
-        self.progress.send_modify(|it| it.omitted.extend(missed));
+        self.progress.send_modify(|it| {
+            it.omitted.extend(missed);
+            it.ended_cleanly = ended_cleanly;
+        });
         Ok(())
     }
 
@@ -373,6 +384,11 @@ impl Follower {
         if replay.has_server() {
             replay.install().await.map_err(Failure::Replay)?;
         }
+        let data_dir = &self.settings.node.data_dir;
+        self.files
+            .followed_generation()?
+            .next(SystemTime::now())
+            .write(data_dir)?;
         Ok(self.files.mark_promoted()?)
     }
 

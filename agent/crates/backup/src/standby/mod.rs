@@ -59,6 +59,8 @@ struct Progress {
     is_outdated: bool,
     /// Why the last download of what the log lacks has failed. A promotion needs that too.
     refresh_error: Option<String>,
+    /// See [`restore::StandbySite::ended_cleanly`].
+    ended_cleanly: Option<bool>,
     omitted: Vec<String>,
 }
 
@@ -116,6 +118,7 @@ impl StandbySite {
         report.has_all_stored = progress.has_all_stored;
         report.is_copying = progress.is_copying;
         report.error = progress.error;
+        report.ended_cleanly = progress.ended_cleanly;
         report.omitted = progress.omitted;
         report
     }

@@ -34,9 +34,13 @@ pub(crate) struct RecoveryArgs {
     #[arg(long, value_name = "TIME", value_parser = At::parse, requires = "recover")]
     at: Option<At>,
     /// With --recover, try it beside a cluster that runs: the node gets no backups, workers, jobs, sinks, alert receivers
-    /// or certificates.
+    /// or certificates, and neither the app's variables nor its shared files.
     #[arg(long, requires = "recover")]
     rehearse: bool,
+    /// With --rehearse, give the app the cluster's variables and shared files. It can then send mail and take payments
+    /// as production does.
+    #[arg(long, requires = "rehearse")]
+    with_secrets: bool,
     /// With --recover, make this host a standby site: it applies the continuous backup as that grows, and runs no app until
     /// `backup promote`.
     #[arg(long, requires = "recover", conflicts_with_all = ["at", "rehearse"])]
@@ -91,6 +95,7 @@ impl RecoveryArgs {
         let mut recovery = Recovery::open(place, key, at, flags, output).await?;
         if self.rehearse {
             recovery.purpose = Purpose::Rehearsal;
+            recovery.with_secrets = self.with_secrets;
         } else if self.follow {
             recovery.purpose = Purpose::StandbySite;
         }

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::Attribution;
+use basic_agent_api_types::restore::RestoreProgress;
 use basic_agent_backup::restore::{Cluster, Documents, FileRestore, PointInTime, Report, Target};
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Printable};
@@ -28,7 +29,7 @@ const MODES: [&str; 4] = ["all", "merge", "as_new", "delete_newer"];
 pub(crate) struct Restore {
     /// The backup file; or s3://BUCKET/PREFIX for the newest off-site backup, with /backups/NAME for another. With
     /// --at, the backup directory or s3://BUCKET/PREFIX [default: the configured one]
-    #[arg(value_name = "FILE", required_unless_present = "at")]
+    #[arg(value_name = "FILE", required_unless_present_any = ["at", "dismiss"])]
     file: Option<PathBuf>,
     /// Roll the database and the files back to this time, from the continuous backup: such as 2026-03-01T14:30:00Z,
     /// "2026-03-01 22:30 +0800", "10m ago" or latest.
@@ -67,6 +68,9 @@ pub(crate) struct Restore {
     // declared here too.
     #[arg(long, requires = "as_new", conflicts_with = "merge")]
     delete_newer: bool,
+    /// Restore nothing, and end the finding of a restore that was interrupted. The data stays as that has left it.
+    #[arg(long, conflicts_with_all = ["file", "at", "all", "merge", "as_new", "delete_newer", "force"])]
+    dismiss: bool,
     /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
@@ -86,6 +90,9 @@ impl Restore {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if self.dismiss {
+            return self.dismiss_unfinished(client, output).await;
+        }
         // A dropped SSH connection must not leave the old rows with the new files.
         let _hangups = signal(SignalKind::hangup()).map_err(CliError::Runtime)?;
         let report = match self.at {
@@ -96,6 +103,27 @@ impl Restore {
             return Err(CliError::Attention);
         }
         Ok(())
+    }
+
+    async fn dismiss_unfinished(
+        &self,
+        client: &Client,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let words = self.words();
+        let target = crate::client::Target::new("/v1/restore/unfinished")
+            .parameter("dismiss", "true")
+            .optional("by", words.by.as_deref())
+            .optional("why", words.why.as_deref());
+        let response = client.delete(target).await?;
+        if self.format.json {
+            return output.document(&response.body);
+        }
+        output.text(if response.json::<RestoreProgress>()?.was_unfinished {
+            "the unfinished restore is dismissed\n"
+        } else {
+            "no restore is unfinished\n"
+        })
     }
 
     async fn restore_file(

@@ -57,6 +57,9 @@ enum Action {
     /// Show every node's database, the preferred writer and any problems.
     Status,
     /// Show the writer, or hand the role to a node, even without a majority.
+    ///
+    /// If nodes are unreachable, this overrides their vote and can lose acknowledged writes. For a planned change, use
+    /// `basic-agent handover`.
     Writer {
         /// The new writer.
         node: Option<String>,

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::app_reason::AppReason;
 use basic_balancer::{HttpVersion, Target};
 use http::StatusCode;
 
@@ -9,7 +10,6 @@ use super::holder::{Half, Holder};
 use super::report::Check;
 use super::running::AtApi;
 use super::{Subject, blocking};
-use basic_agent_api_types::autopilot::NOT_SERVING;
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
 use basic_agent_setup::fetch::{self, GetError, HttpResponse};
 use basic_agent_wiring::settings;
@@ -67,7 +67,7 @@ async fn stopped_by_agent(subject: &Subject) -> Option<Check> {
         return is_down.then(|| Check::ok(NAME, "not running: the agent launches it"));
     }
     let app = &subject.own_agent()?.status.app;
-    let reason = app.reason.as_deref()?.strip_prefix(NOT_SERVING)?;
+    let reason = AppReason::waiting(app.reason.as_deref())?.text;
     Some(match app.healthy {
         Some(true) => Check::ok(
             NAME,

@@ -7,6 +7,7 @@ use std::error::Error;
 use super::CONNECT_MAX;
 use super::report::Check;
 use basic_agent_config::{Config, PeerSecret};
+use basic_agent_control::generation::Generation;
 use basic_agent_control::keys::{Adoption, KeyFile, KeyFileError, KeyRing};
 use basic_agent_peer::{Connector, Credentials, CredentialsError};
 
@@ -62,7 +63,14 @@ pub(crate) fn connector(
             Credentials::from_keys(&keys, cluster, node)?
         }
     };
-    let connector = Connector::new(&credentials, CONNECT_MAX);
+    let data_dir = &config.node.data_dir;
+    let generation = Generation::read(data_dir).map_err(|source| {
+        basic_agent_control::keys::KeyFileError::Unreadable {
+            path: Generation::file_in(data_dir),
+            source,
+        }
+    })?;
+    let connector = Connector::new(&credentials.scoped(&generation.scope()), CONNECT_MAX);
     Ok((connector, ring, adoption))
 }
 

@@ -4,6 +4,7 @@ use basic_balancer::AffinityKeys;
 use basic_membership::{Cluster, Keyring};
 use tracing::{info, warn};
 
+use crate::generation::Generation;
 use crate::operations::AuditLog;
 use crate::records::Records;
 use basic_agent_config::{Config, PeerSecret};
@@ -23,6 +24,9 @@ pub struct OpenedKeys {
     pub certificate_files: Option<CertificateFiles>,
     /// The keys for session affinity cookies.
     pub affinity: AffinityKeys,
+    /// The generation to which `credentials` are confined.
+    #[doc(hidden)]
+    pub generation: Generation,
     cluster_name: String,
     ring: KeyRing,
     file: KeyFile,
@@ -67,9 +71,15 @@ impl OpenedKeys {
             Some(files) => Credentials::from_files(files, cluster, node)?,
             None => Credentials::from_keys(&keys, cluster, node)?,
         };
+        let data_dir = &config.node.data_dir;
+        let generation = Generation::read(data_dir).map_err(|source| KeyFileError::Unreadable {
+            path: Generation::file_in(data_dir),
+            source,
+        })?;
         Ok(Self {
             keyring,
-            credentials,
+            credentials: credentials.scoped(&generation.scope()),
+            generation,
             certificate_files,
             affinity: AffinityKeys::new(keys.iter().map(PeerKeys::affinity_key).collect()),
             cluster_name: cluster.to_owned(),

@@ -2,15 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::autopilot::{BEING_UPDATED, NOT_SERVING, SERVICE_FAILS};
+use basic_agent_api_types::app_reason::{AppReason, Cause};
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
 use basic_membership::{Member, MemberState};
 
 use super::{Facts, Finding, Kind, heard, status_command};
 
-/// The text in a probe's error that indicates a 4xx response.
-const CLIENT_ERROR: &str = "answered with status 4";
 /// Failed connections in a row after which an app counts as unreachable from here.
 const UNREACHABLE_AFTER: u32 = 3;
 
@@ -19,7 +17,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     // A witness has no app, and its proxy no endpoints.
     let node = &facts.config.node;
     let has_app =
-        |member: &&Member| !node.is_witness() && !node.is_standby_site() && !is_witness(member);
+        |member: &&Member| !node.is_witness() && !node.is_dormant() && !is_witness(member);
     let members = facts.members.iter().filter(has_app);
     let of_member = |member| {
         let unhealthy = unhealthy_elsewhere(facts, member);
@@ -31,11 +29,21 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 }
 
 /// While a deployment is reported, a node that it has taken out of rotation has no fault.
-pub(crate) fn excuse_updates(findings: &mut Vec<Finding>) {
+pub(crate) fn excuse_updates(findings: &mut Vec<Finding>, members: &[Member]) {
     let is = |finding: &Finding, kind: Kind| finding.kind == kind.to_string();
     if findings.iter().any(|it| is(it, Kind::DeploymentRunning)) {
-        let reason = format!("{NOT_SERVING}{BEING_UPDATED}");
-        findings.retain(|it| !(is(it, Kind::AppUnhealthy) && it.cause.starts_with(&reason)));
+        let is_updated = |member: &&Member| {
+            AppReason::waiting(member.metadata.app.reason.as_deref())
+                .is_some_and(|it| it.cause == Cause::Update)
+        };
+        let updated = Vec::from_iter(members.iter().filter(is_updated).map(|it| it.id.as_str()));
+        let is_excused = |finding: &Finding| {
+            finding
+                .node
+                .as_deref()
+                .is_some_and(|node| updated.contains(&node))
+        };
+        findings.retain(|it| !(is(it, Kind::AppUnhealthy) && is_excused(it)));
     }
 }
 
@@ -58,14 +66,12 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
     let error = facts.health.last_error.as_deref();
     let error = error.unwrap_or("it does not respond");
     // The supervisor describes what it launches, with the last output.
-    let is_supervised = !facts.config.launch.command.words().is_empty()
-        || error
-            .trim_start_matches(NOT_SERVING)
-            .starts_with(SERVICE_FAILS);
-    if is_supervised && !error.starts_with(CLIENT_ERROR) {
+    let cause = AppReason::parse(error).cause;
+    let is_supervised = !facts.config.launch.command.words().is_empty() || cause == Cause::Service;
+    if is_supervised && cause != Cause::ClientError {
         return None;
     }
-    let finding = if error.starts_with(CLIENT_ERROR) {
+    let finding = if cause == Cause::ClientError {
         Finding::error(
             Kind::AppMistaken,
             format!("the server at {url} does not recognise that path: it may not be the app"),

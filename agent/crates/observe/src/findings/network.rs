@@ -51,8 +51,8 @@ fn foreign_peer(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
         ),
         RejectReason::OtherCluster => (
             format!("an agent at {source} belongs to another cluster"),
-            "the same secret is used with another cluster name",
-            "set the same [node] cluster on all nodes",
+            "the same secret is used with another cluster name, or a recovery has replaced one of the two clusters",
+            "set the same [node] cluster on all nodes; after a recovery, stop the old hosts",
         ),
         RejectReason::AddressTaken => (
             format!(

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use basic_agent_api_types::autopilot::NOT_SERVING;
+use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
@@ -35,6 +35,9 @@ impl Monitor {
     /// The reason why not, for an operator.
     pub fn readiness(&self) -> Result<(), String> {
         let sources = self.sources();
+        if sources.config.node.is_replaced() {
+            return Err("a recovery has replaced this cluster; see `basic-agent status`".into());
+        }
         if sources.config.node.is_standby_site() {
             return Err(
                 "this node is a standby site, and serves only after `basic-agent backup promote`"
@@ -142,7 +145,7 @@ impl Monitor {
         });
         findings.extend(sqlite_access::finding(&config));
         findings.extend(self.features().flat_map(|feature| feature.exact_findings()));
-        findings::excuse_updates(&mut findings);
+        findings::excuse_updates(&mut findings, &members);
         findings.sort_by_key(|finding| (finding.severity, finding.code));
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
             // In a cluster too large for a full mesh, most peers have no direct link and are
@@ -168,10 +171,10 @@ impl Monitor {
             },
             since: rfc3339(health.since),
             reason: (health.last_error.clone())
-                .filter(|it| !health.is_healthy() || it.starts_with(NOT_SERVING)),
+                .filter(|it| !health.is_healthy() || AppReason::parse(it).is_waiting),
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         };
-        let lacks_app = config.node.is_witness() || config.node.is_standby_site();
+        let lacks_app = config.node.is_witness() || config.node.is_dormant();
         let status = Status {
             cluster: sources.config.node.cluster.to_string(),
             own_id: sources.cluster.identity().id.to_string(),

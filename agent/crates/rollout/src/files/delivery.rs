@@ -328,14 +328,17 @@ impl Courier {
     async fn keep_edit(&self) -> Result<(), Failure> {
         let files = self.files.clone();
         let id = self.id.clone();
-        let (Some(marker), Ok(history)) = (self.marker(), files.load(&id)) else {
+        let Some(marker) = self.marker() else {
             return Ok(());
         };
+        // A file that cannot be compared with the versions is saved.
+        let history = files.load(&id).ok();
         let is_known = move |content: &[u8]| {
-            let mut versions = history.0.iter().filter(|it| it.size == content.len());
+            let versions = history.iter().flat_map(|it| it.0.iter());
+            let mut versions = versions.filter(|it| it.size == content.len());
             versions.any(|it| files.content(&id, it).is_ok_and(|it| it == content))
         };
-        self.on_disk(move |swap| match marker.exists() {
+        self.on_disk(move |swap| match marker.try_exists().unwrap_or(true) {
             true => swap.keep_edit(is_known),
             false => Ok(()),
         })

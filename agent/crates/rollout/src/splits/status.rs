@@ -180,7 +180,7 @@ impl Monitored for Splits {
                 )
                 .about(writer)
                 .cause("it is the database's preferred writer")
-                .next("move the role with `basic-agent database writer NODE`"),
+                .next("move the role with `basic-agent handover NODE`"),
             );
         }
         findings

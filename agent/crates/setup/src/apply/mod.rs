@@ -10,9 +10,10 @@ use std::io::{IsTerminal as _, stdin};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
+use crate::inspect::app::Hidden;
 use crate::inspect::coverage::Inspector;
 use crate::inspect::process::Process;
-use crate::inspect::roots::{Account, entries};
+use crate::inspect::roots::Account;
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_compose::server::Server;
@@ -46,9 +47,15 @@ pub struct Chores {
 /// Plans the node, asks, and makes the changes that leave the app running.
 pub fn prepare(
     request: Request,
-    undo: Undo,
+    mut undo: Undo,
     output: &mut dyn Operator,
 ) -> Result<(NewNode, Chores)> {
+    if !matches!(request.origin, Origin::App) {
+        let data_dir = request
+            .value("node.data_dir")
+            .unwrap_or(crate::node::DATA_DIR_DEFAULT);
+        crate::replaced::set_aside(data_dir.as_ref(), &mut undo, output)?;
+    }
     let (plan, node) = plan::decide(&request)?;
     let chores = Chores::begin(request, plan, &node, undo, output)?;
     Ok((node, chores))
@@ -65,11 +72,15 @@ impl Chores {
     ) -> Result<Self> {
         let settings = &node.settings;
         let is_first = matches!(request.origin, Origin::App);
-        for left in Inspector::of(settings.clone())
-            .inspect()
-            .unwrap_or_default()
-        {
-            plan.note(format!("{}: {}", left.fact, left.next));
+        match Inspector::of(settings.clone()).inspect() {
+            Ok(findings) => findings
+                .iter()
+                .for_each(|left| plan.note(format!("{}: {}", left.fact, left.next))),
+            Err(error @ Hidden::Engine(_)) if is_first => {
+                plan.note(format!("the app was not inspected, because {error}"));
+            }
+            // The plan has said so already.
+            Err(_) => {}
         }
         let own = settings.peer.advertised(settings.peer.listen);
         if own.ip().is_loopback() {
@@ -257,14 +268,18 @@ impl Chores {
         let file = &node.file;
         let data_dir = &self.plan.data_dir;
         self.undo.preserve(file)?;
-        if !data_dir.exists() {
+        if !data_dir.try_exists().map_err(about(data_dir))? {
             self.undo.push(format!("rm -rf {}", quoted(data_dir)))?;
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
                 .create(data_dir)
                 .map_err(about(data_dir))?;
-        } else if entries(data_dir).is_empty() {
+        } else if paths::read_dir(data_dir)
+            .map_err(about(data_dir))?
+            .next()
+            .is_none()
+        {
             self.undo
                 .push(format!("find {} -mindepth 1 -delete", quoted(data_dir)))?;
         }

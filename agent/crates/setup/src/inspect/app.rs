@@ -63,6 +63,9 @@ pub enum Hidden {
     /// What that process has open need not be the app's.
     #[error("its process has also started this agent")]
     Parent,
+    /// Nothing is known about what the containers have written.
+    #[error("the container engine has failed: {0}")]
+    Engine(String),
 }
 
 /// What the app was seen to have open.

@@ -54,6 +54,8 @@ pub struct Inspector {
     neighbors: Vec<Neighbor>,
     units: Catalog,
     uncopied: Uncopied,
+    /// The last findings about the containers. They stand while the engine fails.
+    in_containers: Vec<Finding>,
     written: Written,
     /// What the file has.
     saved: Written,
@@ -133,6 +135,7 @@ impl Inspector {
             neighbors: Vec::new(),
             units: Catalog::default(),
             uncopied: Uncopied::default(),
+            in_containers: Vec::new(),
             written: saved.clone(),
             saved,
         }
@@ -148,14 +151,18 @@ impl Inspector {
             let (settings, seen) = (&self.settings, &mut self.written.containers);
             let finding = || crate::block_on(containers::findings(compose, settings, seen));
             let found = std::thread::scope(|scope| scope.spawn(finding).join());
-            let Ok(Ok(Ok(findings))) = found else {
-                return Err(Hidden::Container);
+            let findings = match found {
+                Ok(Ok(Ok(findings))) => findings,
+                Ok(Ok(Err(error))) => return Err(Hidden::Engine(error.to_string())),
+                Ok(Err(error)) => return Err(Hidden::Engine(error.to_string())),
+                Err(_) => return Err(Hidden::Engine("the inspection has panicked".to_owned())),
             };
-            return Ok(findings
+            self.in_containers = findings
                 .into_iter()
                 .take(TASKS_MAX)
                 .map(with_dismissal)
-                .collect());
+                .collect();
+            return Ok(self.in_containers.clone());
         }
         let refreshed = self.known.take().and_then(Known::refreshed);
         let mut known = refreshed.map_or_else(|| self.find(), Ok)?;
@@ -191,6 +198,7 @@ impl Inspector {
         let left = self.written.directories.iter();
         left.filter(|(_, file)| file.exists() && !covered.contains(file))
             .map(|(path, file)| with_dismissal(directory(path, file, covered.takes_for_code(file))))
+            .chain(self.in_containers.iter().cloned())
             .collect()
     }
 

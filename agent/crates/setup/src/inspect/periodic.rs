@@ -58,7 +58,7 @@ impl Inspections {
         loop {
             sleep(interval).await;
             let began = Instant::now();
-            let Ok((inspection, returned)) =
+            let Ok(((inspection, hidden), returned)) =
                 spawn_blocking(move || (inspect(&mut inspector), inspector)).await
             else {
                 return;
@@ -68,7 +68,7 @@ impl Inspections {
             let took = began.elapsed();
             let usual = took.min(std::mem::replace(&mut took_before, took));
             interval = (usual * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX);
-            if inspection.skipped == Some(Hidden::NotRunning.to_string()) {
+            if hidden == Some(Hidden::NotRunning) {
                 // A standby may become the writer at any time.
                 interval = INTERVAL_MIN;
             }
@@ -105,8 +105,10 @@ impl Inspections {
     }
 }
 
-fn inspect(inspector: &mut Inspector) -> Inspection {
+/// Also returns why the app was not inspected.
+fn inspect(inspector: &mut Inspector) -> (Inspection, Option<Hidden>) {
     let mut inspection = Inspection::default();
+    let mut skipped = None;
     match inspector.inspect() {
         Ok(findings) => inspection.findings = findings,
         Err(hidden) => {
@@ -116,12 +118,13 @@ fn inspect(inspector: &mut Inspector) -> Inspection {
             }
             inspection.skipped = Some(hidden.to_string());
             inspection.next = hidden.remedy().map(str::to_owned);
+            skipped = Some(hidden);
         }
     }
     inspector.save();
     inspection.findings.extend(inspector.unmanaged());
     inspection.at = Some(rfc3339(SystemTime::now()));
-    inspection
+    (inspection, skipped)
 }
 
 impl Monitored for Inspections {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::inspect::app::Hidden;
 use crate::inspect::names::file_name;
@@ -11,6 +12,7 @@ use crate::inspect::service::Server;
 use crate::inspect::sockets;
 use basic_agent_backup::restore::Purpose;
 use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL, VERSION_FILE_NAME};
+use basic_agent_control::generation::Generation;
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::rehearsal;
 use basic_os::paths;
@@ -48,8 +50,14 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     let is_rehearsal = request.purpose() == Some(Purpose::Rehearsal)
         || request.recovery().is_none() && is_rehearsal(choices);
     if is_rehearsal {
-        // A rehearsal gets no copy of the storage's credentials.
-        plan.settings.remove("backup");
+        // The tables that are removed below name keys and credentials, of which a rehearsal gets no copy.
+        rehearsal::remove_outward_files(&mut plan.settings);
+    }
+    if request
+        .recovery()
+        .is_some_and(|it| it.purpose == Purpose::Rehearsal && !it.with_secrets)
+    {
+        withhold_secrets(&mut plan);
     }
     copy_files(&mut plan, choices)?;
     // A relay keeps the addresses of this host's own server.
@@ -148,6 +156,14 @@ fn is_rehearsal(choices: &Choices) -> bool {
     labels.is_some_and(|labels| labels.get(REHEARSAL_LABEL).is_some())
 }
 
+/// The app's variables and files hold the keys to mail, payments and other services.
+fn withhold_secrets(plan: &mut Plan) {
+    plan.secrets
+        .retain(|(path, _)| !path.ends_with(ENVIRONMENT_FILE));
+    rehearsal::remove_app_secrets(&mut plan.settings);
+    plan.note("the app gets neither the cluster's variables nor its shared files, so that it cannot act in production's name. Give it this host's own with --set app.environment_file=FILE, or the cluster's with --with-secrets");
+}
+
 fn rehearse(plan: &mut Plan) {
     rehearsal::restrict(&mut plan.settings);
     plan.set(
@@ -155,7 +171,7 @@ fn rehearse(plan: &mut Plan) {
         "labels",
         InlineTable::from_iter([(REHEARSAL_LABEL, "true")]),
     );
-    plan.note("a rehearsal has no backups, workers, timers, jobs, sinks, alert receivers, hooks or certificate orders. The app itself runs with its own settings, so keep it from sending mail or taking payments");
+    plan.note("a rehearsal has no backups, workers, timers, jobs, sinks, alert receivers, hooks or certificate orders. Credentials in the database, or in files that this host has already, still work, so keep the app from sending mail or taking payments");
 }
 
 fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -> Result<()> {
@@ -206,6 +222,12 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -
         plan.note(format!(
             "this host lacks the API's address {api}, so the API is on loopback; give --api-listen"
         ));
+    }
+    if let Some(purpose) = purpose {
+        let mut generation = choices.generation.next(SystemTime::now());
+        generation.is_rehearsal = purpose == Purpose::Rehearsal;
+        plan.secrets
+            .push((Generation::file_in(&plan.data_dir), generation.to_file()));
     }
     if let Some(keys) = &choices.keys {
         let path = plan.data_dir.join(KEYS_FILE_NAME);

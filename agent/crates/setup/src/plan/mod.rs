@@ -103,9 +103,17 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
 
 /// Refuses data that the takeover would lose, because it creates the containers anew, or that a failover would.
 fn check_project(node: &NewNode) -> Result<()> {
-    let findings = Inspector::of(node.settings.clone())
-        .inspect()
-        .unwrap_or_default();
+    let findings = match Inspector::of(node.settings.clone()).inspect() {
+        Ok(findings) => findings,
+        Err(error @ Hidden::Engine(_)) => {
+            let what = format!(
+                "it is unknown whether the containers hold data outside their volumes, because {error}"
+            );
+            return Err(refuse(what, "check the engine, and repeat the command"));
+        }
+        // The app runs outside the project, so none of its containers is created anew.
+        Err(_) => Vec::new(),
+    };
     let is_in_mount = |it: &&Finding| it.subject.as_ref().is_some_and(|it| it.starts_with('/'));
     match findings
         .iter()
@@ -281,7 +289,7 @@ impl Request {
     }
 
     /// What the flags give for a key such as `app.url`.
-    fn value(&self, key: &str) -> Option<&str> {
+    pub(crate) fn value(&self, key: &str) -> Option<&str> {
         let named = KEYS
             .iter()
             .find(|it| key.split_once('.') == Some((it.id().table, it.id().name)));

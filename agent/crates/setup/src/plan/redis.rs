@@ -244,7 +244,7 @@ impl LocalRedis {
         for name in ["basic-agent.json", "basic-agent-settings.json"] {
             let record = self.data_dir.join(name);
             undo.push(format!("rm -f {}", quoted(&record)))?;
-            let _ = paths::remove_file(record);
+            paths::if_present(paths::remove_file(&record)).map_err(crate::error::about(&record))?;
         }
         let failed = |cause| Error::Failed(format!("cannot save the data in Redis: {cause}"));
         call(&self.access, &["SAVE"]).map(drop).map_err(failed)

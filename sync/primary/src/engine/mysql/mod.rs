@@ -309,14 +309,17 @@ impl Engine for Mysql {
     }
 
     fn is_in_use(&self) -> bool {
+        // A file that cannot be examined may be a running server's.
         let is_locked = |file| {
-            matches!(
+            !matches!(
                 fcntl_getlk(file, &Flock::from(FlockType::WriteLock)),
-                Ok(Some(_))
+                Ok(None)
             )
         };
-        (["ibdata1", "aria_log_control"].iter())
-            .any(|name| paths::open(self.directory.join(name)).is_ok_and(is_locked))
+        ["ibdata1", "aria_log_control"].iter().any(|name| {
+            let file = paths::if_present(paths::open(self.directory.join(name)));
+            file.map_or(true, |file| file.is_some_and(is_locked))
+        })
     }
 
     fn has_run_unsupervised(&self) -> bool {
@@ -439,10 +442,11 @@ impl Engine for Mysql {
         })
     }
 
-    async fn dump(&self, file: &File) -> Result<Vec<String>> {
+    async fn dump(&self, file: &File) -> Result<Vec<basic_sql::Omission>> {
         let invalid = self.invalid_views().await?;
         self.dump_database(&invalid, file.try_clone()?).await?;
-        let describe = |view| format!("the view {view}, which is invalid");
+        let describe =
+            |view| basic_sql::Omission::inherent(format!("the view {view}, which is invalid"));
         Ok(invalid.iter().map(describe).collect())
     }
 

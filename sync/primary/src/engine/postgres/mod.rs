@@ -216,7 +216,8 @@ impl Postgres {
     /// PostgreSQL mistakes any process of its user that has the old id for a running server. The rest
     /// of the file stays, because it lets the server find processes that still use the shared memory.
     fn disown_lock_file(&self) -> Result<()> {
-        let text = paths::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
+        let content = self.directory.read(LOCK_FILE)?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&content);
         match text.split_once('\n') {
             _ if self.is_in_use() => Ok(()),
             Some((_, rest)) => {
@@ -279,7 +280,12 @@ impl Engine for Postgres {
     }
 
     fn is_in_use(&self) -> bool {
-        let text = paths::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
+        // A file that cannot be read may be a running server's.
+        let Ok(content) = paths::if_present(paths::read(self.directory.join(LOCK_FILE))) else {
+            return true;
+        };
+        let content = content.unwrap_or_default();
+        let text = String::from_utf8_lossy(&content);
         let Some(pid) = text
             .lines()
             .next()
@@ -448,7 +454,7 @@ impl Engine for Postgres {
         self.read_definitions().await
     }
 
-    async fn dump(&self, file: &File) -> Result<Vec<String>> {
+    async fn dump(&self, file: &File) -> Result<Vec<basic_sql::Omission>> {
         let name = self.config.endpoint().name;
         self.dump_database(name, file.try_clone()?).await?;
         Ok(Vec::new())

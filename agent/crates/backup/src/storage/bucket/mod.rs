@@ -28,6 +28,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
 use basic_agent_config::{OffsiteConfig, StorageUrl, read_backup_secret};
+use basic_sql::Omission;
 use basic_sql::Position;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
@@ -76,9 +77,18 @@ pub(crate) struct Summary {
     #[serde(default)]
     rank: Option<Timestamp>,
     pub(crate) omitted: Vec<String>,
+    /// The same, with the reasons. An earlier release has stored none.
+    #[serde(default)]
+    omissions: Option<Vec<Omission>>,
     /// The compressed size, with the chunks that other backups share.
     bytes: u64,
     index: Vec<Id>,
+}
+
+impl Summary {
+    fn omissions(&self) -> Vec<Omission> {
+        Omission::of_stored(self.omissions.as_deref(), &self.omitted)
+    }
 }
 
 /// The contents of `backups/`.
@@ -318,6 +328,7 @@ impl Catalog {
                 taken: format!("{:.0}", summary.taken),
             };
             kept.omitted = Some(summary.omitted.clone());
+            kept.omissions = Some(summary.omissions());
             kept
         };
         self.backups.iter().map(describe).collect()

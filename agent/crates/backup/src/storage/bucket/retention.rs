@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use basic_sql::Omission;
 use jiff::Timestamp;
 
 use super::{Error, Repository, Result, Storage, Summary};
@@ -53,7 +54,7 @@ fn expire(
             && successors.clone().count() >= keep
             && successors
                 .clone()
-                .any(|it| it.omitted.len() <= summary.omitted.len());
+                .any(|it| !Omission::lacks_more(&it.omissions(), &summary.omissions()));
         if is_superseded {
             expired.push(name);
         } else {
@@ -74,7 +75,7 @@ mod tests {
             let summary = Summary {
                 owner: (*owner).to_owned(),
                 taken: time(age),
-                omitted: vec![String::new(); *omitted],
+                omissions: Some(vec![Omission::failed("routines", "denied"); *omitted]),
                 ..Summary::default()
             };
             (age.to_string(), summary)

@@ -145,6 +145,7 @@ impl Splitter {
             self.summary.index.push(id);
         }
         self.summary.omitted = contents.omitted().to_vec();
+        self.summary.omissions = Some(contents.omissions().to_vec());
         Ok((self.summary, self.used))
     }
 

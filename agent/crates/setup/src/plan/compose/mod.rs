@@ -406,7 +406,8 @@ impl Found {
     fn finish(&self, plan: &mut Plan) -> Result<()> {
         let config = &self.compose.config;
         let path = self.compose.override_path();
-        if paths::read_to_string(&path).is_ok_and(|text| !overrides::is_own(&text)) {
+        let exists = |error: std::io::Error| error.kind() != std::io::ErrorKind::NotFound;
+        if paths::read_to_string(&path).map_or_else(exists, |text| !overrides::is_own(&text)) {
             let what = format!("{} is not the agent's file", path.display());
             return Err(refuse(
                 what,

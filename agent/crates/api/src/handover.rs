@@ -1,0 +1,57 @@
+//! The planned change of the writer.
+
+use axum::Json;
+use axum::extract::State;
+use basic_agent_api_types::jobs::{HandedOver, Handover};
+use basic_agent_autopilot::backup_service::Flusher;
+use basic_agent_control::operations::AuditLog;
+use basic_agent_wiring::writer::Writer;
+use serde_json::json;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::caller::Caller;
+use crate::extract::JsonBody;
+use crate::problem::Reply;
+
+#[derive(Clone)]
+struct Parts {
+    writer: Writer,
+    flusher: Flusher,
+    audit: AuditLog,
+}
+
+/// The routes.
+pub fn routes(writer: Writer, flusher: Flusher, audit: AuditLog) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(hand_over))
+        .with_state(Parts {
+            writer,
+            flusher,
+            audit,
+        })
+}
+
+/// Moves the writer by a vote, or fails. It never overrides the voters, and so loses no acknowledged write.
+#[utoipa::path(post, path = "/v1/writer/handover", request_body = Handover, responses((status = 200, body = HandedOver)))]
+async fn hand_over(
+    State(parts): State<Parts>,
+    caller: Caller,
+    JsonBody(request): JsonBody<Handover>,
+) -> Reply<HandedOver> {
+    caller.require_verified_admin("a change of the writer")?;
+    let actor = caller.actor(request.by, request.why)?;
+    let mut done = HandedOver::default();
+    done.writer = parts.writer.successor(request.node.as_deref())?;
+    done.previous = parts.writer.status().status.report.writer;
+    parts
+        .audit
+        .note("handover", &actor, json!({ "node": done.writer }))
+        .await?;
+    if let Some(previous) = done.previous.as_ref().filter(|it| **it != done.writer) {
+        let flushed = parts.flusher.flush_on(previous).await;
+        done.backup_error = flushed.err().map(|error| error.to_string());
+    }
+    parts.writer.hand_over(&done.writer).await?;
+    Ok(Json(done))
+}

@@ -1,0 +1,72 @@
+//! The command's side of [`crate::unfinished`].
+
+use basic_agent_api_types::restore::{RestoreBegun, RestoreProgress};
+use basic_agent_client::{Client, ClientError, Target};
+
+use crate::{Console, Error};
+
+const PATH: &str = "/v1/restore/unfinished";
+
+/// A restore that the agent knows to be under way. Dropping it leaves the finding.
+pub(super) struct Progress<'a> {
+    /// `None` if there is no record to remove.
+    client: Option<&'a Client>,
+    /// The finding is also that of an earlier restore.
+    has_earlier: bool,
+}
+
+impl<'a> Progress<'a> {
+    /// For a restore that cannot leave parts of different times.
+    pub(super) const UNTRACKED: Self = Self {
+        client: None,
+        has_earlier: false,
+    };
+
+    /// Call it before the first change.
+    pub(super) async fn begin(
+        client: &'a Client,
+        source: String,
+        output: &mut dyn Console,
+    ) -> Result<Self, Error> {
+        let mut request = RestoreBegun::default();
+        request.source = source;
+        match client
+            .put(
+                Target::new(PATH),
+                serde_json::json!(request).to_string().into(),
+            )
+            .await
+        {
+            Ok(response) => Ok(Self {
+                client: Some(client),
+                has_earlier: response.json::<RestoreProgress>()?.was_unfinished,
+            }),
+            Err(ClientError::Refused { refusal })
+                if matches!(refusal.status().as_u16(), 404 | 405) =>
+            {
+                output.remark("the running agent is older, and would not report it if this command did not finish; repeat it in that case");
+                Ok(Self::UNTRACKED)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Passes on the outcome of the first change. If the agent has rejected that request, nothing is unfinished.
+    pub(super) async fn first<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+        if let Err(Error::Client(ClientError::Refused { refusal })) = &outcome
+            && refusal.status().is_client_error()
+            && !self.has_earlier
+        {
+            // The rejection matters more than a finding that stays.
+            let _ = self.finish().await;
+        }
+        outcome
+    }
+
+    pub(super) async fn finish(&self) -> Result<(), Error> {
+        if let Some(client) = self.client {
+            client.delete(Target::new(PATH)).await?;
+        }
+        Ok(())
+    }
+}

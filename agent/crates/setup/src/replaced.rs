@@ -1,0 +1,73 @@
+//! A node whose cluster a recovery has replaced: the settings of its agent, and its way into the new cluster.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::{Path, absolute};
+
+use basic_agent_config::{Loaded, REPLACED_LABEL};
+use basic_agent_control::generation::Replacement;
+use basic_os::atomic::replace;
+use basic_os::{paths, saved};
+use basic_sync::storage::RedbStorage;
+
+use crate::Operator;
+use crate::error::{Result, about, refuse};
+use crate::node::{self, quoted};
+use crate::undo::Undo;
+
+/// Returns the settings to run with instead, if the node was replaced. They leave only the API and the alerts.
+pub fn prepare(loaded: &Loaded) -> Result<Option<Loaded>> {
+    let data_dir = &loaded.config.node.data_dir;
+    if Replacement::read(data_dir)
+        .map_err(about(&Replacement::file_in(data_dir)))?
+        .is_none()
+    {
+        return Ok(None);
+    }
+    let path = data_dir.join("replaced.toml");
+    let write = || {
+        let settings = crate::standby::dormant(loaded, &[], REPLACED_LABEL)?;
+        replace(&path, settings.to_string().as_bytes())
+    };
+    write().map_err(about(&path))?;
+    Ok(Some(node::existing(&path)?))
+}
+
+/// Moves the data directory of a replaced node away, so that the set-up begins with a new one.
+pub(crate) fn set_aside(data_dir: &Path, undo: &mut Undo, output: &mut dyn Operator) -> Result<()> {
+    let data_dir = &absolute(data_dir).map_err(about(data_dir))?;
+    if Replacement::read(data_dir)
+        .map_err(about(data_dir))?
+        .is_none()
+    {
+        return Ok(());
+    }
+    let store = RedbStorage::file_in(data_dir);
+    if is_locked(&store).map_err(about(&store))? {
+        return Err(refuse(
+            "this host's agent still runs",
+            "stop it, as with `systemctl stop basic-agent`, and repeat the command",
+        ));
+    }
+    let saved = data_dir.with_added_extension(format!("replaced-{}", saved::timestamp()));
+    let from = quoted(&saved);
+    undo.push(format!(
+        "[ ! -e {from} ] || mv -T {from} {}",
+        quoted(data_dir)
+    ))?;
+    paths::rename(data_dir, &saved).map_err(about(data_dir))?;
+    output.remark(&format!(
+        "the agent's data of the replaced cluster is now in {}",
+        saved.display()
+    ));
+    Ok(())
+}
+
+/// Whether an agent has this store open.
+fn is_locked(store: &Path) -> io::Result<bool> {
+    match File::open(store)?.try_lock() {
+        Ok(()) => Ok(false),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}

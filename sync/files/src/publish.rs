@@ -1,0 +1,95 @@
+//! Waits until the other nodes have the files that this node has closed, before anything may refer to them.
+//!
+//! A process saves an upload, and then queues a task in the database or in Redis. A worker on another node would get
+//! that task within a millisecond, and the file only later. So the queries of a node wait for its files.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::hold::{POLL, Progress};
+use crate::tree::Tree;
+use crate::{Directories, Members};
+
+/// How long a query waits for the files before it.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// After such a timeout, queries do not wait for this long. A bulk copy would otherwise stop the app.
+const SUSPENSION: Duration = Duration::from_secs(60);
+
+impl Directories {
+    /// `None` if the other nodes have every file that has been closed here, which costs one system call for each
+    /// directory. Otherwise the future ends once they have, or after 20 s.
+    #[doc(hidden)]
+    pub fn publish(&self) -> Option<BoxFuture<'static, ()>> {
+        if self.0.trees.iter().all(|tree| tree.is_published()) {
+            return None;
+        }
+        let this = self.clone();
+        Some(Box::pin(async move {
+            let members = this.0.members.subscribe();
+            let trees = this.0.trees.iter().filter(|tree| !tree.is_published());
+            join_all(trees.map(|tree| tree.await_published(&members))).await;
+        }))
+    }
+}
+
+impl Tree {
+    fn is_published(&self) -> bool {
+        let until = *self.published.borrow();
+        self.watcher.is_quiet_since(until)
+    }
+
+    async fn await_published(&self, members: &watch::Receiver<Members>) {
+        let asked = Instant::now();
+        let mut published = self.published.subscribe();
+        let since = *published.borrow();
+        let until = tokio::select! {
+            biased;
+            // Another query's wait has covered this one's, or has timed out.
+            () = async { drop(published.wait_for(|until| *until >= asked).await) } => return,
+            copied = timeout(WAIT_MAX, self.await_copies(since, members)) => match copied {
+                Ok(()) => asked,
+                Err(_) => {
+                    warn!(directory = self.name, "files are copied so slowly that queries no longer wait for them; a task may arrive before its file");
+                    Instant::now() + SUSPENSION
+                }
+            },
+        };
+        self.published
+            .send_modify(|known| *known = until.max(*known));
+    }
+
+    async fn await_copies(&self, since: Instant, members: &watch::Receiver<Members>) {
+        let ticket = self.watcher.demand(None);
+        // Nothing fails because a deleted file is still there.
+        self.await_ticket(ticket, || self.watcher.purge(ticket).is_some())
+            .await;
+        self.await_writers(since, false).await;
+        let own_change = self.progress.borrow().own_change;
+        let Some((position, _)) = own_change else {
+            return;
+        };
+        let mut progress = self.progress.subscribe();
+        while progress
+            .borrow_and_update()
+            .lacks_copy(position, &members.borrow())
+        {
+            let _ = timeout(POLL, progress.changed()).await;
+        }
+    }
+}
+
+impl Progress {
+    /// Whether a live node that has caught up has not yet applied `position`. Any other node does not serve.
+    fn lacks_copy(&self, position: u64, members: &Members) -> bool {
+        self.followers.iter().any(|(node, follower)| {
+            let is_live = members
+                .get(node)
+                .is_some_and(|it| it.is_live && !it.has_left);
+            is_live && follower.is_expected() && follower.applied < position
+        })
+    }
+}
