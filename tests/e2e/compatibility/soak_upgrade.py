@@ -14,6 +14,7 @@ from harness.servers.receivers import Receiver
 from harness.steps.backups import restorable_moment, restored
 from harness.steps.certificates import SHOP
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
+from harness.steps.releases import Shop
 from harness.steps.sites import back_up_continuously
 from harness.steps.stack import TOPOLOGIES, stack_of
 from harness.stores import primary_store
@@ -22,6 +23,12 @@ from harness.support import wait
 
 def release(variable):
     return Path(os.environ[variable])
+
+
+@pytest.fixture(params=["LAST_RELEASED_AGENT", "NEWEST_RELEASED_AGENT"])
+def recent_release(request):
+    """0f04d4a5 gives each client of a relay its own connection, and 542483ad multiplexes them."""
+    return release(request.param)
 
 
 def roll(hosts, history, binary):
@@ -91,7 +98,7 @@ def test_a_mixed_cluster_fails_over(directory, engine, topology):
             wait(lambda: stack.hosts[0].db.column(users) == ["basic_agent_standby"] * 2)
 
 
-def test_the_last_release_upgrades_with_redis_and_alerts(directory, engine):
+def test_a_recent_release_upgrades_with_redis_and_alerts(directory, engine, recent_release):
     """The topology `primary`, also with a directory and a job."""
     with stack_of(directory, engine, "primary") as stack, ExitStack() as cleanup:
         caches.add_redis(stack.hosts)
@@ -116,15 +123,15 @@ def test_the_last_release_upgrades_with_redis_and_alerts(directory, engine):
                 host.redis("RPUSH", "changes", pushed[-1])
             wait(assert_alerts_agree, hosts)
 
-        upgrade_with_failovers(stack, release("LAST_RELEASED_AGENT"), after_change)
+        upgrade_with_failovers(stack, recent_release, after_change)
         calls = [call for receiver in receivers for call in receiver.calls]
         alerts = [alert for call in calls for alert in call.json["alerts"]]
         announced = {(it["node"], it["state"]) for it in alerts if it["name"] == "announced"}
         assert announced >= {(host.name, "firing") for host in stack.hosts}
 
 
-def test_the_last_release_upgrades_with_redis_certificates_and_a_continuous_backup(
-    directory, engine
+def test_a_recent_release_upgrades_with_redis_certificates_and_a_continuous_backup(
+    directory, engine, recent_release
 ):
     with stack_of(directory, engine, "primary") as stack, ExitStack() as cleanup:
         hosts = stack.hosts
@@ -150,7 +157,7 @@ def test_the_last_release_upgrades_with_redis_certificates_and_a_continuous_back
             }
             moments[restorable_moment(hosts.roles()[0])] = acknowledged
 
-        upgrade_with_failovers(stack, release("LAST_RELEASED_AGENT"), after_change)
+        upgrade_with_failovers(stack, recent_release, after_change)
         (first,) = certificates
         hosts[0].cli("certificates --renew", SHOP)
         wait(lambda: certificate() != first)
@@ -178,6 +185,31 @@ def test_the_upgraded_command_rolls_back_an_agent_that_was_not_restarted(directo
         said = host.cli("restore --yes --at", moment, code=None)
         assert "agent is older" in said and "restored the state of" in said, said
         assert video.read_bytes() == content
+
+
+@pytest.mark.engines("postgres", "sqlite")
+def test_a_mixed_cluster_deploys_and_compares_its_code(directory, engine):
+    """Fingerprints and the steps of a deployment are never stored, so no fixture has them."""
+    with hosts_of(directory, engine, primary_store(engine)) as hosts:
+        old, new, _ = hosts
+        old.binary = release("NEWEST_RELEASED_AGENT")
+        shop = Shop(hosts)
+        with shop.visitors(old, new):
+            for coordinator, version in (old, "v2"), (new, "v3"):
+                assert coordinator.cli("deploy", version) == f"{version} is deployed\n"
+                shop.wait_version(version)
+        assert shop.failures == []
+        assert set(shop.orders) <= set(shop.rows("orders"))
+
+        for writer, stale in (old, new), (new, old):
+            hosts.hand_over(writer)
+            code = stale.directory / "shop/release.py"
+            deployed = code.read_text()
+            code.write_text(f"{deployed}# changed by hand\n")
+            for host in writer, stale:
+                differ = f"on {stale.name} differ"
+                wait(lambda host=host, differ=differ: differ in host.get("/v1/status").text)
+            code.write_text(deployed)
 
 
 @contextmanager

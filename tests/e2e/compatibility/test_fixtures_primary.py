@@ -6,17 +6,17 @@ The data is at least two years old, unless a test sets the clock.
 import json
 import shutil
 from functools import partial
-from pathlib import Path
 
 import pytest
 
 from harness.engines import Sqlite, program
+from harness.steps.inodes import create_with_inodes
 from harness.steps.recorded import APPLE, assert_subset, assert_values, clock_at
 from harness.support import REPOSITORY, run, wait, wait_no_findings
 
 pytestmark = pytest.mark.engines("sqlite", "mariadb", "postgres")
 
-RECORDINGS = {"ed93fce": "ed93fce", "0f04d4a5": "0f04d4a5/primary"}
+RECORDINGS = {"ed93fce": "ed93fce", "0f04d4a5": "0f04d4a5/primary", "542483ad": "542483ad/primary"}
 PEER_PORT = 9500
 ITEMS = {"apple": APPLE, "pear": 20, "lime": 4}
 BACKED_UP = {
@@ -76,22 +76,6 @@ def stopped(fresh, engine, recording, recorded):
     if engine != "sqlite":
         create_servers(*fresh[:2], engine, recording, recorded["log_end"])
     return fresh
-
-
-def create_with_inodes(disk, inodes):
-    """Creates empty files and directories. Under other numbers they would count as replaced."""
-    for name in sorted(inodes, key=inodes.get):
-        path = disk / str(inodes[name])
-        create, remove = (
-            (path.touch, path.unlink) if Path(name).suffix else (path.mkdir, path.rmdir)
-        )
-        create()
-        while path.stat().st_ino < inodes[name]:
-            remove()
-            create()
-        assert path.stat().st_ino == inodes[name], "a new tmpfs must number its inodes in order"
-    for name in sorted(inodes):
-        (disk / str(inodes[name])).rename(disk / name)
 
 
 def create_servers(standby, writer, engine, recording, end):

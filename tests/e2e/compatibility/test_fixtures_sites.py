@@ -1,10 +1,11 @@
-"""This agent on what the release 0f04d4a5 stored (`tests/fixtures/record_sites.py`).
+"""This agent on what the releases stored (`tests/fixtures/record_sites.py`).
 
 The agents run on the recorded settings. The data is at least two years old, unless a test sets the
 clock.
 """
 
 import json
+import os
 import shutil
 import sqlite3
 import ssl
@@ -15,31 +16,41 @@ import pytest
 
 from harness.nodes import AGENT
 from harness.servers.authority import presented
-from harness.steps.recorded import APPLE, clock_at
+from harness.steps.inodes import create_with_inodes
+from harness.steps.recorded import APPLE, assert_subset, clock_at
 from harness.support import REPOSITORY, Process, cluster_findings, request, run, wait
 
-FIXTURES = REPOSITORY / "tests/fixtures/0f04d4a5"
-RECORDED = json.loads((FIXTURES / "recorded.json").read_text())
+FIXTURES = REPOSITORY / "tests/fixtures"
+RELEASES = ["0f04d4a5", "542483ad"]
+since_542483ad = pytest.mark.parametrize("release", RELEASES[1:])
 BUCKET_PORT = 9402
 ITEMS = ["apple", "pear", "fig", "lime"]
 LOCATIONS = {"bucket": "s3://bucket/shop", "directory": "/srv/storage"}
+VIDEO = b"".join(bytes([number]) * 40_000 for number in range(256))
 
 
 class Recording(ExitStack):
-    """An unpacked site. Its programs see it at `/srv`, where it was recorded."""
+    """An unpacked site. Its programs see it at `/srv`, and on the host where it was recorded."""
 
-    def __init__(self, name, directory):
+    def __init__(self, release, name, directory):
         super().__init__()
         self.name = name
-        self.recorded = RECORDED[name]
+        self.recorded = json.loads((FIXTURES / release / "recorded.json").read_text())[name]
+        self.machine_id = directory / "machine-id"
+        self.machine_id.write_text(f"{self.recorded.get('machine_id', '0' * 32)}\n")
         self.srv = directory / "srv"
         self.srv.mkdir()
-        run("tar", "-xzf", FIXTURES / f"{name}.tar.gz", "-C", self.srv)
+        run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", self.srv)
+        self.callback(run, "umount", "--lazy", self.srv)
+        create_with_inodes(self.srv, self.recorded.get("inodes", {}))
+        run("tar", "-xzf", FIXTURES / release / f"{name}.tar.gz", "--overwrite", "-C", self.srv)
 
     def confined(self, *command):
         """A recorded process id must not mean a process of this machine."""
         unshare = ("unshare", "--pid", "--mount-proc", "--kill-child")
-        script = 'mount --bind "$0" /srv && cd /srv && "$@"; exit'
+        script = """mount --bind "$0/../machine-id" /etc/machine-id &&
+            mount -t tmpfs tmpfs /sys/class/net && mount --bind "$0" /srv && cd /srv && "$@"
+            exit"""
         return (*unshare, "sh", "-c", script, self.srv, *command)
 
     def spawn(self, name, *command, env=None):
@@ -70,6 +81,16 @@ class RecordedNode:
     def cli(self, words, *arguments, code=0):
         command = (AGENT, *words.split(), *arguments, "--config", self.config)
         return run(*self.site.confined(*command), code=code)
+
+    def kinds(self):
+        return {finding["kind"] for finding in cluster_findings(self.api)}
+
+    def items(self):
+        return self.column("SELECT name FROM items ORDER BY id")
+
+    def installed(self):
+        """The versions for which the update script has run."""
+        return (self.home / "code/installed").read_text().split()
 
     def redis(self, words):
         return run("redis-cli", "-e", "-p", self.redis_port, *words.split()).split()
@@ -106,10 +127,15 @@ def shape(path, value):
     return found
 
 
+@pytest.fixture(params=RELEASES)
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def unpack(network, directory):
+def unpack(release, network, directory):
     with ExitStack() as stack:
-        yield lambda name: stack.enter_context(Recording(name, directory))
+        yield lambda name: stack.enter_context(Recording(release, name, directory))
 
 
 @pytest.fixture(params=LOCATIONS)
@@ -122,11 +148,11 @@ def backed_up(request, unpack):
 
 
 def serve_bucket(site):
-    site.spawn("bucket", sys.executable, FIXTURES.with_name("bucket.py"), BUCKET_PORT, "storage")
+    site.spawn("bucket", sys.executable, FIXTURES / "bucket.py", BUCKET_PORT, "storage")
     wait(request, BUCKET_PORT, "/bucket")
 
 
-def test_each_moment_of_a_continuous_backup_is_restored(backed_up):
+def test_each_moment_of_a_continuous_backup_is_restored(backed_up, release):
     rows = list(ITEMS)
     for name, moment in backed_up.site.recorded["moments"].items():
         rows.append(name)
@@ -135,8 +161,17 @@ def test_each_moment_of_a_continuous_backup_is_restored(backed_up):
         (database,) = target.glob("database.*")
         assert column(database, "SELECT name FROM items ORDER BY id") == rows
         assert (target / "directories/uploads/note").read_text() == name
+        if release != "0f04d4a5":
+            assert (target / "directories/uploads/video").read_bytes() == VIDEO
+            assert (target / "directories/uploads/copy").read_bytes() == VIDEO + name.encode()
 
 
+# With 542483ad's backups a recovery takes half a minute, so only one kind of storage is tried.
+@pytest.mark.parametrize(
+    ("release", "backed_up"),
+    [("0f04d4a5", "bucket"), ("0f04d4a5", "directory"), ("542483ad", "bucket")],
+    indirect=True,
+)
 def test_a_recovery_key_brings_a_lost_host_back(backed_up):
     node = backed_up
     shutil.rmtree(node.home)
@@ -171,6 +206,80 @@ def test_a_node_resumes_its_backups_in_the_same_storage(backed_up):
 
     wait(has_continued)
     node.wait_api_as_recorded()
+
+
+@since_542483ad
+def test_a_copy_of_the_host_stores_nothing_in_the_backups(backed_up):
+    node = backed_up
+    node.site.machine_id.write_text(f"{'c0' * 16}\n")
+    before = set((node.site.srv / "storage").rglob("*"))
+    node.start()
+    wait(lambda: "backup-host-copied" in node.kinds())
+    assert set((node.site.srv / "storage").rglob("*")) == before
+
+
+@since_542483ad
+def test_a_standby_site_goes_on_following_and_is_promoted(unpack):
+    node = RecordedNode(unpack("standby"), 2)
+    before = node.site.recorded["api"]["/v1/backups/standby"]
+    node.start()
+    wait(lambda: node.get("/v1/backups/standby").json()["moment"] > before["moment"])
+    node.wait_api_as_recorded()
+    # The settings' fingerprint must mean the same as before.
+    assert "standby-site-outdated" not in node.kinds()
+    assert "promoted" in node.cli("backup promote --force")
+    node.wait_ready()
+    assert node.items() == [*ITEMS, "plum"]
+    assert (node.home / "uploads/note").read_text() == "followed"
+    assert node.installed() == ["v1"]
+
+
+@since_542483ad
+def test_a_promoted_site_keeps_the_backups_when_the_old_one_returns(unpack):
+    site = unpack("promoted")
+    old, new = (RecordedNode(site, number) for number in (1, 2))
+    until = site.recorded["api"]["/v1/backups"]["restorable"][-1]["until"]
+    old.start()
+    wait(lambda: "backup-place-taken" in old.kinds())
+    new.start()
+    new.wait_ready()
+    wait(lambda: new.get("/v1/backups").json()["restorable"][-1]["until"] > until)
+    assert "backup-place-taken" not in new.kinds()
+    assert new.items() == [*ITEMS, "plum", "quince"]
+    assert old.items() == [*ITEMS, "plum"]
+
+
+@since_542483ad
+def test_a_node_installs_the_deployment_that_it_missed_and_a_rollback_follows(unpack):
+    site = unpack("deployments")
+    first, second = nodes = [RecordedNode(site, number) for number in (1, 2)]
+    before = {node: node.installed() for node in nodes}
+    for node in nodes:
+        node.start()
+    recorded = site.recorded["api"]["/v1/deployments"]
+    for node in nodes:
+        node.wait_ready()
+        deployments = node.get("/v1/deployments").json()
+        assert deployments["current"] == recorded["current"] == "v3"
+        assert_subset(recorded["items"], deployments["items"])
+    assert first.installed() == before[first]
+    wait(lambda: second.installed() == [*before[second], "v3"])
+    wait(lambda: first.get("/v1/database").json()["failover"]["standbys"] == [second.name])
+    assert first.cli("deploy --rollback") == "v2 is deployed\n"
+    assert [node.installed()[-1] for node in nodes] == ["v2", "v2"]
+
+
+@since_542483ad
+def test_a_compose_project_gets_its_files_and_its_volume_back(unpack):
+    node = RecordedNode(unpack("compose"), 1)
+    project = node.home / "project"
+    assert "runs the deployed image shop:2" in node.cli("database uninstall", code=1)
+    own = project / "compose.yaml"
+    own.write_text(own.read_text().replace("shop:1", "shop:2"))
+    node.cli("database uninstall")
+    assert sorted(os.listdir(project)) == [".env", "compose.yaml"]
+    assert (project / ".env").read_text() == "KEY=own\n"
+    assert [path.read_text() for path in (node.home / "volume").iterdir()] == ["the snapshot"]
 
 
 def test_redis_and_a_table_without_a_key_resume_on_their_writer(unpack):
