@@ -15,28 +15,39 @@ from harness.support import BINARIES, Process, run, wait
 ENTER_CGROUP = """echo $$ >"$0/cgroup.procs"
 exec unshare --cgroup --pid --kill-child --mount-proc "$@"
 """
-# basic.target leaves out the services that are enabled on this host. Without redirect_dir, an
-# overlay cannot rename a database's directory.
+# Without redirect_dir, an overlay cannot rename a database's directory.
 BOOT = """
+disk=$1 target=$2 first_boot=$3 root=$1/machine
+shift 3
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /sys/fs/cgroup
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
-mkdir -m 755 /run/machine /run/machine/home /run/machine/srv
+mkdir -p -m 755 $root $root/home $root/srv
 for tree in etc usr var; do
-    mkdir /run/machine/$tree /run/$tree /run/$tree.work
-    mount -t overlay -o lowerdir=/$tree,upperdir=/run/$tree,workdir=/run/$tree.work \
-        -o redirect_dir=on overlay /run/machine/$tree
+    mkdir -p $root/$tree $disk/$tree $disk/$tree.work
+    mount -t overlay -o lowerdir=/$tree,upperdir=$disk/$tree,workdir=$disk/$tree.work \
+        -o redirect_dir=on overlay $root/$tree
 done
-cp -P /bin /lib* /sbin /run/machine
-rm -f /run/machine/var/lib/man-db/auto-update /run/machine/etc/systemd/system/*.target.wants/*
-exec systemd-nspawn --directory=/run/machine --register=no --keep-unit --link-journal=no \
+if [ ! -e $root/bin ]; then
+    cp -P /bin /lib* /sbin $root
+    rm -f $root/var/lib/man-db/auto-update $root/etc/systemd/system/*.target.wants/*
+    (cd $root; eval "$first_boot")
+fi
+exec systemd-nspawn --directory=$root --register=no --keep-unit --link-journal=no \
     --resolv-conf=off --capability=CAP_NET_ADMIN --console=pipe "$@" \
-    --boot systemd.unit=basic.target
+    --boot systemd.unit=$target
 """
 
 
 class Machine:
     """The operating system of a node. The test installs the agent and the app in it."""
+
+    # Where its changes to the files are. It has a /run of its own, which ends with it.
+    disk = Path("/run")
+    # basic.target leaves out the services that are enabled on this host.
+    target = "basic.target"
+    # A script that runs in the root directory of a new disk, before systemd starts.
+    first_boot = ""
 
     def __init__(self, node, mounts):
         """`mounts` maps paths in the machine to this host's files, which it may only read."""
@@ -47,12 +58,17 @@ class Machine:
         self.cgroup = Path(tempfile.mkdtemp(prefix="basic-test-", dir=cgroups))
         self.container = Process(node.directory / "machine.log")
         node.cleanup.callback(self.close)
-        mounts = {"/opt/sample-server": BINARIES / "sample-server"} | mounts
+        self.mounts = {"/opt/sample-server": BINARIES / "sample-server"} | mounts
+        self.power_on()
+
+    def power_on(self):
         options = [f"--machine={self.name}"]
-        options += [f"--bind-ro={source}:{path}" for path, source in mounts.items()]
+        options += [f"--bind-ro={source}:{path}" for path, source in self.mounts.items()]
+        boot = ("sh", "-ec", BOOT, "sh", self.disk, self.target, self.first_boot, *options)
+        # systemd leaves its own cgroups behind, so each boot gets a new one.
+        cgroup = tempfile.mkdtemp(dir=self.cgroup)
         with self.network:
-            boot = ("sh", "-ec", BOOT, "sh", *options)
-            self.container.start("sh", "-ec", ENTER_CGROUP, self.cgroup, *boot)
+            self.container.start("sh", "-ec", ENTER_CGROUP, cgroup, *boot)
 
     def init(self):
         """The process id of the container's systemd."""
