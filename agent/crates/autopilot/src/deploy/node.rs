@@ -95,8 +95,11 @@ impl Deployments {
         self.abandon_own().await;
         self.resume_history().await;
         loop {
-            // The node must not become the writer while it waits here.
-            if self.is_in_progress() && self.installed_id().await != self.current_id() {
+            // The node must not become the writer while it waits here. A rollback waits for this node instead.
+            if self.is_in_progress()
+                && !self.is_rolling_back()
+                && self.installed_id().await != self.current_id()
+            {
                 self.withdraw(Some("waiting for a deployment to end".to_owned()));
                 sleep(WATCH_INTERVAL).await;
                 continue;
