@@ -339,6 +339,12 @@ impl Agent {
         if let Some(database) = &self.database {
             database.flush().await;
         }
+        if is_joint && self.backups.continuous_place().is_some() {
+            // The backup must end after their last writes to Redis and the files.
+            self.apps
+                .finish_all_requests(limit.saturating_sub(drain_began.elapsed()))
+                .await;
+        }
         if !starts_again && (is_joint || !can_hand_over()) {
             flush_backup(&self.backups, Occasion::End).await;
         }

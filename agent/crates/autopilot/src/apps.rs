@@ -21,6 +21,7 @@ use basic_agent_control::rpc::Rpc;
 use basic_balancer::Balancer;
 use basic_membership::{Cluster, Member};
 use basic_sql::{Database, Topology};
+use futures_util::future::join_all;
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -178,6 +179,18 @@ impl Apps {
         } else {
             self.await_idle(node, limit).await;
         }
+    }
+
+    /// When all nodes stop together, lets the other nodes' apps finish their requests too.
+    #[doc(hidden)]
+    pub async fn finish_all_requests(&self, limit: Duration) {
+        let members = self.cluster.members();
+        let present = members.iter().filter(|it| it.is_present());
+        join_all(present.map(|it| {
+            self.proxies
+                .await_all(it.id.as_str(), limit, |it| it.in_flight == 0)
+        }))
+        .await;
     }
 
     /// Stops the app and the services of this node, which is draining, once it is idle or `limit` has passed.
