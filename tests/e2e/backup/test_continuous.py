@@ -10,6 +10,7 @@ import pytest
 
 from harness.nodes import ITEMS
 from harness.steps.backups import restorable_moment, write
+from harness.steps.sites import kinds
 from harness.support import TIMEOUT, repeating, wait
 
 
@@ -95,11 +96,14 @@ def test_a_rollback_outlives_its_terminal_and_a_killed_one_can_be_repeated(prima
             if is_killed:
                 command.kill()
         command.wait(TIMEOUT)
+        assert ("restore-unfinished" in kinds(host)) == is_killed
         if is_killed:
             # The agent refuses a second rollback until it has completed the first.
             wait(host.run, *restore)
         wait(lambda: len(host.db.sql("SELECT name FROM items")) == 2)
         assert note.read_text() == "then"
+        assert "restore-unfinished" not in kinds(host)
+    assert host.cli("restore --dismiss") == "no restore is unfinished\n"
 
 
 @pytest.mark.ci_engine("postgres")

@@ -54,7 +54,8 @@ def test_a_standby_site_follows_and_replaces_the_cluster(primary, directory):
     old.cli("config set web/motd", directory / "motd")
     wait(lambda: next(store.glob("continuous/shared-files/[0-9]*-writer")))
 
-    assert "promoted" in site.cli("backup promote --force")
+    said = site.cli("backup promote --force", code=None)
+    assert "promoted, with" in said and "did not stop cleanly" in said
     wait(lambda: names(site) == ["apple", "pear", "plum"])
     wait(lambda: site.request(site.proxy, "/health").expect(200))
     write(site, "INSERT INTO items (name) VALUES ('quince')")
@@ -176,3 +177,22 @@ def test_a_site_reports_a_storage_that_hangs_and_is_promoted_without_it(primary,
         assert "standby-site-failed" in kinds(site)
         assert "promoted" in site.cli("backup promote --force", code=None)
         wait(lambda: names(site) == ["apple", "pear"])
+
+
+@pytest.mark.engines("sqlite")
+def test_a_rehearsal_gets_the_apps_secrets_only_if_asked(primary, directory):
+    old, plain, asked = primary
+    variables = directory / "app.env"
+    variables.write_text("MAIL_PASSWORD=swordfish\n")
+    old.settings["app"]["environment_file"] = str(variables)
+    old.settings['files."web/keys"'] = {"path": str(directory / "keys")}
+    store, key = start_alone(primary, directory)
+
+    def has_secrets(host, *flags):
+        recover_beside(host, store, key, "--rehearse", *flags)
+        files = [path for path in host.data.iterdir() if path.is_file()]
+        has_variables = any(b"swordfish" in file.read_bytes() for file in files)
+        return has_variables, "web/keys" in host.config.read_text()
+
+    assert has_secrets(plain) == (False, False)
+    assert has_secrets(asked, "--with-secrets") == (True, True)

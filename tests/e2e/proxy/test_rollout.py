@@ -299,12 +299,12 @@ def test_one_server_becomes_a_cluster_and_one_server_again(cluster):
     assert "n1" not in old.rotation()
     assert old.register("during").expect(200).node == "n1"
     assert "still receives writes" in findings(old, "migration")
-    old.cli("database writer n2")
+    old.cli("handover n2")
     wait(lambda: cluster.roles()[0] is new[0])
     assert old.register("after").expect(200).node == "n2"
 
     old.cli("migrate switch --to n1")
-    old.cli("database writer n1")
+    old.cli("handover n1")
     wait(lambda: cluster.roles()[0] is old)
     wait(old.cli, "database verify")
     for node in (*new, old):

@@ -125,6 +125,7 @@ async fn findings_of_others(
     struct Reported {
         #[serde(flatten)]
         finding: Finding,
+        #[serde(default)]
         reported_by: Vec<String>,
     }
     #[derive(serde::Deserialize)]
@@ -138,7 +139,7 @@ async fn findings_of_others(
         }
         response => response?.json::<All>()?.findings,
     };
-    others.retain(|it| it.reported_by.iter().all(|node| node != own));
+    others.retain(|it| !it.reported_by.is_empty() && it.reported_by.iter().all(|node| node != own));
     let attribute = |mut it: Reported| {
         let _ = write!(
             it.finding.fact,

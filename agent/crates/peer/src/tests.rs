@@ -162,7 +162,9 @@ fn stranger(
     with_certificate: bool,
 ) -> TlsConnector {
     let credentials = credentials(SECRET, "c1", "stranger");
-    let template = credentials.current().client_config(Protocol::Sync);
+    let template = credentials
+        .current()
+        .client_config(Protocol::Sync.alpn().into());
     let mut roots = rustls::RootCertStore::empty();
     let keys = PeerKeys::derive(SECRET.as_bytes());
     let derived = certificates::Derived::of(&keys, credentials.identity()).expect("a certificate");

@@ -272,14 +272,10 @@ mod tests {
             directory: Some(directory.path().to_owned()),
             variables: Vec::new(),
         };
-        assert!(
-            check(&command)
-                .unwrap_err()
-                .contains(script.to_str().unwrap())
-        );
+        assert!(matches!(check(&command), Err(Unfit::Changeable { path, .. }) if path == script));
         command.user = Some("nobody".to_owned());
-        assert_eq!(check(&command), Ok(()));
+        check(&command).unwrap();
         command.words.remove(0);
-        assert!(check(&command).unwrap_err().contains("not executable"));
+        assert!(matches!(check(&command), Err(Unfit::Missing(_))));
     }
 }

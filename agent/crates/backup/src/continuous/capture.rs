@@ -355,6 +355,7 @@ mod tests {
                 omits_redis: false,
                 files_at: None,
                 misdated_backups: Vec::new(),
+                is_end: false,
                 run: 0,
                 uptime: Duration::ZERO,
             };
