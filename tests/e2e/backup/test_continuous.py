@@ -130,6 +130,28 @@ def test_a_row_that_is_committed_during_a_rollback_keeps_its_upload(primary, dir
     assert rows and rows <= files and "photo-0" not in files
 
 
+@pytest.mark.ci_engine("sqlite")
+def test_a_moment_after_the_only_large_file_was_deleted_can_be_restored(primary, directory):
+    host = primary[0]
+    uploads = directory / "uploads"
+    uploads.mkdir()
+    host.settings["app"]["directories"] = {"uploads": str(uploads)}
+    primary.configure("backup", dir=str(directory / "backups"), continuous=True)
+    primary.start(*ITEMS, nodes=1)
+    restorable_moment(host)
+    (uploads / "video").write_bytes(os.urandom(1 << 20))
+    (uploads / "note").write_text("kept")
+    with_video = restorable_moment(host)
+    (uploads / "video").unlink()
+    without_video = restorable_moment(host)
+    for name, moment, expected in (
+        ("with", with_video, {"note", "video"}),
+        ("without", without_video, {"note"}),
+    ):
+        host.cli("restore --at", moment, "--to", directory / name)
+        assert {path.name for path in (directory / name).rglob("uploads/*")} == expected
+
+
 @pytest.mark.engines("postgres", "mariadb")
 def test_only_whole_server_rolls_other_databases_back(primary, directory, engine):
     host = primary[0]

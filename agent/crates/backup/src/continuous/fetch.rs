@@ -168,10 +168,7 @@ impl Storage {
     pub(crate) async fn expand_files(&self, mut stream: File, scratch: &Path) -> Result<File> {
         stream.rewind()?;
         let parts = plan_expansion(BufReader::new(&stream))?;
-        stream.rewind()?;
-        if parts.iter().all(|it| matches!(it, StreamPart::Original(_))) {
-            return Ok(stream);
-        }
+        // Even a plan without chunks differs from the stream: it lacks the references to deleted files.
         let download = |part: StreamPart| async move {
             match part {
                 StreamPart::Chunk(id) => self.read_chunk(Id(id)).await.map(StreamPart::Bytes),
