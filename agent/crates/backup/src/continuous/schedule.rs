@@ -65,7 +65,8 @@ impl Continuous {
                 failures = if is_repeated { failures + 1 } else { 1 };
                 self.fail(&error);
                 let mut backoff = RETRY.backoff(failures);
-                if matches!(error, Error::Copied) {
+                // Another node, or the scheduled backups, may soon change who owns the place.
+                if was_refused {
                     backoff = backoff.min(OWNER_INTERVAL);
                 }
                 let _ = timeout(backoff, changes.changed()).await;
