@@ -18,6 +18,7 @@ mod calls;
 mod catch_up;
 mod check;
 mod chunked;
+mod churn;
 mod codec;
 mod continuous;
 mod databases;

@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
+use crate::churn::SUSPENSION;
+use crate::entry;
 use crate::hold::{POLL, Progress};
 use crate::tree::Tree;
 use crate::{Directories, Members};
 
 /// How long a query waits for the files before it.
 const WAIT_MAX: Duration = Duration::from_secs(20);
-/// After such a timeout, queries do not wait for this long. A bulk copy would otherwise stop the app.
-const SUSPENSION: Duration = Duration::from_secs(60);
 
 impl Directories {
     /// `None` if the other nodes have every file that has been closed here, which costs one system call for each
@@ -51,7 +51,7 @@ impl Tree {
             // Another query's wait has covered this one's, or has timed out.
             () = async { drop(published.wait_for(|until| *until >= asked).await) } => return,
             copied = timeout(WAIT_MAX, self.await_copies(since, members)) => match copied {
-                Ok(()) => asked,
+                Ok(()) => self.after_wait(asked),
                 Err(_) => {
                     warn!(directory = self.name, "files are copied so slowly that queries no longer wait for them; a task may arrive before its file");
                     Instant::now() + SUSPENSION
@@ -60,6 +60,23 @@ impl Tree {
         };
         self.published
             .send_modify(|known| *known = until.max(*known));
+    }
+
+    /// The time up to which queries need not wait, after one has waited since `asked`.
+    fn after_wait(&self, asked: Instant) -> Instant {
+        let unsettled = (self.watcher).unrecorded(|it| it.first < asked && it.closed.is_some());
+        let unsettled = unsettled.into_iter().map(|it| it.0).min();
+        let now = Instant::now();
+        let mut churn = self.churn.lock();
+        let Some(file) = churn.note_wait((asked, now), unsettled) else {
+            return asked;
+        };
+        warn!(
+            directory = self.name,
+            file = %entry::display(file),
+            "a file changes so often that queries no longer wait for this directory; a task may arrive before its file; add the file to `ignore`"
+        );
+        now + SUSPENSION
     }
 
     async fn await_copies(&self, since: Instant, members: &watch::Receiver<Members>) {

@@ -183,6 +183,9 @@ impl Tree {
             _ => u64::MAX,
         };
         let entry = entry.succeeding(previous, self.stamp(time.clamp(1, now().max(1))));
+        if let Content::File { size, .. } = entry.content {
+            self.churn.lock().note_change(key, size);
+        }
         self.publish(&mut index, key, entry, Some(stat))?;
         self.record_own_change(&index);
         Ok(current)

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use crate::Config;
 use crate::archive::Settings;
+use crate::churn::Churn;
 use crate::databases::{DatabasePaths, Databases};
 use crate::entry::{Entry, Key, Stamp, display};
 use crate::hold::Progress;
@@ -63,6 +64,7 @@ pub(crate) struct Tree {
     pub(crate) progress: watch::Sender<Progress>,
     /// No query has to wait for a change from before this time.
     pub(crate) published: watch::Sender<Instant>,
+    pub(crate) churn: Mutex<Churn>,
     /// Ends the feed sessions. It is cancelled from the start until the directory has been scanned.
     pub(crate) sessions: watch::Sender<CancellationToken>,
     /// The paths whose content some session is fetching.
@@ -128,6 +130,7 @@ impl Tree {
             totals: watch::Sender::new((index.summary.files, index.summary.bytes)),
             progress: watch::Sender::default(),
             published: watch::Sender::new(Instant::now()),
+            churn: Mutex::default(),
             sessions: watch::Sender::new(sessions),
             fetching: watch::Sender::default(),
             problems: Mutex::default(),

@@ -1,5 +1,6 @@
 """What must hold without any fault while the app runs on all hosts, and an interrupted restart."""
 
+import itertools
 import os
 import signal
 import time
@@ -9,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.support import wait
+from apps.order_shop import UPLOADS
+from harness.support import repeating, wait
 from harness.together.hosts import Host
 from harness.together.stack import Stack, shop_stack
 from harness.together.traffic import everything
@@ -36,6 +38,25 @@ def test_a_task_never_arrives_before_its_file(stack: Stack) -> None:
         standby.request(f"/orders/{order}", order * 200, port=8080).expect(201)
     wait(lambda: everything(writer)["task"] >= orders)
     assert not everything(writer)["early"]
+
+
+def test_queries_stop_waiting_for_a_large_log_and_the_agent_names_it(stack: Stack) -> None:
+    _, standby, _ = stack.roles()
+    log = standby.path(UPLOADS) / "app.log"
+    log.write_bytes(os.urandom(20 << 20))
+    numbers = itertools.count()
+
+    def write_line() -> None:
+        with log.open("a") as file:
+            file.write("a line\n")
+
+    def is_named_after_an_order() -> bool:
+        standby.request(f"/orders/logged{next(numbers)}", "text", port=8080, timeout=60).expect(201)
+        return "file=app.log" in standby.journal()
+
+    with repeating(write_line):
+        wait(is_named_after_an_order)
+    log.unlink()
 
 
 def test_a_node_returns_to_the_rotation_if_its_restart_loses_its_agent(stack: Stack) -> None:
