@@ -145,9 +145,13 @@ impl Lineage {
     /// Whether an override of the voters lies between this database's last writer and that of `source`.
     pub(crate) fn is_overridden_by(&self, source: &Self) -> bool {
         let elected = |lineage: &Self| lineage.epochs.last()?.elected;
-        elected(self)
-            .zip(elected(source))
-            .is_some_and(|(own, theirs)| !own.same_group(&theirs))
+        // A rollback begins a new group too, but it discards the later writes on purpose.
+        let is_rolled_back = source
+            .rolled_back
+            .iter()
+            .any(|id| !self.rolled_back.contains(id));
+        let versions = elected(self).zip(elected(source));
+        !is_rolled_back && versions.is_some_and(|(own, theirs)| !own.same_group(&theirs))
     }
 
     /// Notes that the last writer began with every acknowledged write.

@@ -195,6 +195,8 @@ fn only_a_writer_that_votes_have_chosen_supersedes_a_longer_log() {
     rolled_back.begin(78, 2, Log::at(50));
     let mut rolled_back_later = voted.after_rollback();
     rolled_back_later.begin(79, 3, Log::at(50));
+    let version = json!({"group": {"epoch": 1, "founder": 2}, "revision": 0, "term": 3});
+    rolled_back_later.set_elected(serde_json::from_value(version).unwrap());
     #[rustfmt::skip]
     let table = [
         // source     is writer, own log, unlogged changes
