@@ -579,6 +579,8 @@ impl Covered {
     fn new(settings: &Settings) -> Self {
         let trees = (settings.directories.paths.values())
             .chain([&settings.node.data_dir])
+            .chain(&settings.peer.secret_file)
+            .chain(settings.redis.as_ref().map(|redis| &redis.data_dir))
             .chain(&settings.backup.dir)
             .chain(&settings.proxy.access_log)
             .chain(&settings.log_store.files)
@@ -631,6 +633,28 @@ mod tests {
     use basic_agent_config::Sources;
 
     use super::*;
+
+    #[test]
+    fn the_secret_and_the_data_of_a_replicated_redis_are_not_the_apps_state() {
+        let host = tempfile::tempdir().unwrap();
+        let host = host.path().canonicalize().unwrap();
+        let [file, secret, redis] = ["agent.toml", "secret", "redis"].map(|name| host.join(name));
+        fs::create_dir(&redis).unwrap();
+        fs::write(&secret, "s".repeat(32)).unwrap();
+        let settings = format!(
+            "peer.secret_file = {secret:?}\n\
+             database.url = \"sqlite:/srv/shop.db\"\ndatabase.topology = \"primary\"\n\
+             redis.url = \"redis://127.0.0.1:6379\"\nredis.data_dir = {redis:?}"
+        );
+        fs::write(&file, settings).unwrap();
+        let sources = Sources {
+            file: Some(file),
+            ..Sources::default()
+        };
+        let covered = Covered::new(&Config::load(&sources).unwrap().settings());
+        assert!(covered.contains(&secret) && covered.contains(&redis.join("dump.rdb")));
+        assert!(!covered.contains(&host.join("uploads/a.png")));
+    }
 
     #[test]
     fn a_written_directory_is_reported_after_a_restart_until_it_is_replicated_or_gone() {
