@@ -1,4 +1,4 @@
-"""A planned move to other hosts, and what becomes of the old ones. See also together/soak_move.py."""
+"""A planned move to other hosts, and what becomes of the old ones. See also soak_move.py."""
 
 import json
 import shutil
@@ -51,6 +51,13 @@ def test_a_clean_stop_stores_everything_and_the_old_site_stays_stopped(primary, 
     assert (uploads(new) / "last").read_text() == "last"
     assert wait(new.redis, "KEYS", "*") == ["last"]
 
+    # `backup setup` leaves such a file, whose settings need the database that the node now lacks.
+    header = "# Written by `basic-agent backup setup`. It applies while the configuration file's"
+    (old.data / "backup.toml").write_text(
+        f'{header} own place is "".\n[backup]\ndir = "{store}"\nkey_file = "{key}"\n'
+        "continuous = true\n"
+    )
+    del old.settings["backup"]
     old.start()
     assert_has_stopped_serving(old, "backup-place-taken")
     assert f"init --recover {store}" in old.cli("status", code=1)

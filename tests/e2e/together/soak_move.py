@@ -1,7 +1,10 @@
 """A planned move to a standby site and back, with the commands that the product prints."""
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 from harness.support import parallel, wait
 from harness.together.hosts import Host
@@ -33,22 +36,29 @@ def make_standby_site(stack: Stack, replaced: Host) -> None:
     replaced.agent(words).expect()
 
 
-def test_a_site_moves_and_returns_without_losing_an_order(engine: str, directory: Path) -> None:
+@pytest.fixture
+def stack(engine: str, directory: Path) -> Iterator[Stack]:
     with shop_stack(directory, engine, spares=1, deploy=False) as stack:
-        first, second, _ = stack.hosts
-        [site] = stack.spares
-        stack.recover(site, "--follow").expect()
-        place_orders(second, "a", "b")
-        parallel(lambda host: host.sh("systemctl stop basic-agent"), stack.hosts)
-        promote(site, {"a", "b"})
+        yield stack
+        for host in stack.hosts + stack.spares:
+            (directory / f"{host.name}.journal").write_text(host.journal())
 
-        parallel(lambda host: host.sh("systemctl start basic-agent"), stack.hosts)
-        make_standby_site(stack, first)
-        second.sh("systemctl stop basic-agent")
-        token = re.findall(r"ba1\.\S+", site.agent("token").expect())[0]
-        second.agent("join - --detect --force --service --yes", token).expect()
-        place_orders(second, "c")
-        # One after the other, so that the last writer is one that has just taken over.
-        for host in site, second:
-            host.sh("systemctl stop basic-agent")
-        promote(first, {"a", "b", "c"})
+
+def test_a_site_moves_and_returns_without_losing_an_order(stack: Stack) -> None:
+    first, second, _ = stack.hosts
+    [site] = stack.spares
+    stack.recover(site, "--follow").expect()
+    place_orders(second, "a", "b")
+    parallel(lambda host: host.sh("systemctl stop basic-agent"), stack.hosts)
+    promote(site, {"a", "b"})
+
+    parallel(lambda host: host.sh("systemctl start basic-agent"), stack.hosts)
+    make_standby_site(stack, first)
+    second.sh("systemctl stop basic-agent")
+    token = re.findall(r"ba1\.\S+", site.agent("token").expect())[0]
+    second.agent("join - --detect --force --service --yes", token).expect()
+    place_orders(second, "c")
+    # One after the other, so that the last writer is one that has just taken over.
+    for host in site, second:
+        host.sh("systemctl stop basic-agent")
+    promote(first, {"a", "b", "c"})

@@ -45,7 +45,11 @@ impl Join {
         let token = self.token(environment, output)?;
         let file = self.setup.file()?;
         let flags = self.setup.flags();
-        let undo = self.setup.begin(&file)?;
+        let mut undo = self.setup.begin(&file)?;
+        if let Some(undo) = undo.as_mut().filter(|_| self.setup.force) {
+            let data_dir = basic_agent_setup::id::data_dir(&flags, self.setup.service);
+            basic_agent_setup::replaced::set_aside(data_dir, undo, output)?;
+        }
         let is_kept = file.exists() && !self.setup.force;
         let Prepared {
             node,

@@ -56,7 +56,8 @@ fn unclaimed(flags: &[FlagValue], is_service: bool) -> Option<NodeId> {
         .ok()
 }
 
-fn data_dir(flags: &[FlagValue], is_service: bool) -> &Path {
+/// The data directory of a node that is set up with these flags.
+pub fn data_dir(flags: &[FlagValue], is_service: bool) -> &Path {
     let given = flags.iter().rfind(|it| it.flag == "--data-dir");
     let usual = if is_service {
         service::DATA_DIR

@@ -6,6 +6,7 @@ use std::path::{Path, absolute};
 
 use basic_agent_config::{Loaded, REPLACED_LABEL};
 use basic_agent_control::generation::Replacement;
+use basic_agent_wiring::adoption::REPLACED_FILE_NAME;
 use basic_os::atomic::replace;
 use basic_os::{paths, saved};
 use basic_sync::storage::RedbStorage;
@@ -34,7 +35,7 @@ pub fn prepare(loaded: &Loaded) -> Result<Option<Loaded>> {
 }
 
 /// Moves the data directory of a replaced node away, so that the set-up begins with a new one.
-pub(crate) fn set_aside(data_dir: &Path, undo: &mut Undo, output: &mut dyn Operator) -> Result<()> {
+pub fn set_aside(data_dir: &Path, undo: &mut Undo, output: &mut dyn Operator) -> Result<()> {
     let data_dir = &absolute(data_dir).map_err(about(data_dir))?;
     if Replacement::read(data_dir)
         .map_err(about(data_dir))?
@@ -51,11 +52,14 @@ pub(crate) fn set_aside(data_dir: &Path, undo: &mut Undo, output: &mut dyn Opera
     }
     let saved = data_dir.with_added_extension(format!("replaced-{}", saved::timestamp()));
     let from = quoted(&saved);
+    let to = quoted(data_dir);
     undo.push(format!(
-        "[ ! -e {from} ] || mv -T {from} {}",
-        quoted(data_dir)
+        "if [ -e {from} ]; then rm -rf {to}; mv -T {from} {to}; fi"
     ))?;
     paths::rename(data_dir, &saved).map_err(about(data_dir))?;
+    paths::create_dir_all(data_dir, 0o700)
+        .and_then(|()| replace(&data_dir.join(REPLACED_FILE_NAME), b""))
+        .map_err(about(data_dir))?;
     output.remark(&format!(
         "the agent's data of the replaced cluster is now in {}",
         saved.display()

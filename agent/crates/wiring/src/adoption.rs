@@ -18,6 +18,10 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 const FILE_NAME: &str = "database.served";
+/// The set-up leaves this file in the new data directory of a node whose cluster was replaced. Its database was a
+/// cluster's, and may give way all the same.
+#[doc(hidden)]
+pub const REPLACED_FILE_NAME: &str = "database.replaced";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Every attempt may save another copy.
@@ -92,7 +96,8 @@ async fn adopt_if_new(
         Some(primary) => primary.has_joined(),
         None => database.plan().await?.installed,
     };
-    if has_joined || mark.exists() {
+    let is_replaced = mark.with_file_name(REPLACED_FILE_NAME).exists();
+    if has_joined && !is_replaced || mark.exists() {
         warn!("[database] auto_adopt does not replace a database that has been part of a cluster");
         set(mark);
         return Ok(());

@@ -284,11 +284,18 @@ impl Replaced {
             ),
         };
         let address = replacement.advertised;
-        let standby = replacement.place.as_ref().map_or_else(String::new, |place| {
-   format!("To make this host its standby site, stop this agent and run `basic-agent init --recover {place} --key-file RECOVERY_KEY --follow --force --service --advertise {address}`. ")
- });
+        let standby = replacement
+            .place
+            .as_ref()
+            .map_or_else(String::new, |place| {
+                format!(
+                    "To make this host its standby site, stop this agent and run `basic-agent init \
+                 --recover {place} --key-file RECOVERY_KEY --follow --force --service \
+                 --advertise {address}`. "
+                )
+            });
         let next = format!(
-            "send the visitors to the other site. {standby}To make this host a node of that site, stop this agent and run `basic-agent join TOKEN --detect --force --service`. Either sets this host's data aside"
+            "send the visitors to the other site. {standby}To make this host a node of that site, stop this agent and run `basic-agent join TOKEN --detect --force --service`. This host's present data is then set aside"
         );
         let evidence = format!(
             "noticed at {}, as {} records",

@@ -43,6 +43,13 @@ impl Layer {
     /// This is the configuration file's layer, and `overrides` that of the environment and the flags.
     pub(crate) fn with_backup_setup(mut self, overrides: &Self) -> Self {
         let mut reader = Reader::new(self.clone().then(overrides.clone()));
+        // The reduced settings of a replaced node have no database, and the place is the other site's now.
+        if reader
+            .optional(&node::LABELS)
+            .is_some_and(|it| it.contains_key(crate::REPLACED_LABEL))
+        {
+            return self;
+        }
         let path = reader.required(&node::DATA_DIR).join(FILE_NAME);
         // Another account's command cannot enter the data directory.
         let text = fs::read_to_string(&path).unwrap_or_default();

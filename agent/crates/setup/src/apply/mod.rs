@@ -50,7 +50,7 @@ pub fn prepare(
     mut undo: Undo,
     output: &mut dyn Operator,
 ) -> Result<(NewNode, Chores)> {
-    if !matches!(request.origin, Origin::App) {
+    if request.recovery().is_some() {
         let data_dir = request
             .value("node.data_dir")
             .unwrap_or(crate::node::DATA_DIR_DEFAULT);
