@@ -94,10 +94,11 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         signals::reload_on(hangups, Arc::clone(&agent.reloader)),
     );
 
-    let mut guard = ShutdownGuard::start(&settings.units()).await.unwrap_or_else(|error| {
-   warn!(%error, "a shutdown of this host may stop the app before its requests have ended");
-   None
- });
+    let guard = ShutdownGuard::start(&settings.units()).await;
+    let mut guard = guard.unwrap_or_else(|error| {
+        warn!(%error, "a shutdown of this host may stop the app before its requests have ended");
+        None
+    });
 
     // Given up where it stands when the agent is told to stop.
     let mut removed = None;
@@ -163,8 +164,8 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         signals.next().await
     };
     tokio::select! {
-      () = agent.stop(guard, change.is_some()) => {}
-      name = interrupted => warn!(signal = name, "second signal received; stopping immediately"),
+        () = agent.stop(guard, change.is_some()) => {}
+        name = interrupted => warn!(signal = name, "second signal received; stopping immediately"),
     }
     recorded.map_err(RunError::feature("the cluster's generation"))?;
     if let Some(change) = change.filter(|_| !is_signalled) {

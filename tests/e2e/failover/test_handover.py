@@ -1,4 +1,4 @@
-"""`handover` moves the writer by a vote or fails, on each store. Only `database writer` overrides."""
+"""`handover` moves the writer by a vote or fails. Only `database writer` overrides the voters."""
 
 import pytest
 

@@ -51,7 +51,8 @@ kinds! {
         DatabaseSchemaConflict, DatabaseDrift, DatabaseDifferentRows, DatabaseUnsupported, DatabaseTrigger,
         DatabaseIds, DatabaseMissingObjects, DatabaseConflicts, DatabasePeer, DatabaseNoWriter,
         DatabaseUnacknowledged, DatabaseCollision, DatabaseRedundancy, DatabaseIsolated, DatabaseServer,
-        DatabaseAdvice, DatabaseDisplaced, DatabaseInvalid, DatabaseNotFound, SqliteUnwritable, OnlyWitnesses,
+        DatabaseAdvice, DatabaseDisplaced, DatabaseInvalid, DatabaseNotFound, SqliteUnwritable,
+        OnlyWitnesses,
         RedisConnection, RedisAuthentication, RedisFull, RedisBusy, RedisPeer, RedisNoWriter,
         RedisRedundancy, RedisServer, RedisAdvice, RedisDisplaced, RedisInvalid,
         WriterMissing, WriterRedundancy, WriterIneligible;

@@ -330,8 +330,9 @@ impl Supervisor {
         };
         let checks = &parts[0].life.checks;
         self.health.send_if_modified(|health| {
-            let is_new = health.state != state || AppReason::waiting(health.last_error.as_deref()) != AppReason::waiting(reason.as_deref());
-if health.state != state {
+            let awaited = AppReason::waiting(health.last_error.as_deref());
+            let is_new = health.state != state || awaited != AppReason::waiting(reason.as_deref());
+            if health.state != state {
                 info!(app = %self.context.app, ?state, error = reason.as_deref(), "app health changed");
                 health.since = SystemTime::now();
             }

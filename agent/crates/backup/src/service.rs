@@ -165,9 +165,9 @@ impl CurrentBackups {
                 place.access.location.to_string()
             };
             tokio::select! {
-              biased;
-              location = replaced => return location,
-              Ok(()) = current.changed() => {}
+                biased;
+                location = replaced => return location,
+                Ok(()) = current.changed() => {}
             }
         }
     }

@@ -327,14 +327,33 @@ fn choose_successor(
             .next("see `basic-agent status`, and repeat the command once the cause is gone"))
     };
     let missing = &status.failover.waiting_for;
+    let is_able = |node: &str| {
+        able.iter().any(|it| it == node) || status.report.writer.as_deref() == Some(node)
+    };
+    let unfit = "is unreachable, drained, unhealthy or not in sync";
     match wanted {
-   Some(node) if able.iter().any(|it| it == node) || status.report.writer.as_deref() == Some(node) => Ok(node.to_owned()),
-   None if !able.is_empty() => Ok(able[0].clone()),
-   Some(node) if !status.report.nodes.iter().any(|it| it.node == node) => Err(Error::new(Code::NotFound, format!("there is no node {node} with a copy of the data")).next("`basic-agent members` lists the nodes")),
-   _ if !missing.is_empty() => refuse(Code::NoWriter, format!("the writer cannot be changed by a vote while this node cannot reach {}", missing.join(", "))),
-   Some(node) => refuse(Code::NoWriter, format!("{node} cannot become the writer: it is unreachable, drained, unhealthy or not in sync")),
-   None => refuse(Code::NoWriter, "no other node can become the writer: each is unreachable, drained, unhealthy or not in sync".to_owned()),
- }
+        Some(node) if is_able(node) => Ok(node.to_owned()),
+        None if !able.is_empty() => Ok(able[0].clone()),
+        Some(node) if !status.report.nodes.iter().any(|it| it.node == node) => {
+            let message = format!("no running node named {node} has a copy of the data");
+            Err(Error::new(Code::NotFound, message).next("`basic-agent members` lists the nodes"))
+        }
+        _ if !missing.is_empty() => refuse(
+            Code::NoWriter,
+            format!(
+                "the writer cannot be changed by a vote while this node cannot reach {}",
+                missing.join(", ")
+            ),
+        ),
+        Some(node) => refuse(
+            Code::NoWriter,
+            format!("{node} cannot become the writer: it {unfit}"),
+        ),
+        None => refuse(
+            Code::NoWriter,
+            format!("no other node can become the writer: each {unfit}"),
+        ),
+    }
 }
 
 #[cfg(test)]

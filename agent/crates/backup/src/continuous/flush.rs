@@ -64,8 +64,9 @@ impl Continuous {
         });
         let failed = async { failed.await.ok().and_then(|it| it.clone()) };
         let limit = occasion.limit();
+        let too_late = |_| Err(other(format!("it has not been stored within {limit:?}")));
         tokio::select! {
-            stored = timeout(limit, storing) => stored.unwrap_or_else(|_| Err(other(format!("it has not been stored within {limit:?}")))),
+            stored = timeout(limit, storing) => stored.unwrap_or_else(too_late),
             Some((cause, _)) = failed => Err(other(cause)),
         }
     }

@@ -138,9 +138,10 @@ impl Local {
         };
         // A corrupt file would stop the backups for good. Without it, the earlier backups only stay longer.
         let mut series: Series = serde_json::from_slice(&json).unwrap_or_else(|error| {
-   warn!(%error, file = %self.series.display(), "the list of backups is corrupt; starting a new one");
-   Series::default()
- });
+            let file = self.series.display();
+            warn!(%error, %file, "the list of backups is corrupt; starting a new one");
+            Series::default()
+        });
         for (name, sentences) in &series.omitted {
             series
                 .omissions

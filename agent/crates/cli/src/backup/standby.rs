@@ -48,10 +48,16 @@ impl Promote {
             output.remark(format_args!("not in the backup: {}", shown(what)));
         }
         output.remark(match site.ended_cleanly {
- Some(true) => "the other site stopped cleanly, and this one has all its writes",
- Some(false) => "the other site did not stop cleanly, so its last seconds of writes and its last minute of Redis may be missing",
- None => "it is unknown whether the other site stopped cleanly, so its last writes may be missing",
-});
+            Some(true) => "the other site stopped cleanly, and this one has all its writes",
+            Some(false) => {
+                "the other site did not stop cleanly, so its last seconds of writes and its last \
+                 minute of Redis may be missing"
+            }
+            None => {
+                "it is unknown whether the other site stopped cleanly, so its last writes may be \
+                 missing"
+            }
+        });
         output.remark("the data is in place, and the agent restarts with the app");
         let began = Instant::now();
         while !is_ready(&client).await {
