@@ -346,11 +346,11 @@ fn choose_successor(
             ),
         ),
         Some(node) => refuse(
-            Code::NoWriter,
+            Code::Redundancy,
             format!("{node} cannot become the writer: it {unfit}"),
         ),
         None => refuse(
-            Code::NoWriter,
+            Code::Redundancy,
             format!("no other node can become the writer: each {unfit}"),
         ),
     }
@@ -380,8 +380,8 @@ mod tests {
         assert_eq!(choose(None, &able).as_deref(), Ok("n3"));
         assert_eq!(choose(Some("n3"), &able).as_deref(), Ok("n3"));
         assert_eq!(choose(Some("n1"), &able).as_deref(), Ok("n1"));
-        assert_eq!(choose(Some("n2"), &able), Err(Code::NoWriter));
+        assert_eq!(choose(Some("n2"), &able), Err(Code::Redundancy));
         assert_eq!(choose(Some("n9"), &able), Err(Code::NotFound));
-        assert_eq!(choose(None, &[]), Err(Code::NoWriter));
+        assert_eq!(choose(None, &[]), Err(Code::Redundancy));
     }
 }
