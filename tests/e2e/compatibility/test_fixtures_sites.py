@@ -285,8 +285,11 @@ def test_a_compose_project_gets_its_files_and_its_volume_back(unpack):
 def test_redis_and_a_table_without_a_key_resume_on_their_writer(unpack):
     site = unpack("replicas")
     writer, standby, witness = (RecordedNode(site, number) for number in (1, 2, 3))
-    for node in witness, standby, writer:
-        node.start()
+    witness.start()
+    writer.start()
+    # A writer whose app is still starting hands over to a node whose app is already healthy.
+    writer.wait_ready()
+    standby.start()
 
     def has_resumed(node):
         node.get("/readyz").expect(200)
@@ -307,7 +310,9 @@ def test_redis_and_a_table_without_a_key_resume_on_their_writer(unpack):
     assert standby.redis("GET greeting") == ["hello"]
     # A node saves its data before it takes a new copy.
     assert not [*site.srv.rglob("basic-agent-saved-*"), *site.srv.rglob("rows-*.jsonl")]
-    wait(lambda: cluster_findings(writer.api) == [])
+    # All nodes share /srv, where the app runs, so the agent reports what the others write there.
+    other_homes = {f"/srv/{node.name}" for node in (standby, witness)}
+    wait(lambda: {each.get("subject") for each in cluster_findings(writer.api)} <= other_homes)
 
 
 def test_a_certificate_is_served_without_its_authority(unpack):
