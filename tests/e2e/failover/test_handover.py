@@ -22,7 +22,7 @@ def test_a_handover_needs_a_vote(engine, directory, topology):
         hosts.start(*ITEMS)
         hosts.wait_redundant()
         writer, other, cut_off = hosts.roles()
-        assert "there is no node n9" in writer.cli("handover n9", code=1)
+        assert "no running node named n9" in writer.cli("handover n9", code=1)
         assert "is already the writer" in other.cli("handover", writer.name)
         with hosts.isolating(cut_off):
             cut_off.wait_unreachable(hosts.without(cut_off))

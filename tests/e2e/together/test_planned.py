@@ -52,7 +52,7 @@ def test_queries_stop_waiting_for_a_large_log_and_the_agent_names_it(stack: Stac
 
     def is_named_after_an_order() -> bool:
         standby.request(f"/orders/logged{next(numbers)}", "text", port=8080, timeout=60).expect(201)
-        return "file=app.log" in standby.journal()
+        return "file=uploads/app.log" in standby.journal()
 
     with repeating(write_line):
         wait(is_named_after_an_order)
@@ -65,7 +65,9 @@ def test_a_node_returns_to_the_rotation_if_its_restart_loses_its_agent(stack: St
     def has_weight_zero() -> bool:
         return "member-weight-zero" in {each.get("kind") for each in restarted.findings()}
 
-    extend_unit(restarted, "shop", "[Service]\nExecStartPre=sleep 5\n")
+    # On all hosts, or the agents report that their apps differ.
+    for host in stack.hosts:
+        extend_unit(host, "shop", "[Service]\nExecStartPre=sleep 5\n")
     command = coordinator.start(f"basic-agent restart {restarted.name}")
     wait(has_weight_zero)
     os.kill(coordinator.processes("agent")[0], signal.SIGKILL)
