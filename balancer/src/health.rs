@@ -67,6 +67,8 @@ pub(crate) struct FailureStreak {
     pub(crate) failures: u32,
     /// When the first of them happened.
     pub(crate) since: Instant,
+    /// When the last of them happened.
+    latest: Instant,
 }
 
 impl FailureStreak {
@@ -75,11 +77,19 @@ impl FailureStreak {
         now.saturating_duration_since(self.since)
     }
 
+    /// Whether the failures still say something about the endpoint. Only a response ends a streak, so without
+    /// requests it would outlive its cause for ever.
+    pub(crate) fn is_recent(&self, now: Instant) -> bool {
+        const EVIDENCE_MAX: Duration = Duration::from_secs(45);
+        now.saturating_duration_since(self.latest) < EVIDENCE_MAX
+    }
+
     /// `before`, plus one failure at `now`.
     fn grown(before: Option<Self>, now: Instant) -> Self {
         Self {
             failures: before.map_or(0, |before| before.failures).saturating_add(1),
             since: before.map_or(now, |before| before.since),
+            latest: now,
         }
     }
 }

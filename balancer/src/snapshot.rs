@@ -42,7 +42,8 @@ pub struct EndpointSnapshot {
     pub ejected_because: Option<EjectionReason>,
     /// Its current share in percent, below 100 during slow start.
     pub share: u64,
-    /// Consecutive connect failures; reset to 0 by a response.
+    /// Consecutive connect failures. It is 0 again after a response, or once it is not ejected and none has failed for
+    /// 45 s.
     pub failing: u32,
     /// How long ago the first of these failed.
     pub failing_for: Option<Duration>,
@@ -67,6 +68,7 @@ impl EndpointSnapshot {
             .ejection()
             .filter(|ejection| ejection.until > now);
         let trouble = member.health.connecting;
+        let trouble = trouble.filter(|streak| ejection.is_some() || streak.is_recent(now));
         Self {
             endpoint: member.entry.endpoint.clone(),
             in_flight: counters.in_flight.value(),

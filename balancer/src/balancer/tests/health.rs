@@ -139,6 +139,18 @@ fn a_failed_trial_doubles_the_ejection_and_a_response_ends_it() {
 }
 
 #[test]
+fn old_connect_failures_are_not_shown_although_no_request_has_ended_them() {
+    let balancer = balancer(&[ACCEPTING; 3]);
+    let now = Instant::now();
+    record_outcomes(&balancer, now, "n1", 3, REFUSED);
+    assert_eq!(known(&balancer, now + 40 * SECOND, "n1").failing, 3);
+    let later = now + 60 * SECOND;
+    assert_eq!(known(&balancer, later, "n1").failing, 0);
+    record_outcomes(&balancer, later, "n1", 1, REFUSED);
+    assert_eq!(known(&balancer, later, "n1").failing, 4);
+}
+
+#[test]
 fn a_trial_without_an_outcome_is_a_failed_one() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let mut now = Instant::now();
