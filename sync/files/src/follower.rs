@@ -25,9 +25,11 @@ const BUSY_MAX: usize = 1024;
 /// How long the source may be silent within a transfer. It may be reading a large file that needs no bytes sent.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Reserves paths, so that two sessions do not fetch the same content.
+/// Reserves paths, so that two sessions do not fetch the same content. The claim of a silent peer's session does not
+/// count.
 struct Claim<'a> {
     tree: &'a Tree,
+    peer: &'a str,
     keys: Vec<Key>,
 }
 
@@ -41,7 +43,7 @@ pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) ->
         let offer: Offer = codec::read(link)?;
         link.timeout = TRANSFER_TIMEOUT;
         tree.pace()?;
-        let (applied, is_complete) = apply(tree, link, &offer)?;
+        let (applied, is_complete) = apply(tree, peer, link, &offer)?;
         if !is_complete {
             failed.get_or_insert_with(Instant::now);
         }
@@ -66,7 +68,12 @@ pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) ->
 }
 
 /// Applies an offer. Also returns whether every entry was stored, or must be offered again by its source.
-fn apply(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<(Applied, bool)> {
+fn apply(
+    tree: &Tree,
+    peer: &str,
+    link: &mut Blocking,
+    offer: &Offer,
+) -> io::Result<(Applied, bool)> {
     for (key, entry) in &offer.entries {
         if (tree.index().get(key)?).is_none_or(|it| entry.wins_over(&it.entry)) {
             tree.await_databases(key, entry);
@@ -79,7 +86,7 @@ fn apply(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<(Applied
     };
     let mut needed: Vec<_> = (0..offer.entries.len()).filter(is_needed).collect();
     let keys = needed.iter().map(|number| offer.entries[*number].0.clone());
-    let _claim = Claim::new(tree, keys.collect(), link)?;
+    let _claim = Claim::new(tree, peer, keys.collect(), link)?;
     needed.retain(is_needed);
     let mut refused = BTreeMap::new();
     if !needed.is_empty() {
@@ -167,14 +174,23 @@ impl Tree {
 }
 
 impl<'a> Claim<'a> {
-    fn new(tree: &'a Tree, keys: Vec<Key>, link: &Blocking) -> io::Result<Self> {
+    fn new(tree: &'a Tree, peer: &'a str, keys: Vec<Key>, link: &Blocking) -> io::Result<Self> {
         let mut changes = tree.fetching.subscribe();
         let mut is_claimed = false;
         while !is_claimed {
+            let silent = {
+                let progress = tree.progress.borrow();
+                let silent = progress.followers.iter().filter(|(_, it)| it.is_silent);
+                Vec::from_iter(silent.map(|(node, _)| node.clone()))
+            };
             tree.fetching.send_if_modified(|fetching| {
-                is_claimed = !keys.iter().any(|key| fetching.contains(key));
+                is_claimed = keys.iter().all(|key| {
+                    fetching
+                        .get(key)
+                        .is_none_or(|holder| silent.contains(holder))
+                });
                 if is_claimed {
-                    fetching.extend(keys.iter().cloned());
+                    fetching.extend(keys.iter().map(|key| (key.clone(), peer.to_owned())));
                 }
                 false
             });
@@ -182,7 +198,7 @@ impl<'a> Claim<'a> {
                 link.wait(HEARTBEAT, changes.changed())?;
             }
         }
-        Ok(Self { tree, keys })
+        Ok(Self { tree, peer, keys })
     }
 }
 
@@ -190,7 +206,9 @@ impl Drop for Claim<'_> {
     fn drop(&mut self) {
         self.tree.fetching.send_modify(|fetching| {
             for key in &self.keys {
-                fetching.remove(key);
+                if fetching.get(key).is_some_and(|holder| holder == self.peer) {
+                    fetching.remove(key);
+                }
             }
         });
     }

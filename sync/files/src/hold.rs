@@ -73,11 +73,17 @@ pub(crate) struct Follower {
     pub(crate) failed: Option<Instant>,
     /// When the follower's session ended.
     pub(crate) lost: Option<Instant>,
+    /// The node is live, but does not respond to this one. It gets this node's files from the others, if at all.
+    pub(crate) is_silent: bool,
+    /// Queries do not wait for it until then, because one has timed out.
+    pub(crate) skipped_until: Option<Instant>,
 }
 
 impl Follower {
     pub(crate) fn is_expected(&self) -> bool {
-        self.is_awaited && self.lost.is_none_or(|lost| lost.elapsed() < RECONNECT_WAIT)
+        self.is_awaited
+            && !self.is_silent
+            && self.lost.is_none_or(|lost| lost.elapsed() < RECONNECT_WAIT)
     }
 }
 

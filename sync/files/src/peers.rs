@@ -19,6 +19,9 @@ use crate::wire::{Blocking, Hello};
 use crate::{Directories, Members, Stream, codec, follower, source};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that takes longer to respond is not waited for. Nothing is closed, since the link may only be saturated.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -138,12 +141,54 @@ impl Directories {
                 self.0.met.lock().insert(node.to_owned());
                 let (sender, queue) = mpsc::channel(CALLS_MAX);
                 set(Link::Up(sender));
-                calls::make(stream, queue).await?;
+                self.note_silence(node, false);
+                tokio::select! {
+                    made = calls::make(stream, queue) => made?,
+                    () = self.probe(node) => {}
+                }
                 Err(io::Error::other("the node does not respond"))
             };
             let ended: io::Result<Link> = calling.await;
             set(ended.unwrap_or_else(|error| Link::Down(error.to_string())));
             reconnection.wait().await;
+        }
+    }
+
+    /// Notices that only the link to a node is cut. Gossip still hears of it through the others, and a connection takes
+    /// minutes to time out. Meanwhile every response would wait for that node, and a transfer from it that has stalled
+    /// would keep this node from fetching the same files elsewhere.
+    async fn probe(&self, node: &str) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            // Every release responds to it at once.
+            let mut call = std::pin::pin!(self.call(node, Request::CatchUp(Vec::new())));
+            if timeout(SILENCE_MAX, &mut call).await.is_err() {
+                self.note_silence(node, true);
+                if call.await.is_none() {
+                    return;
+                }
+                self.note_silence(node, false);
+            }
+        }
+    }
+
+    fn note_silence(&self, node: &str, is_silent: bool) {
+        for tree in &self.0.trees {
+            let has_changed = tree.progress.send_if_modified(|progress| {
+                let follower = progress.followers.get_mut(node);
+                follower
+                    .is_some_and(|it| std::mem::replace(&mut it.is_silent, is_silent) != is_silent)
+            });
+            if has_changed {
+                debug!(
+                    node,
+                    directory = tree.name,
+                    is_silent,
+                    "a live node's link has changed"
+                );
+                // The sessions that wait for a claim check it again.
+                tree.fetching.send_modify(|_| {});
+            }
         }
     }
 

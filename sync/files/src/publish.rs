@@ -3,6 +3,7 @@
 //! A process saves an upload, and then queues a task in the database or in Redis. A worker on another node would get
 //! that task within a millisecond, and the file only later. So the queries of a node wait for its files.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, join_all};
@@ -46,16 +47,14 @@ impl Tree {
         let asked = Instant::now();
         let mut published = self.published.subscribe();
         let since = *published.borrow();
+        let awaited = OnceLock::new();
         let until = tokio::select! {
             biased;
             // Another query's wait has covered this one's, or has timed out.
             () = async { drop(published.wait_for(|until| *until >= asked).await) } => return,
-            copied = timeout(WAIT_MAX, self.await_copies(since, members)) => match copied {
+            copied = timeout(WAIT_MAX, self.await_copies(since, members, &awaited)) => match copied {
                 Ok(()) => self.after_wait(asked),
-                Err(_) => {
-                    warn!(directory = self.name, "files are copied so slowly that queries no longer wait for them; a task may arrive before its file");
-                    Instant::now() + SUSPENSION
-                }
+                Err(_) => self.after_timeout(asked, awaited.get().copied(), members),
             },
         };
         self.published
@@ -79,7 +78,38 @@ impl Tree {
         now + SUSPENSION
     }
 
-    async fn await_copies(&self, since: Instant, members: &watch::Receiver<Members>) {
+    /// Like [`Tree::after_wait`]. One slow node is no reason to stop waiting for the others.
+    fn after_timeout(
+        &self,
+        asked: Instant,
+        position: Option<u64>,
+        members: &watch::Receiver<Members>,
+    ) -> Instant {
+        let until = Instant::now() + SUSPENSION;
+        let mut skipped = Vec::new();
+        if let Some(position) = position {
+            let members = members.borrow().clone();
+            self.progress
+                .send_modify(|progress| skipped = progress.skip_slow(position, until, &members));
+        }
+        if position.is_none() {
+            warn!(
+                directory = self.name,
+                "files are recorded so slowly that queries no longer wait for them; a task may arrive before its file"
+            );
+            return until;
+        }
+        warn!(directory = self.name, nodes = ?skipped, "files are copied so slowly that queries no longer wait for these nodes; a task may arrive there before its file");
+        asked
+    }
+
+    /// `awaited` gets the position that the other nodes must reach, once that is known.
+    async fn await_copies(
+        &self,
+        since: Instant,
+        members: &watch::Receiver<Members>,
+        awaited: &OnceLock<u64>,
+    ) {
         let ticket = self.watcher.demand(None);
         // Nothing fails because a deleted file is still there.
         self.await_ticket(ticket, || self.watcher.purge(ticket).is_some())
@@ -89,6 +119,7 @@ impl Tree {
         let Some((position, _)) = own_change else {
             return;
         };
+        awaited.get_or_init(|| position);
         let mut progress = self.progress.subscribe();
         while progress
             .borrow_and_update()
@@ -100,13 +131,30 @@ impl Tree {
 }
 
 impl Progress {
-    /// Whether a live node that has caught up has not yet applied `position`. Any other node does not serve.
     fn lacks_copy(&self, position: u64, members: &Members) -> bool {
-        self.followers.iter().any(|(node, follower)| {
+        self.lacking_copy(position, members).next().is_some()
+    }
+
+    /// The live nodes that have caught up, and have not yet applied `position`. Any other node does not serve.
+    fn lacking_copy(&self, position: u64, members: &Members) -> impl Iterator<Item = &String> {
+        let lacking = self.followers.iter().filter(move |(node, follower)| {
             let is_live = members
-                .get(node)
+                .get(*node)
                 .is_some_and(|it| it.is_live && !it.has_left);
-            is_live && follower.is_expected() && follower.applied < position
-        })
+            let is_skipped = follower
+                .skipped_until
+                .is_some_and(|until| until > Instant::now());
+            is_live && follower.is_expected() && !is_skipped && follower.applied < position
+        });
+        lacking.map(|(node, _)| node)
+    }
+
+    /// Returns the nodes that have not applied the change for which a query has waited in vain.
+    fn skip_slow(&mut self, position: u64, until: Instant, members: &Members) -> Vec<String> {
+        let slow = Vec::from_iter(self.lacking_copy(position, members).cloned());
+        for (_, follower) in self.followers.iter_mut().filter(|it| slow.contains(it.0)) {
+            follower.skipped_until = Some(until);
+        }
+        slow
     }
 }

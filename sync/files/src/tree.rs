@@ -1,6 +1,6 @@
 //! The state of one replicated directory, which its threads and tasks share.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -67,8 +67,8 @@ pub(crate) struct Tree {
     pub(crate) churn: Mutex<Churn>,
     /// Ends the feed sessions. It is cancelled from the start until the directory has been scanned.
     pub(crate) sessions: watch::Sender<CancellationToken>,
-    /// The paths whose content some session is fetching.
-    pub(crate) fetching: watch::Sender<HashSet<Key>>,
+    /// The paths whose content a session is fetching, each with that session's peer.
+    pub(crate) fetching: watch::Sender<HashMap<Key, String>>,
     pub(crate) problems: Mutex<BTreeMap<ProblemKind, BTreeMap<Key, Problem>>>,
     /// Some directory has no inotify watch.
     pub(crate) is_unwatched: AtomicBool,
