@@ -19,6 +19,7 @@ use basic_os::atomic::replace;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 use toml_edit::{DocumentMut, table, value};
 
 use crate::place::{Hosts, Place};
@@ -29,6 +30,8 @@ use crate::{Error, unusable};
 
 const METHOD: &str = "backups.setup.1";
 const TIMEOUT: Duration = Duration::from_secs(120);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
+const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 const CREDENTIALS_FILE: &str = "storage.credentials";
 
 /// The storage that all nodes are to use. It holds secrets.
@@ -218,13 +221,21 @@ impl Responder {
         let requests = async {
             storage.put(name.clone(), vec![0; 1024]).await?;
             storage.get(name.clone()).await?;
-            let is_listed = storage.list("tests".to_owned()).await?.contains(&short);
+            let began = Instant::now();
+            // A listing may lag.
+            let is_listed = loop {
+                let is_listed = storage.list("tests".to_owned()).await?.contains(&short);
+                if is_listed || began.elapsed() > LISTING_TIMEOUT {
+                    break is_listed;
+                }
+                sleep(LISTING_INTERVAL).await;
+            };
             storage.delete(name.clone()).await.map(|()| is_listed)
         };
         if requests.await.map_err(io::Error::other)? {
             Ok(())
         } else {
-            let fault = "the storage does not list an object that was just written";
+            let fault = "the storage has not listed an object within 30 s of its upload";
             Err(io::Error::other(fault))
         }
     }

@@ -18,11 +18,17 @@ from harness.support import free_ports
 
 
 class Bucket(ThreadingHTTPServer):
-    """With `in_host`, it refuses its name in the path, as Alibaba's OSS does."""
+    """With `in_host`, it refuses its name in the path, as Alibaba's OSS does.
 
-    def __init__(self, in_host=False, address="127.0.0.1"):
+    With `own_domain`, the host names it whatever that is, so the whole path is an object's name.
+    """
+
+    def __init__(self, in_host=False, address="127.0.0.1", own_domain=False):
         super().__init__((address, free_ports()), Requests)
         self.in_host = in_host
+        self.own_domain = own_domain
+        # Gets an object's name and age. Tencent's COS may list an object only after some time.
+        self.is_listed = lambda name, age: True
         self.url = f"http://{'localhost' if in_host else address}:{self.server_port}"
         self.access_keys = {"first"}
         # The content and the time of each object.
@@ -39,6 +45,10 @@ class Bucket(ThreadingHTTPServer):
     def names(self, part):
         return sorted(name for name in dict(self.objects) if part in name)
 
+    def listed(self):
+        objects = dict(self.objects).items()
+        return {name: it for name, it in objects if self.is_listed(name, time.time() - it[1])}
+
     def close(self):
         self.responding.set()
         self.shutdown()
@@ -52,7 +62,8 @@ class Requests(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         url = urlsplit(self.path)
         query = dict(parse_qsl(url.query))
-        name = unquote(url.path).removeprefix("" if bucket.in_host else "/bucket").lstrip("/")
+        prefix = "" if bucket.in_host or bucket.own_domain else "/bucket"
+        name = unquote(url.path).removeprefix(prefix).lstrip("/")
         checksum = base64.b64encode(hashlib.md5(body).digest()).decode()
         if bucket.in_host and not self.headers["Host"].startswith("bucket."):
             self.refuse(403, "SecondLevelDomainForbidden")
@@ -68,10 +79,10 @@ class Requests(BaseHTTPRequestHandler):
         elif self.command == "DELETE":
             bucket.objects.pop(name, None)
             self.respond(204)
-        elif "list-type" in query:
-            self.respond(200, listing(dict(bucket.objects), query["prefix"]))
+        elif "list-type" in query and not name:
+            self.respond(200, listing(bucket.listed(), query["prefix"]))
         elif found := bucket.objects.get(name):
-            self.respond(200, found[0])
+            self.respond(200, *found)
         else:
             self.refuse(404, "NoSuchKey")
 
@@ -80,12 +91,12 @@ class Requests(BaseHTTPRequestHandler):
     def refuse(self, status, code):
         self.respond(status, f"<Error><Code>{code}</Code><Message>no</Message></Error>".encode())
 
-    def respond(self, status, body=b""):
+    def respond(self, status, body=b"", modified=None):
         # The agent may have been stopped.
         with suppress(ConnectionError):
             self.send_response(status)
             self.send_header("ETag", '"0"')
-            self.send_header("Last-Modified", formatdate(usegmt=True))
+            self.send_header("Last-Modified", formatdate(modified, usegmt=True))
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body)

@@ -112,8 +112,8 @@ impl Storage {
     /// The header of each chain, oldest first.
     pub(super) async fn headers(&self) -> Result<Vec<Header>> {
         let mut headers = Vec::new();
-        let withdrawn = self.list("failed".to_owned()).await?;
-        for name in self.list("chains".to_owned()).await? {
+        let withdrawn = self.list_with_announced("failed").await?;
+        for name in self.list_with_announced("chains").await? {
             let owner = match self.get(format!("chains/{name}")).await {
                 Ok(owner) => String::from_utf8_lossy(&owner).into_owned(),
                 Err(Error::Corrupt(_)) => String::new(),
@@ -145,15 +145,15 @@ impl Storage {
 
     /// Returns the new chain's name.
     pub(super) async fn begin_chain(&self, owner: &str) -> Result<String> {
-        let names = self.list("chains".to_owned()).await?;
+        let names = self.list_with_announced("chains").await?;
         let last = names.iter().filter_map(|it| it.parse::<i64>().ok()).max();
         let name = format!("{:013}", super::now().max(last.map_or(0, |it| it + 1)));
-        self.put(format!("chains/{name}"), owner.into()).await?;
+        self.put_announced("chains", &name, owner.into()).await?;
         Ok(name)
     }
 
     pub(super) async fn withdraw_chain(&self, name: &str) -> Result<()> {
-        self.put(format!("failed/{name}"), Vec::new()).await
+        self.put_announced("failed", name, Vec::new()).await
     }
 
     /// The header goes last, so that an interrupted deletion is found again.

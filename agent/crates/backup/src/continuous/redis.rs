@@ -73,7 +73,7 @@ impl Continuous {
         let hashing = spawn_blocking(move || hash(&hashed));
         let hash = hashing.await.map_err(io::Error::from)??;
         let storage = self.place.access.open().await?;
-        let mut names = storage.list("redis".to_owned()).await?;
+        let mut names = storage.list_with_announced("redis").await?;
         let last = match storage.last_snapshot(&names).await {
             Err(Error::Corrupt(_)) => None,
             last => last?,
@@ -110,7 +110,7 @@ impl Continuous {
 impl Storage {
     /// Writes the newest snapshot of Redis, and returns its time. `None` if there is none.
     pub(crate) async fn download_redis(&self, mut to: impl Write) -> Result<Option<Timestamp>> {
-        let names = self.list("redis".to_owned()).await?;
+        let names = self.list_with_announced("redis").await?;
         let Some(snapshot) = self.last_snapshot(&names).await? else {
             return Ok(None);
         };
@@ -134,8 +134,8 @@ impl Storage {
 
     async fn put_snapshot(&self, snapshot: &Snapshot) -> Result<()> {
         let json = serde_json::to_vec(snapshot).map_err(io::Error::from)?;
-        let name = format!("redis/{:013}", snapshot.number);
-        self.put(name, json).await
+        let name = format!("{:013}", snapshot.number);
+        self.put_announced("redis", &name, json).await
     }
 }
 

@@ -11,6 +11,9 @@ use super::pieces::{self, Chain, MARK_DISTANCE_MAX};
 use super::{Continuous, Storage, failed_moment, note_drill, now};
 use crate::storage::{Error, Result};
 
+/// A chain without marks is spared for this long in a bucket.
+const LISTING_LAG_MAX_MS: i64 = 3_600_000;
+
 /// The chain that is being shipped.
 #[derive(Clone, Copy)]
 pub(super) struct Current<'a> {
@@ -60,6 +63,9 @@ impl Continuous {
         let own = Vec::from_iter(own.cloned());
         let mut expired = Vec::from_iter(expired(&own, limit).into_iter().cloned());
         expired.retain(|name| current.is_none_or(|it| it.name != name.as_str()));
+        if storage.bucket().is_some() {
+            expired.retain(|name| !may_be_unlisted(name, &chains, now()));
+        }
         chains.retain(|chain| !expired.contains(&chain.name));
         let own = chains.iter().find(|chain| is_current(chain));
         let is_withdrawn = own.is_some_and(|chain| chain.is_withdrawn);
@@ -124,7 +130,14 @@ async fn lacks_chunks(storage: &Storage, chain: &str) -> Result<bool> {
     };
     // A use is stored after its chunks, so this order finds all of them.
     let stored = storage.chunk_ids().await?;
-    Ok(!uses.values().flatten().all(|id| stored.contains(id)))
+    for id in uses.values().flatten().filter(|id| !stored.contains(id)) {
+        // The listing may lag.
+        match storage.get(id.object()).await {
+            Err(Error::Missing(_) | Error::Corrupt(_)) => return Ok(true),
+            chunk => drop(chunk?),
+        }
+    }
+    Ok(false)
 }
 
 /// Whether another chain of the same cluster has grown while the current one should have been alone.
@@ -138,6 +151,17 @@ fn has_twin(chains: &[Chain], current: Current<'_>) -> bool {
             && is_growing(chain)
     };
     chains.iter().any(is_twin)
+}
+
+/// Whether a chain may lack marks only because the listing of its pieces lags. Its name is the time at which it began.
+fn may_be_unlisted(name: &str, chains: &[Chain], now: i64) -> bool {
+    let is_new = name
+        .parse::<i64>()
+        .is_ok_and(|began| (now - began).abs() < LISTING_LAG_MAX_MS);
+    is_new
+        && chains
+            .iter()
+            .any(|chain| chain.name == name && chain.tip().is_none())
 }
 
 /// The chains of a cluster that never had a mark, or that precede a whole one which reaches back to `limit`. They are
@@ -192,5 +216,13 @@ mod tests {
     fn a_chain_that_a_wrong_clock_has_named_expires_no_newer_one() {
         let future = chain("z", "x", &[(900, 901), (10, 20)]);
         assert!(expired(&[chain("b", "x", &[(20, 30)]), future], 15).is_empty());
+    }
+
+    #[test]
+    fn a_new_chain_without_listed_marks_is_spared() {
+        let chains = [chain("5000", "x", &[]), chain("6000", "x", &[(10, 20)])];
+        assert!(may_be_unlisted("5000", &chains, 7000));
+        assert!(!may_be_unlisted("5000", &chains, 5000 + LISTING_LAG_MAX_MS));
+        assert!(!may_be_unlisted("6000", &chains, 7000));
     }
 }

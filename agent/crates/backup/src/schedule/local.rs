@@ -69,8 +69,12 @@ impl Local {
 
     /// This node's backups, newest first.
     pub(super) fn kept(&self) -> Vec<KeptBackup> {
-        // The next backup fails on the same error, and reports it.
-        let mut series = self.stored_series().unwrap_or_default();
+        // Without the series, the omissions of each backup are `None`, which means unknown and not complete. The next
+        // backup fails on the same error, and that is a finding.
+        let mut series = self.stored_series().unwrap_or_else(|error| {
+            warn!(%error, "cannot read what the backups omit");
+            Series::default()
+        });
         let describe = |file: BackupFile| {
             let mut kept = KeptBackup::default();
             kept.omitted = series.omitted.remove(&file.name);

@@ -108,7 +108,20 @@ impl Backups {
             Ok(())
         };
         let holder = format!("{}-{}", self.about.node, entry.ids[0]);
-        while repository(&entry).locked(&holder, work()).await?.is_none() {
+        let rivals = || {
+            let members = cluster.members();
+            let names = |id| {
+                members
+                    .iter()
+                    .map(move |member| format!("{}-{id}", member.id))
+            };
+            Vec::from_iter(entry.ids.iter().flat_map(names))
+        };
+        while repository(&entry)
+            .locked(&holder, &rivals(), work())
+            .await?
+            .is_none()
+        {
             let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
             sleep(LOCK_INTERVAL.min(interval).mul_f64(0.2 + 0.8 * share)).await;
             // Another node's backup may take hours, and this one may have been replaced meanwhile.

@@ -95,9 +95,8 @@ impl Storage {
 
     pub(crate) async fn put_uses(&self, chain: &str, uses: &Uses) -> Result<()> {
         for object in encode(uses) {
-            let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-            let name = format!("uses/{chain}-{random:016x}");
-            self.put(name, object).await?;
+            self.put(format!("uses/{}", new_name(chain)?), object)
+                .await?;
         }
         Ok(())
     }
@@ -108,7 +107,7 @@ impl Storage {
         let mut read = BTreeSet::new();
         // The writer may merge objects meanwhile. It stores the new one first, so the next listing has that.
         loop {
-            let mut names = self.list("uses".to_owned()).await?;
+            let mut names = self.list_with_announced("uses").await?;
             names.retain(|name| chains.iter().any(|chain| is_of(name, chain)));
             names.retain(|name| read.insert(name.clone()));
             if names.is_empty() {
@@ -127,7 +126,11 @@ impl Storage {
         }
         let names = Vec::from_iter(objects.into_keys());
         let uses = self.read_uses(names.clone()).await?;
-        self.put_uses(chain, &uses).await?;
+        // Other new uses are of new chunks, which are spared anyway. These replace the only uses of old ones.
+        for object in encode(&uses) {
+            self.put_announced("uses", &new_name(chain)?, object)
+                .await?;
+        }
         self.delete_all("uses", names).await
     }
 
@@ -144,7 +147,7 @@ impl Storage {
         retention: Duration,
     ) -> Result<()> {
         let mut chunks = self.objects("chunks").await?;
-        let chains = self.list("chains".to_owned()).await?;
+        let chains = self.list_with_announced("chains").await?;
         if !chains.is_empty() {
             let grace = retention.clamp(GRACE_MIN, GRACE_MAX).as_secs();
             let limit = Timestamp::now().as_second() - grace.cast_signed();
@@ -171,6 +174,11 @@ impl Storage {
         }
         Ok(uses)
     }
+}
+
+fn new_name(chain: &str) -> io::Result<String> {
+    let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(format!("{chain}-{random:016x}"))
 }
 
 fn is_of(name: &str, chain: &str) -> bool {

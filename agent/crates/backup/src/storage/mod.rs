@@ -124,6 +124,27 @@ impl Storage {
         }
     }
 
+    /// Like [`Self::list`], and never without an object that [`Self::put_announced`] has stored.
+    pub(crate) async fn list_with_announced(&self, folder: &str) -> Result<Vec<String>> {
+        match &self.0 {
+            Store::Bucket(repository) => repository.list_with_announced(folder).await,
+            Store::Directory(_) => self.list(folder.to_owned()).await,
+        }
+    }
+
+    /// Stores an object that a deletion must not overlook, even if a bucket's listing lags.
+    pub(crate) async fn put_announced(
+        &self,
+        folder: &str,
+        name: &str,
+        content: Vec<u8>,
+    ) -> Result<()> {
+        if let Store::Bucket(repository) = &self.0 {
+            repository.announce(folder, name).await?;
+        }
+        self.put(format!("{folder}/{name}"), content).await
+    }
+
     /// Like [`Self::list`], with only the names that sort after `name`.
     pub(crate) async fn list_after(&self, folder: String, name: String) -> Result<Vec<String>> {
         let mut names = match &self.0 {

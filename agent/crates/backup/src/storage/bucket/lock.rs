@@ -1,8 +1,10 @@
 //! Lets one node at a time write and delete, because an upload relies on chunks that retention could remove.
 //!
-//! A node writes its lock and then lists all locks. Of two nodes, at least one sees the other and withdraws. Ages are
-//! compared by the storage's clock.
+//! A node writes its lock and then reads the others'. Of two nodes, at least one sees the other and withdraws. A listing
+//! may lag, so the lock of every member is read by its name. The listing adds only those of nodes that are no members
+//! any more. Ages are compared by the storage's clock.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
@@ -16,17 +18,19 @@ const HELD_MAX: Duration = Duration::from_secs(60);
 const STALE_SECONDS: i64 = 150;
 
 impl Repository {
-    /// Runs `work` under the lock. `None` if another node holds it.
+    /// Runs `work` under the lock. `None` if another node holds it. `rivals` are the names that the members use as
+    /// `holder`.
     pub(crate) async fn locked<T>(
         &self,
         holder: &str,
+        rivals: &[String],
         work: impl Future<Output = Result<T>>,
     ) -> Result<Option<T>> {
         let name = format!("locks/{holder}");
         let began = Instant::now();
         self.put_json(&name, &holder).await?;
         let holding = async {
-            if self.is_alone(holder).await? {
+            if self.is_alone(holder, rivals).await? {
                 work.await.map(Some)
             } else {
                 Ok(None)
@@ -42,16 +46,21 @@ impl Repository {
         outcome
     }
 
-    async fn is_alone(&self, holder: &str) -> Result<bool> {
-        let mut locks = self.list("locks").await?;
-        let unlisted =
-            || Error::Storage("it does not list an object that was just written".to_owned());
-        let now = locks.remove(holder).ok_or_else(unlisted)?.last_modified;
-        for (name, lock) in locks {
-            if (now - lock.last_modified).num_seconds() < STALE_SECONDS {
-                return Ok(false);
+    async fn is_alone(&self, holder: &str, rivals: &[String]) -> Result<bool> {
+        let own = format!("locks/{holder}");
+        let lost =
+            || Error::Storage("it does not return an object that was just written".to_owned());
+        let now = self.find(&own).await?.ok_or_else(lost)?.stored;
+        let mut others = BTreeSet::from_iter(self.list("locks").await?.into_keys());
+        others.extend(rivals.iter().cloned());
+        others.remove(holder);
+        for other in others {
+            let name = format!("locks/{other}");
+            match self.find(&name).await? {
+                Some(lock) if now - lock.stored < STALE_SECONDS => return Ok(false),
+                Some(_) => self.delete(&name).await?,
+                None => {}
             }
-            self.delete(&format!("locks/{name}")).await?;
         }
         Ok(true)
     }

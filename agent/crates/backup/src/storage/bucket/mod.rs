@@ -6,17 +6,19 @@
 //! locks/HOLDER    held while a node writes or deletes
 //! chunks/ID       compressed content, or a part of an index. The id is a keyed hash of it
 //! backups/NAME    a Summary in JSON. It is written last, so a backup is complete or absent
+//! recent/FOLDER   the newest names in a folder, in JSON, because its listing may lag
 //! settings/       see crate::settings
 //! all others      see crate::continuous
 //! ```
 //!
 //! A backup's index lists its frames, each as a tag (4 bytes) and a chunk's id (32). A download joins them into an
-//! ordinary backup file. The storage needs only PUT, GET, DELETE and LIST, with S3's read-after-write consistency.
+//! ordinary backup file. The storage needs only PUT, GET, DELETE and LIST. A GET must find the last PUT at once.
 
 mod credentials;
 mod download;
 mod index;
 mod lock;
+mod recent;
 mod retention;
 mod transport;
 mod upload;
@@ -62,6 +64,13 @@ struct Login {
 struct Session {
     store: Arc<dyn ObjectStore>,
     keys: Keys,
+}
+
+/// An object as a GET has returned it.
+pub(super) struct Found {
+    sealed: Vec<u8>,
+    /// When it was stored, in seconds since 1970 by the storage's clock.
+    stored: i64,
 }
 
 /// What is known of a backup without its index.
@@ -137,7 +146,7 @@ impl Repository {
             let summary = self.get_json(&format!("backups/{name}")).await;
             summary.map(|summary| (name, summary))
         };
-        let names = self.list("backups").await?.into_keys();
+        let names = self.list_with_announced("backups").await?;
         let mut results = stream::iter(names).map(read).buffered(CONCURRENCY);
         let mut catalog = Catalog::default();
         while let Some(result) = results.next().await {
@@ -190,10 +199,11 @@ impl Repository {
                 }
             };
             let name = login.given.envelope_name();
-            let mut envelope = None;
-            if envelopes.contains_key(name.trim_start_matches("keys/")) {
-                envelope = Some(self.read_in(&*store, &name).await?);
-            }
+            let envelope = if envelopes.contains_key(name.trim_start_matches("keys/")) {
+                Some(self.read_in(&*store, &name).await?)
+            } else {
+                self.find_in(&*store, &name).await?.map(|it| it.sealed)
+            };
             let keys = Keys::new(login.given.clone(), envelope)?;
             Ok::<_, Error>(Session { store, keys })
         };
@@ -257,6 +267,32 @@ impl Repository {
         match store.get(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(name.to_owned())),
             object => Ok(object?.bytes().await?.into()),
+        }
+    }
+
+    /// Reads an object that may not exist, without relying on a listing to have it.
+    pub(super) async fn find(&self, name: &str) -> Result<Option<Found>> {
+        self.find_in(&*self.session().await?.store, name).await
+    }
+
+    async fn find_in(&self, store: &dyn ObjectStore, name: &str) -> Result<Option<Found>> {
+        match store.get(&self.path(name)).await {
+            Ok(object) => Ok(Some(Found {
+                stored: object.meta.last_modified.timestamp(),
+                sealed: object.bytes().await?.into(),
+            })),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            // With a policy that limits listing to a prefix, S3 responds to a GET of a missing object with 403.
+            Err(error @ object_store::Error::PermissionDenied { .. }) => {
+                let (folder, short) = name.rsplit_once('/').unwrap_or(("", name));
+                let is_listed = self.list_in(store, folder).await?.contains_key(short);
+                if is_listed {
+                    Err(error.into())
+                } else {
+                    Ok(None)
+                }
+            }
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -64,10 +64,19 @@ impl Address {
         let Error::Storage(text) = error else {
             return None;
         };
-        let other = self.virtual_host(bucket).filter(|it| it != self)?;
-        // If the endpoint names the bucket, the storage takes the path for an object's name.
-        let is_named = other.url == self.url && text.starts_with("NoSuchKey");
-        (is_named || PATH_REFUSALS.iter().any(|code| text.starts_with(code))).then_some(other)
+        // An endpoint that names the bucket takes the path for an object's name. A domain of the user's own, which
+        // Alibaba's OSS requires of newer accounts, does so without containing the name.
+        let other = if text.starts_with("NoSuchKey") {
+            Some(Self {
+                url: self.url.clone(),
+                is_virtual_host: true,
+            })
+        } else if PATH_REFUSALS.iter().any(|code| text.starts_with(code)) {
+            self.virtual_host(bucket)
+        } else {
+            None
+        };
+        other.filter(|it| it != self)
     }
 
     /// `None` for an IP address.
@@ -124,6 +133,9 @@ impl From<object_store::Error> for Error {
             rest.split('<').next()
         };
         let text = match (element("Code"), element("Message")) {
+            (Some(code @ "PublicEndpointForbidden"), _) => format!(
+                "{code}: this account may not use the provider's public endpoint; bind a domain of your own to the bucket, and give that as the endpoint"
+            ),
             (Some(code), message) => format!("{code}: {}", message.unwrap_or_default()),
             (None, _) => text.clone(),
         };
@@ -306,7 +318,8 @@ mod tests {
         let moved = Some("https://shop.example.org/".to_owned());
         assert_eq!(after("https://example.org", PATH_REFUSALS[0]), moved);
         assert_eq!(after("https://shop.example.org", "NoSuchKey"), moved);
-        assert_eq!(after("https://example.org", "NoSuchKey"), None);
+        let own_domain = Some("https://files.example.org/".to_owned());
+        assert_eq!(after("https://files.example.org", "NoSuchKey"), own_domain);
         assert_eq!(after("https://example.org", "InternalError"), None);
         assert_eq!(after("http://127.0.0.1:1", PATH_REFUSALS[0]), None);
     }

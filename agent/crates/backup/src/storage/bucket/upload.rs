@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::index::{ENTRY_BYTES, Tag};
-use super::{CONCURRENCY, Error, Id, Repository, Result, Summary};
+use super::{CONCURRENCY, Id, Repository, Result, Summary};
 use crate::schedule::Contents;
 use crate::storage::chunks::{CHUNK_MAX, Chunker};
 use crate::storage::cipher::{Cipher, OVERHEAD};
@@ -92,14 +92,16 @@ impl Repository {
             .await?;
         let (mut summary, used) = splitting.await.map_err(io::Error::from)??;
         let stored = self.chunks().await?;
-        if let Some(lost) = used.iter().find(|id| !stored.contains_key(id)) {
-            return Err(Error::Missing(lost.object()));
+        for id in used.iter().filter(|id| !stored.contains_key(id)) {
+            // The listing may lag.
+            self.read(&id.object()).await?;
         }
         summary.finished = Timestamp::now();
         Ok(summary)
     }
 
     pub(crate) async fn complete(&self, name: &str, summary: &Summary) -> Result<()> {
+        self.announce("backups", name).await?;
         self.put_json(&format!("backups/{name}"), summary).await
     }
 
