@@ -1,7 +1,9 @@
-//! The `sd_notify(3)` protocol, for units with `Type=notify`.
+//! The service manager itself: its version, and the `sd_notify(3)` protocol for units with `Type=notify`.
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use crate::program::Program;
 
 /// Sends a state such as `READY=1` to the service manager, if there is one.
 pub fn notify(state: &str) {
@@ -10,6 +12,16 @@ pub fn notify(state: &str) {
     {
         tracing::warn!(%error, state, "cannot notify systemd");
     }
+}
+
+/// The version of the installed systemd, such as 257. It blocks.
+#[doc(hidden)]
+pub fn version() -> io::Result<u32> {
+    let output = Program::new("systemctl").arg("--version").run()?;
+    let number = output.split_whitespace().nth(1);
+    number
+        .and_then(|number| number.parse().ok())
+        .ok_or_else(|| io::Error::other(format!("systemctl --version printed {output:?}")))
 }
 
 fn send(name: &str, state: &str) -> io::Result<usize> {

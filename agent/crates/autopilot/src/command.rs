@@ -1,21 +1,20 @@
 //! Any command, with the app's user, directory and variables, also those of its unit.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{io, mem};
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::COMMAND_LABEL;
 use basic_agent_config::{Installation, Settings};
-use basic_agent_rollout::files::parse_env;
 use basic_os::process::User;
 use basic_os::process::launch::Launch;
 use basic_os::program::Program;
 use basic_os::unit::Properties;
-use basic_os::{paths, text};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use crate::context::{Variables, read_variables};
+use crate::unit_variables::{PROPERTIES, UnitVariables};
 
 /// A command that is ready to run. It holds the app's secrets.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -37,13 +36,7 @@ pub(crate) struct UnitFacts {
     pub(crate) directory: Option<PathBuf>,
     /// The words of its `ExecStart=`.
     pub(crate) words: Vec<String>,
-    variables: Variables,
-    pub(crate) environment_files: Vec<EnvironmentFile>,
-}
-
-pub(crate) struct EnvironmentFile {
-    pub(crate) path: PathBuf,
-    is_optional: bool,
+    pub(crate) variables: UnitVariables,
 }
 
 impl AppCommand {
@@ -100,10 +93,7 @@ impl AppCommand {
         let data_dir = settings.node.data_dir.clone();
         let project = settings.compose.as_ref().map(|it| it.directory.clone());
         spawn_blocking(move || {
-            let mut variables = unit.variables;
-            for file in &unit.environment_files {
-                variables.extend(file.read()?);
-            }
+            let mut variables = unit.variables.read()?;
             if let Some(path) = &process.environment_file {
                 variables.extend(read_variables(path)?);
             }
@@ -136,8 +126,8 @@ impl AppCommand {
 
 impl UnitFacts {
     pub(crate) async fn of(unit: &str) -> io::Result<Self> {
-        let names = "User,WorkingDirectory,ExecStart,Environment,EnvironmentFiles";
-        let properties = Properties::of(unit, names).await?;
+        let names = format!("User,WorkingDirectory,ExecStart,{PROPERTIES}");
+        let properties = Properties::of(unit, &names).await?;
         let directory = Path::new(
             properties
                 .get("WorkingDirectory")
@@ -147,8 +137,6 @@ impl UnitFacts {
             .get("ExecStart")
             .split(" ; ")
             .find_map(|it| it.strip_prefix("argv[]="));
-        let assignments = split_quoted(properties.get("Environment"));
-        let variables = assignments.iter().filter_map(|it| it.split_once('='));
         Ok(Self {
             user: Some(properties.get("User").to_owned()).filter(|it| !it.is_empty()),
             directory: directory.is_absolute().then(|| directory.to_owned()),
@@ -157,95 +145,7 @@ impl UnitFacts {
                 .split_whitespace()
                 .map(str::to_owned)
                 .collect(),
-            variables: variables
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-            environment_files: properties
-                .all("EnvironmentFiles")
-                .filter_map(EnvironmentFile::parse)
-                .collect(),
+            variables: UnitVariables::of(&properties),
         })
-    }
-}
-
-impl EnvironmentFile {
-    /// Parses `PATH (ignore_errors=no)`.
-    fn parse(line: &str) -> Option<Self> {
-        let (path, flag) = line.rsplit_once(" (ignore_errors=")?;
-        Some(Self {
-            path: path.into(),
-            is_optional: flag.starts_with("yes"),
-        })
-    }
-
-    fn read(&self) -> io::Result<Variables> {
-        match paths::open(&self.path).and_then(text::read_from) {
-            Err(error) if self.is_optional && error.kind() == io::ErrorKind::NotFound => {
-                Ok(Vec::new())
-            }
-            read => read.and_then(|text| parse_unit_env(&text)),
-        }
-        .map_err(|error| io::Error::other(format!("{}: {error}", self.path.display())))
-    }
-}
-
-/// Unlike a `.env` file, systemd's has comments that begin with `;`, and none after a value.
-fn parse_unit_env(text: &str) -> io::Result<Variables> {
-    let text = text.replace("\\\n", "");
-    let lines = text
-        .lines()
-        .filter(|line| !line.trim_start().starts_with([';', '#']));
-    let quoted = lines.map(|line| match line.split_once('=') {
-        Some((name, value)) if value.contains('#') && !value.contains(['"', '\'']) => {
-            format!("{name}='{}'\n", value.trim())
-        }
-        _ => format!("{line}\n"),
-    });
-    parse_env(String::from_iter(quoted).as_bytes()).map_err(io::Error::other)
-}
-
-/// Splits a list as `systemctl show` prints it: a word with special characters is in double quotes, with escapes.
-fn split_quoted(text: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut word = String::new();
-    let mut is_quoted = false;
-    let mut characters = text.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '"' => is_quoted = !is_quoted,
-            ' ' if !is_quoted => words.push(mem::take(&mut word)),
-            '\\' => word.extend(characters.next().map(|escaped| match escaped {
-                'n' => '\n',
-                'r' => '\r',
-                't' => '\t',
-                other => other,
-            })),
-            other => word.push(other),
-        }
-    }
-    words.push(word);
-    words.retain(|word| !word.is_empty());
-    words
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_units_variables_are_read_as_systemd_prints_them() {
-        let shown = r#"A=1 "B=two words" "C=\"q\" \$x\\y\n""#;
-        assert_eq!(
-            split_quoted(shown),
-            ["A=1", "B=two words", "C=\"q\" $x\\y\n"]
-        );
-        assert!(split_quoted("").is_empty());
-    }
-
-    #[test]
-    fn an_environment_file_is_read_as_systemd_reads_it() {
-        let variables = parse_unit_env("; note\nA=x #y\nB=\"c d\"\nC=one\\\ntwo\n").unwrap();
-        let values = Vec::from_iter(variables.iter().map(|(_, value)| value.as_str()));
-        assert_eq!(values, ["x #y", "c d", "onetwo"]);
     }
 }

@@ -5,7 +5,8 @@
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
 //! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
 //! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
-//! `containers` keeps a Compose project in order. `command` runs any program as the app. The re-exports keep the released paths of code that lives in other crates.
+//! `containers` keeps a Compose project in order. `command` runs any program as the app, with its `unit_variables`.
+//! The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
 #[doc(hidden)]
@@ -28,6 +29,7 @@ mod proxies;
 pub mod scaling;
 mod service;
 pub mod supervisor;
+mod unit_variables;
 
 pub use basic_os::{process, systemd};
 

@@ -83,7 +83,7 @@ impl Places {
                 .filter(|it| !names::is_system(it)),
         );
         others.extend(installation.configuration);
-        others.extend(unit.environment_files.into_iter().map(|it| it.path));
+        others.extend(unit.variables.files());
         others.extend(settings.process.environment_file.clone());
         let excluded = settings.directories.paths.values().map(PathBuf::as_path);
         let excluded = excluded

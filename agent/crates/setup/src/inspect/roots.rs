@@ -308,7 +308,8 @@ pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// The existing paths that match a pattern with `*` and `?`, in order. As in a shell, those match no hidden name.
-pub(crate) fn matching(pattern: &Path) -> Vec<PathBuf> {
+#[doc(hidden)]
+pub fn matching(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for part in pattern {
         let text = part.to_string_lossy();
