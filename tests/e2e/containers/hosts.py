@@ -6,15 +6,13 @@ rejects hybrid cgroups.
 """
 
 import os
-import re
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+from containers.images import CACHE, import_options, make_files
 from harness.networks import Switch, require_root
-from harness.support import BINARIES, Process, request, run, wait
+from harness.support import BINARIES, Process, run, wait
 
-HERE = Path(__file__).parent
-CACHE = os.environ["CONTAINER_CACHE"]
 API, PROXY, APP = 9401, 9402, 8080
 CONTROLLERS = ("devices", "freezer", "pids")
 ENGINE_FILES = {
@@ -59,20 +57,33 @@ umount -R /sys; mount -t sysfs none /sys; mount -t tmpfs none /sys/fs/cgroup
 for name in $3; do
     mkdir /sys/fs/cgroup/$name; mount -t cgroup -o $name none /sys/fs/cgroup/$name
 done
-nft flush ruleset
-for link in /sys/class/net/podman*; do [ ! -e $link ] || ip link delete ${link##*/}; done
 hostname "$2"
 touch /run/booted
 exec sleep infinity
 """
 START_ENGINE = """
 setsid podman system service --time 0 unix:///run/engine.sock >>/srv/engine.log 2>&1 &
-echo $! >/run/engine.pid
+"""
+IMPORT = """
+files=$1 image=$2
+shift 2
+mount -t tmpfs none /run; mount -t tmpfs none /dev/shm
+tar -C "$files" -cf "$files.tar" .
+podman --root "${files%/*}/store" --storage-driver overlay --cgroup-manager cgroupfs \
+    --events-backend none import --quiet "$@" "$files.tar" "$image"
+rm "$files.tar"
+touch "$files.imported"
 """
 
 
 def make_images(*names):
-    run(HERE / "images.sh", CACHE, *names)
+    """Imports them into the store that every podman reads."""
+    make_files(*names)
+    for name in names:
+        if not (CACHE / f"{name}.imported").exists():
+            private = "unshare --mount --net --pid --fork --mount-proc".split()
+            arguments = (CACHE / name, f"localhost/{name}", *import_options(name))
+            run(*private, "sh", "-ec", IMPORT, "-", *arguments)
 
 
 class Host:
@@ -98,14 +109,8 @@ class Host:
         with self.network:
             self.power.start(*self.confine, *namespaces.split(), "catatonit", "--", *boot)
         wait(self.sh, "test -e /run/booted && test $(hostname) = " + self.name)
-        self.start_engine()
-
-    def start_engine(self):
         self.sh(START_ENGINE)
         wait(self.sh, "curl -fs --unix-socket /run/engine.sock http://engine/_ping")
-
-    def stop_engine(self):
-        self.sh("kill -9 $(cat /run/engine.pid)")
 
     def sh(self, script, code=0):
         """Runs a script in /srv."""
@@ -118,52 +123,14 @@ class Host:
         clean = ("env", "-i", "-C", "/srv", *variables)
         return run(*self.confine, *enter, *clean, "sh", "-ec", script, code=code)
 
-    def compose(self, words, code=0):
-        return self.sh(f"cd shop; docker-compose {words}", code)
-
     def write(self, path, text, mode=0o644):
         path = self.disk / path
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         path.chmod(mode)
 
-    def request(self, port, *arguments, **options):
-        with self.network:
-            return request(port, *arguments, **options)
-
-    def get(self, path):
-        return self.request(API, path)
-
-    def running(self):
-        """The services that have a running container."""
-        names = self.sh("podman ps --format '{{.Names}}'").split()
-        return {re.sub(r"^shop-|-\d+$", "", name) for name in names}
-
-    def start_agent(self):
-        self.sh("setsid basic-agent run >>agent.log 2>&1 & echo $! >agent.pid")
-        wait(lambda: self.request(API, "/readyz", timeout=2).expect(200))
-
-    def stop_agent(self):
-        self.sh("kill $(cat agent.pid); while kill -0 $(cat agent.pid); do sleep 0.1; done")
-
-    def run_health_checks(self):
-        """Podman leaves them to systemd."""
-        loop = "while sleep 1; do podman healthcheck run shop-db-1; done"
-        self.sh(f"setsid sh -c '{loop}' >/dev/null 2>&1 &")
-
-    def findings(self):
-        """Without those that describe the machine that runs the test."""
-        found = self.request(API, "/v1/status").json()["findings"]
-        return [
-            it for it in found if it["code"] not in ("stalled", "disk-nearly-full", "file-limit")
-        ]
-
-    def destroy(self):
-        """Ends all of its processes at once. Its disk stays."""
-        self.power.kill()
-
     def close(self):
-        self.destroy()
+        self.power.kill()
         for group in self.groups:
             for path, _, _ in os.walk(group, topdown=False):
                 wait(os.rmdir, path)

@@ -1,5 +1,6 @@
 #!/bin/sh
 # Makes the images of the container tests from Debian's packages, without a registry: images.sh DIRECTORY NAME...
+# An image is its files in DIRECTORY/NAME, and its Dockerfile instructions in NAME.changes. The tests import it into an engine.
 # The servers' images are laid out like the official ones: user 999, a VOLUME, and an entry script that creates the data.
 set -eu
 [ -n "${INSIDE:-}" ] || INSIDE=1 exec unshare --mount --pid --fork --mount-proc "$0" "$@"
@@ -32,44 +33,37 @@ derive() {
 
 account() { echo "groupadd -g 999 $1; useradd -r -u 999 -g 999 -d $2 $1; install -d -o 999 -g 999 $2"; }
 
-# import CHANGE...
-import() {
-    tar -C "$name" -cf "$name.tar" .
-    unshare --net sh -c 'mount -t tmpfs none /run; mount -t tmpfs none /dev/shm; exec "$@"' - \
-        podman --root "$PWD/store" --storage-driver overlay --cgroup-manager cgroupfs --events-backend none \
-        import --quiet "$@" "$name.tar" "localhost/$name"
-    rm "$name.tar"
-}
+# describe INSTRUCTION...: completes the image $name.
+describe() { printf '%s\n' "$@" >"$name.changes"; }
 
 for name in "$@"; do
-    [ ! -e "$name.imported" ] || continue
+    [ ! -e "$name.changes" ] || continue
     case $name in
-        base) import -c "ENV PATH=$path" ;;
+        base) describe "ENV PATH=$path" ;;
         python)
             derive : : python3 python3-psycopg2 python3-redis ca-certificates
-            import -c "ENV PATH=$path"
+            describe "ENV PATH=$path"
             ;;
         redis)
             derive "$(account redis /data)" : redis-server
-            import -c "ENV PATH=$path" -c 'ENTRYPOINT ["entry"]' -c 'CMD ["redis-server"]' -c 'WORKDIR /data' -c 'VOLUME /data'
+            describe "ENV PATH=$path" 'ENTRYPOINT ["entry"]' 'CMD ["redis-server"]' 'WORKDIR /data' 'VOLUME /data'
             ;;
         postgres)
             derive "$(account postgres /var/lib/postgresql); mkdir /etc/postgresql-common
                 echo create_main_cluster=false >/etc/postgresql-common/createcluster.conf" \
                 "install -d -o 999 -g 999 -m 700 /var/lib/postgresql/data" postgresql-15
-            import -c "ENV PATH=$path:/usr/lib/postgresql/15/bin" -c 'ENV PGDATA=/var/lib/postgresql/data' \
-                -c 'ENTRYPOINT ["entry"]' -c 'CMD ["postgres"]' -c 'VOLUME /var/lib/postgresql/data' -c 'STOPSIGNAL SIGINT'
+            describe "ENV PATH=$path:/usr/lib/postgresql/15/bin" 'ENV PGDATA=/var/lib/postgresql/data' \
+                'ENTRYPOINT ["entry"]' 'CMD ["postgres"]' 'VOLUME /var/lib/postgresql/data' 'STOPSIGNAL SIGINT'
             ;;
         mariadb)
             derive "$(account mysql /var/lib/mysql)" "find /var/lib/mysql -mindepth 1 -delete; install -d -o 999 -g 999 /run/mysqld
                 sed -i '/^bind-address/c skip-name-resolve' /etc/mysql/mariadb.conf.d/50-server.cnf" mariadb-server mariadb-backup
-            import -c "ENV PATH=$path" -c 'ENTRYPOINT ["entry"]' -c 'CMD ["mariadbd"]' -c 'VOLUME /var/lib/mysql'
+            describe "ENV PATH=$path" 'ENTRYPOINT ["entry"]' 'CMD ["mariadbd"]' 'VOLUME /var/lib/mysql'
             ;;
         wordpress)
             derive : : wordpress wordpress-theme-twentytwentythree php-cli php-mysql
-            import -c "ENV PATH=$path"
+            describe "ENV PATH=$path"
             ;;
         *) echo "there is no image $name" >&2 && exit 2 ;;
     esac
-    touch "$name.imported"
 done

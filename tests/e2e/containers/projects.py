@@ -181,9 +181,8 @@ class Project:
         host.write("ticks/ticks", "")
         host.sh("mkdir -p shop/uploads shop/mysql")
         for version in (1, 2):
-            lines = f"FROM localhost/{self.images[0]}\nENV VERSION={version}\n"
-            host.write("image/Containerfile", lines)
-            host.sh(f"podman build --quiet --tag localhost/shop:{version} image")
+            base = f"FROM localhost/{self.images[0]}"
+            host.build(f"localhost/shop:{version}", base, f"ENV VERSION={version}")
         host.sh(self.build)
 
 

@@ -1,4 +1,4 @@
-"""Unchanged Compose projects on three hosts. Run by `scripts/soak containers`, as root."""
+"""Unchanged Compose projects on three hosts with Docker. Run by `scripts/soak containers`."""
 
 import itertools
 import re
@@ -8,7 +8,8 @@ from contextlib import suppress
 
 import pytest
 
-from containers.hosts import APP, PROXY, engine_hosts, make_images
+from containers.docker import SHARED, docker_hosts
+from containers.hosts import APP, PROXY
 from containers.projects import PROJECTS
 from containers.steps import INIT, set_up, start_alone, wait_settled, writer_of
 from harness.servers.bucket import Bucket
@@ -18,7 +19,7 @@ from harness.support import parallel, repeating, wait
 
 @pytest.fixture
 def boot(directory):
-    with engine_hosts(directory) as boot:
+    with docker_hosts(directory) as boot:
         yield boot
 
 
@@ -31,7 +32,7 @@ class Visitors:
 
     def visit(self):
         name = f"order{next(self.numbers)}"
-        host = next(it for it in self.hosts if it.power.running)
+        host = next(it for it in self.hosts if it.container.running)
         time.sleep(0.1)
         with suppress(Exception):
             host.request(PROXY, f"/{name}", "").expect(200)
@@ -52,7 +53,7 @@ def assert_one_worker(hosts):
     ticks = sorted(
         (float(line), host.name)
         for host in hosts
-        for line in (host.disk / "ticks/ticks").read_text().split()
+        for line in host.path("ticks/ticks").read_text().split()
     )
     turns = [list(own) for _, own in itertools.groupby(ticks, lambda tick: tick[1])]
     assert all(len(turn) > 3 for turn in turns), [(it[0], len(it)) for it in turns]
@@ -67,14 +68,21 @@ def page_time(host, port):
     return statistics.median(once() for _ in range(100))
 
 
+def test_the_hosts_are_isolated(boot):
+    first, second = boot(2)
+    first.sh("docker volume create own")
+    assert second.sh("docker volume ls --quiet") == ""
+    assert first.sh("ip route show default") == ""
+    settings = "net/ipv4/ip_forward kernel/panic vm/swappiness fs/file-max"
+    assert first.sh(f"cd /proc/sys; find {settings} -writable") == "net/ipv4/ip_forward\n"
+
+
 @pytest.mark.parametrize("name", PROJECTS)
-def test_a_project_lives_on_three_hosts(boot, directory, name):
+def test_a_project_lives_on_three_hosts(boot, name):
     project = PROJECTS[name]
     hosts = boot(3)
-    # The hosts see each other's disks under the test's directory.
-    store, key = directory / "backups", directory / "backup.key"
-    key.touch(0o600)
-    key.write_text("k" * 32)
+    store, key = f"{SHARED}/backups", f"{SHARED}/backup.key"
+    hosts[0].write(key, "k" * 32, 0o600)
     backup = {"dir": store, "key_file": key, "continuous": "true"}
     set_up(hosts, project, " ".join(f"--set backup.{it}={value}" for it, value in backup.items()))
     for host in hosts:
@@ -144,7 +152,7 @@ def test_a_page_takes_about_as_long_as_before(boot):
     assert "NOAUTH" in host.compose("exec -T redis redis-cli ping", code=None)
     # The image trusts its own loopback address, which is now the host's.
     client = (
-        "podman run --rm --network host localhost/postgres psql -w -h 127.0.0.1 -p 9432 -U shop"
+        "docker run --rm --network host localhost/postgres psql -w -h 127.0.0.1 -p 9432 -U shop"
     )
     assert "no password supplied" in host.sh(client, code=2)
 
@@ -186,8 +194,7 @@ def test_backups_drills_and_a_new_image_of_the_database(boot, request):
     def use_image(version):
         script = f"printf '#!/bin/sh\\necho postgres {version}' >/usr/local/bin/postgres"
         lines = f"RUN {script}; chmod +x /usr/local/bin/postgres" if version else "RUN touch /new"
-        host.write("image/Containerfile", f"FROM localhost/postgres\n{lines}\n")
-        host.sh("podman build --quiet --tag localhost/newer image")
+        host.build("localhost/newer", "FROM localhost/postgres", lines)
         text = project.files["compose.yaml"].replace("localhost/postgres", "localhost/newer")
         host.write("shop/compose.yaml", text)
         host.compose("up -d")
@@ -217,16 +224,15 @@ BAD_INPUT = {
 def test_state_that_would_be_lost_is_refused_and_nothing_changes(boot):
     project = PROJECTS["shop"]
     [host] = boot(1)
-    make_images("base")
     start_alone(host, project)
-    host.sh("echo FROM localhost/base | podman build --quiet --tag localhost/clickhouse-server -")
+    host.build("localhost/clickhouse-server", "FROM localhost/base")
     volume = "far: {driver_opts: {type: tmpfs, device: tmpfs}}"
     for service, expected in BAD_INPUT.items():
         text = f"services: {{{service}}}\nvolumes: {{{volume}}}\n"
         host.write("shop/compose.override.yaml", text)
         host.compose("up -d --force-recreate --remove-orphans")
         wait(lambda: host.request(APP, "/all").expect(200))
-        before = host.sh("podman ps --quiet; ls -A . shop")
+        before = host.sh("docker ps --quiet; ls -A . shop")
         said = host.sh(INIT, code=1)
         assert expected in said and "Nothing was changed" in said, said
-        assert host.sh("podman ps --quiet; ls -A . shop") == before
+        assert host.sh("docker ps --quiet; ls -A . shop") == before

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from containers.hosts import APP, PROXY, engine_hosts
+from containers.docker import DATA, docker_hosts
+from containers.hosts import APP, PROXY
 from containers.projects import PROJECTS
 from containers.steps import INIT, set_up, start_alone, wait_settled
 from harness.support import holds, parallel, wait
@@ -50,13 +51,13 @@ TEAM = replace(
         "notes.txt": "",
     },
     variables="PASSWORD=secret\nREDIS=first\n",
-    build="podman build --quiet --tag localhost/team shop",
+    build="docker build --quiet --tag localhost/team shop",
 )
 
 
 @pytest.fixture
 def boot(directory):
-    with engine_hosts(directory) as boot:
+    with docker_hosts(directory) as boot:
         yield boot
 
 
@@ -71,10 +72,8 @@ def restart_agent(host):
 
 def test_daily_changes_work_or_are_reported(boot):
     hosts = first, second, third = boot(3)
-    for host in hosts:
-        host.run_health_checks()
     set_up(hosts, TEAM)
-    assert third.sh("stat -c %u:%g storage/volumes/shop_uploads/_data") == "1000:1000\n"
+    assert third.sh(f"stat -c %u:%g {DATA}/volumes/shop_uploads/_data") == "1000:1000\n"
 
     # Every host has the new code, and only one has built it.
     for host in hosts:
@@ -92,7 +91,7 @@ def test_daily_changes_work_or_are_reported(boot):
     assert wait_settled(hosts, TEAM) is first
 
     for host in hosts:
-        variables = host.disk / "shop/.env"
+        variables = host.path("shop/.env")
         variables.write_text(variables.read_text().replace("REDIS=first", "REDIS=second"))
         host.compose("up -d", code=None)
     wait_finding(first, "restart the agents")
@@ -110,7 +109,6 @@ def test_daily_changes_work_or_are_reported(boot):
 
 def test_the_app_does_not_start_after_a_failed_migration(boot):
     [host] = boot(1)
-    host.run_health_checks()
     start_alone(host, TEAM)
     host.sh(INIT)
     host.start_agent()
@@ -129,7 +127,6 @@ def test_the_app_does_not_start_after_a_failed_migration(boot):
 def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
     """The front is a copy of Python under the name of a web server, in an image of any name."""
     [host] = boot(1)
-    host.run_health_checks()
     forward = "import socket as s, _thread as t\nlistener = s.create_server(('', 80))\n"
     forward += """def copy(a, b):
         while data := a.recv(9999): b.sendall(data)
@@ -170,7 +167,7 @@ def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
     host.sh("basic-agent deploy 2")
     assert host.request(PROXY, "/version").json() == "2"
     assert host.compose("exec -T db psql -U shop -Atc 'select count(*) from added'") == "0\n"
-    wait(lambda: host.sh("podman ps --all --quiet --filter label=basic-agent.command") == "")
+    wait(lambda: host.sh("docker ps --all --quiet --filter label=basic-agent.command") == "")
 
 
 def test_what_stays_on_one_host_is_reported_and_an_old_log_of_redis_is_not_loaded(boot):

@@ -1,22 +1,25 @@
-"""A Compose project under `--service`, with systemd and podman's own units. Run by
+"""A Compose project under `--service`, with the units of Docker and of podman. Run by
 `scripts/soak containers`, as root."""
 
 import shutil
 
 import pytest
 
-from containers.hosts import APP, CACHE, ENGINE_FILES, PROXY, make_images
+from containers.docker import docker_hosts
+from containers.hosts import APP, ENGINE_FILES, PROXY, make_images
+from containers.images import CACHE
 from containers.projects import PROJECTS
+from harness.machines import OWN_SYSTEM
 from harness.nodes import AGENT
 from harness.steps.systemd import detect, drop_in, init, install_agent, kill, report, set_up
 from harness.support import SCRIPTS, parallel, request, wait
 
 SHOP = PROJECTS["shop"]
-COMPOSE = "cd /srv/shop; DOCKER_HOST=unix:///run/podman/podman.sock docker-compose"
 
 
 @pytest.fixture
 def mounts(monkeypatch):
+    """Those of the machines with podman."""
     # runc needs system calls that systemd-nspawn filters.
     monkeypatch.setenv("SYSTEMD_SECCOMP", "0")
     make_images(*SHOP.images)
@@ -28,17 +31,21 @@ def mounts(monkeypatch):
     }
 
 
-def install(machine):
+def install_shop(machine):
     install_agent(machine)
+    for name, text in {".env": "PASSWORD=secret\n", **SHOP.files}.items():
+        machine.write(f"/srv/shop/{name}", text)
+    machine.sh("mkdir /srv/ticks")
+
+
+def set_up_podman(machine):
     for name, text in ENGINE_FILES.items():
         text = text.replace("cgroupfs", "systemd").replace(f"{CACHE}/store", "/mnt/images")
         text = text.replace("[containers]", "[containers]\npids_limit = 0")
         machine.write(f"/etc/containers/{name}", text)
-    for name, text in {".env": "PASSWORD=secret\n", **SHOP.files}.items():
-        machine.write(f"/srv/shop/{name}", text)
     # The settings under /proc/sys/net are those of the machine's own network.
     machine.sh("""mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net
-        cp /etc/containers/resolv.conf /etc; mkdir /srv/ticks
+        cp /etc/containers/resolv.conf /etc
         systemctl start dbus; systemctl enable --now podman.socket
         podman tag localhost/python localhost/shop:1 ||
             echo FROM localhost/python | podman build --quiet --tag localhost/shop:1 -""")
@@ -69,10 +76,25 @@ def assert_stored(machine, port, names):
         assert sorted(stored) == names, kind
 
 
-def test_a_project_runs_under_the_service(boot):
-    machines = first, *others = boot(3)
-    parallel(install, machines)
-    first.sh(f"{COMPOSE} up -d")
+def test_a_project_runs_under_the_service_on_docker(directory):
+    with docker_hosts(directory) as boot:
+        machines = boot(3)
+        for machine in machines:
+            machine.sh("docker tag localhost/python localhost/shop:1")
+        run_under_the_service(machines, "docker compose", "docker.socket docker.service")
+
+
+def test_a_project_runs_under_the_service_on_podman(boot):
+    machines = boot(3, OWN_SYSTEM)
+    parallel(set_up_podman, machines)
+    compose = "DOCKER_HOST=unix:///run/podman/podman.sock docker-compose"
+    run_under_the_service(machines, compose, "podman.socket podman.service")
+
+
+def run_under_the_service(machines, compose, engine_units):
+    first, *others = machines
+    parallel(install_shop, machines)
+    first.sh(f"cd /srv/shop; {compose} up -d")
     wait(call, first, APP, "/health")
     call(first, APP, "/a", "")
 
@@ -96,6 +118,6 @@ def test_a_project_runs_under_the_service(boot):
     writer = wait_writer(machines)
     call(first, PROXY, "/c", "")
 
-    writer.sh("systemctl restart podman.socket podman.service basic-agent")
+    writer.sh(f"systemctl restart {engine_units} basic-agent")
     wait_writer(machines).sh("basic-agent exec -- ls /uploads/c")
     assert_stored(first, PROXY, ["a", "b", "c"])

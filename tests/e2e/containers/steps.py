@@ -3,14 +3,13 @@
 import itertools
 import re
 
-from containers.hosts import API, APP, make_images
+from containers.hosts import API, APP
 from harness.support import wait
 
 INIT = "basic-agent init --detect --yes --app http://127.0.0.1:8080"
 
 
 def start_alone(host, project):
-    make_images(*project.images)
     project.install(host)
     host.compose("up -d")
     wait(lambda: host.request(APP, "/health").expect(200))
@@ -18,7 +17,7 @@ def start_alone(host, project):
 
 
 def set_up(hosts, project, flags=""):
-    """The second host has run the project by itself, and the third never has."""
+    """The second host has run the project by itself, and the third never has. All get `flags`."""
     first, second, third = hosts
     start_alone(first, project)
     start_alone(second, project)
@@ -26,12 +25,12 @@ def set_up(hosts, project, flags=""):
     token = first.sh(f"{INIT} --advertise {first.address}:9400 {flags}").strip()
     first.start_agent()
     for host in (second, third):
-        host.sh(f"basic-agent join {token} --detect --yes")
+        host.sh(f"basic-agent join {token} --detect --yes {flags}")
         host.start_agent()
     wait_settled(hosts, project)
     for host, (name, text) in itertools.product(hosts, project.files.items()):
-        assert (host.disk / "shop" / name).read_text() == text
-    assert len({(host.disk / "shop/.env").read_text() for host in hosts}) == 1
+        assert host.path(f"shop/{name}").read_text() == text
+    assert len({host.path("shop/.env").read_text() for host in hosts}) == 1
 
 
 def writer_of(hosts):
@@ -53,11 +52,14 @@ def wait_settled(hosts, project):
     def settled():
         writer = writer_of(hosts)
         delete_saved_data(hosts, writer.findings())
-        assert [it for it in writer.findings() if it["kind"] != "container-repaired"] == []
-        assert writer.sh("basic-agent status", None).startswith("data: 1 host may fail without")
+        findings = [it for it in writer.findings() if it["kind"] != "container-repaired"]
+        assert findings == [], findings
+        status = writer.sh("basic-agent status", None)
+        assert status.startswith("data: 1 host may fail without"), status
         for host in hosts:
             services = project.services if host is writer else set()
-            assert host.running() == project.servers | services
+            running = host.running()
+            assert running == project.servers | services, (host.name, running)
         return writer
 
     return wait(settled)
