@@ -124,6 +124,7 @@ impl Directories {
         };
         let mut reconnection = Reconnection::new();
         loop {
+            let mut was_up = false;
             let calling = async {
                 let mut stream = self.open_stream(node, address, &Hello::Calls).await?;
                 let names = timeout(
@@ -141,6 +142,7 @@ impl Directories {
                 self.0.met.lock().insert(node.to_owned());
                 let (sender, queue) = mpsc::channel(CALLS_MAX);
                 set(Link::Up(sender));
+                was_up = true;
                 self.note_silence(node, false);
                 tokio::select! {
                     made = calls::make(stream, queue) => made?,
@@ -149,6 +151,10 @@ impl Directories {
                 Err(io::Error::other("the node does not respond"))
             };
             let ended: io::Result<Link> = calling.await;
+            // A node that hears nobody closes its connections, and so ends the probe. Its gossip still arrives.
+            if ended.is_err() && !was_up {
+                self.note_silence(node, true);
+            }
             set(ended.unwrap_or_else(|error| Link::Down(error.to_string())));
             reconnection.wait().await;
         }
