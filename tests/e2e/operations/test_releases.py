@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import signal
 import sys
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
@@ -112,8 +113,13 @@ def test_a_deployment_waits_for_a_running_job(shop):
     assert [each["outcome"] for each in standby.runs("report")] == ["succeeded"]
 
 
+def app_pid(host):
+    [pid] = [app["pid"] for app in host.get("/v1/apps").json()["nodes"] if app["node"] == host.name]
+    return pid
+
+
 @pytest.mark.engines("postgres")
-def test_a_job_does_not_start_on_half_installed_code(shop):
+def test_nothing_starts_on_half_installed_code(shop):
     writer, standby, _ = shop.hosts.roles()
     gate = writer.directory / "gate"
     reported = writer.directory / "reported"
@@ -132,7 +138,9 @@ def test_a_job_does_not_start_on_half_installed_code(shop):
             try:
                 wait(lambda: "half" in (writer.directory / "shop/release.py").read_text())
                 writer.cli("jobs run report")
-                holds(lambda: not reported.exists(), 1)
+                os.kill(app_pid(writer), signal.SIGKILL)
+                wait(lambda: app_pid(writer) is None)
+                holds(lambda: not reported.exists() and app_pid(writer) is None, 2)
             finally:
                 gate.unlink()
             command.result()

@@ -52,6 +52,8 @@ pub(crate) struct Context {
     pub(crate) is_migrating: watch::Sender<bool>,
     /// While this is set, no scheduled run begins, because the code may be half installed or lack its migration.
     pub(crate) is_updating: watch::Sender<bool>,
+    /// A deployment holds this for writing while it changes the code. Every launch waits for it.
+    pub(crate) installation: tokio::sync::RwLock<()>,
     /// Set while the servers' containers lead to the relays.
     pub(crate) are_relays_reachable: watch::Sender<bool>,
     /// The app and the services, once they exist.

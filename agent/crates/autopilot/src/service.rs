@@ -367,6 +367,8 @@ impl Service {
             self.update(|state| state.enter(ProcessState::Waiting));
         }
         let mut variables = self.context.variables().await;
+        // A restart, a crash or a change of writer during a deployment must not load half of each version.
+        drop(self.context.installation.read().await);
         let mut options = self.context.options();
         options.stop_timeout = self.stop_timeout().await;
         options.lease = (self.context.lease.get().cloned()).filter(|_| self.is_on_writer());

@@ -95,6 +95,7 @@ impl Supervisor {
             withdrawal: watch::Sender::new(None),
             is_migrating: watch::Sender::new(false),
             is_updating: watch::Sender::new(false),
+            installation: tokio::sync::RwLock::default(),
             are_relays_reachable: watch::Sender::new(false),
             services: OnceLock::new(),
             changed: watch::Sender::new(()),

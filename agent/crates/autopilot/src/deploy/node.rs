@@ -352,6 +352,7 @@ impl Deployments {
         );
         let context = &self.parts.apps.supervisor().context;
         context.is_updating.send_replace(true);
+        let _installation = context.installation.write().await;
         self.note_installed(deployment, false).await?;
         match (self.update_command().await?, self.compose()) {
             (Some(mut command), _) => {
