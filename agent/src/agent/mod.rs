@@ -64,6 +64,8 @@ const ANNOUNCE_MAX: Duration = Duration::from_secs(5);
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 /// How long the store may take to close.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
+/// How much longer than the shutdown timeout a stop may take after a task has failed.
+const DEFECT_STOP_MAX: Duration = Duration::from_secs(30);
 /// The task that brings other nodes' requests to the app, until there are no more.
 const RELAY_TASK: &str = "requests from peers";
 /// The task that serves the API; it answers to the last.
@@ -163,8 +165,17 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         }
         signals.next().await
     };
+    // The stop may wait for the very task that has ended, and only an exit lets systemd start the agent again.
+    let stop_max = agent.reloaded.borrow().shutdown_timeout() + DEFECT_STOP_MAX;
+    let stuck = async {
+        if outcome.is_ok() {
+            std::future::pending::<()>().await;
+        }
+        sleep(stop_max).await;
+    };
     tokio::select! {
         () = agent.stop(guard, change.is_some()) => {}
+        () = stuck => warn!("the agent cannot stop in order after this failure; stopping immediately"),
         name = interrupted => warn!(signal = name, "second signal received; stopping immediately"),
     }
     recorded.map_err(RunError::feature("the cluster's generation"))?;
