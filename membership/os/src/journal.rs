@@ -1,4 +1,4 @@
-//! Follows a unit's output in systemd's journal.
+//! Reads a unit's output in systemd's journal.
 
 use std::io;
 use std::process::Stdio;
@@ -39,4 +39,18 @@ pub async fn follow(
     }
     running.finish().await?;
     Ok(())
+}
+
+/// The last lines of the unit from `since` on, also systemd's own about it. It blocks.
+pub fn last_lines(unit: &str, since: SystemTime, count: usize) -> io::Result<Vec<String>> {
+    let since = since.duration_since(UNIX_EPOCH).unwrap_or_default();
+    // journald may not have written the last lines yet.
+    Program::new("journalctl").arg("--sync").run()?;
+    let output = Program::new("journalctl")
+        .args(["--all", "--quiet", "--output=cat", "--merge"])
+        .arg(format!("--since=@{}", since.as_secs()))
+        .arg(format!("--unit={unit}"))
+        .run()?;
+    let lines = crate::program::last_lines(&output, count);
+    Ok(lines.into_iter().map(str::to_owned).collect())
 }

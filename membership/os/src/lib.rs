@@ -21,6 +21,8 @@ pub mod atomic;
 pub mod backoff;
 #[cfg(test)]
 mod boundary;
+#[doc(hidden)]
+pub mod capabilities;
 mod credentials;
 #[doc(hidden)]
 pub mod journal;

@@ -52,6 +52,9 @@ pub struct Report<P> {
     pub has_backlog: bool,
     /// The node is stopping.
     pub leaving: bool,
+    /// The node has a new copy, and has not yet streamed from the writer. While nothing is written its position is the
+    /// writer's, which shows nothing about its replication.
+    pub has_never_followed: bool,
     /// The node has requests in flight that a handover must wait for.
     pub busy: bool,
     /// The node receives the writer's reports.

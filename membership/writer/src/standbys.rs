@@ -171,7 +171,9 @@ impl<P: Position> Standbys<P> {
                 progress.keeps_up = false;
             } else if record.standbys.contains(&node) {
                 kept.push(node);
-            } else if ready.is_some() && (progress.keeps_up || node == *record.last_writer()) {
+            } else if ready.is_some_and(|report| !report.has_never_followed)
+                && (progress.keeps_up || node == *record.last_writer())
+            {
                 new.push(node);
             }
         }
@@ -244,6 +246,40 @@ mod tests {
         );
         assert_eq!(step(5, 1, &required).0, None, "writes 1 to 4 did not wait");
         assert_eq!(step(9, 5, &required).0, Some(set));
+    }
+
+    #[test]
+    fn a_copy_that_has_never_followed_is_not_in_sync_although_it_has_every_write() {
+        let writer = Node::new("w", 1);
+        let version = Version::founded(None, &writer, 1);
+        let record = Record {
+            version,
+            writer,
+            standbys: BTreeSet::new(),
+            phase: Phase::Open,
+        };
+        let mut standbys = Standbys::new();
+        let mut step = |has_never_followed| {
+            let report = |id| Report {
+                id: Some(id),
+                version: Some(version),
+                health: Health::Ready,
+                position: Some(End { term: 1, length: 1 }),
+                has_never_followed: has_never_followed && id == 2,
+                ..Report::default()
+            };
+            let reports = Reports::from([("w".to_owned(), report(1)), ("s".to_owned(), report(2))]);
+            let inputs = Inputs {
+                now: Instant::now(),
+                quorum: &Quorum::default(),
+                record: &record,
+                reports: &reports,
+                own: &reports["w"],
+            };
+            standbys.step(&inputs, false)
+        };
+        assert_eq!(step(true), None);
+        assert_eq!(step(false), Some([Node::new("s", 2)].into()));
     }
 
     #[test]

@@ -81,12 +81,16 @@ pub async fn uninstall(config: Config) -> Result<Outcome> {
     if !config.has_server() {
         return pages::forget(&config).map(|()| Outcome::default());
     }
-    let engine = engine::open(&Arc::new(config)).await?;
+    let config = Arc::new(config);
+    let engine = engine::open(&config).await?;
     if engine.is_in_use() {
         return Err(engine::in_use(engine.directory()).next("stop the agent and the server first"));
     }
     engine.directory().set_member(None)?;
     engine.uninstall()?;
+    if let Some(path) = &config.socket {
+        crate::relay::socket::remove_if_unused(path).await?;
+    }
     Ok(Outcome::default())
 }
 

@@ -58,7 +58,7 @@ pub use backup::released::{Rebuild, Replayed, replay};
 pub use backup::replay::Replay;
 pub use engine::log_stream::LogCursor;
 #[doc(hidden)]
-pub use engine::logins;
+pub use engine::{logins, versions};
 pub use pages::Permit;
 #[doc(hidden)]
 pub use process::image::{Image, Mount};

@@ -1,6 +1,6 @@
 //! Notices that this node is not of its cluster's current [`Generation`].
 //!
-//! A node asks whoever responds at the address of a missing member, and it reads the backups' owner record. If either
+//! A node queries the agent at the address of each missing member, and it reads the backups' owner record. If either
 //! shows that its cluster was replaced, it notifies the other members, and its agent starts again without the app and
 //! the stores. Silence shows nothing, so an unreachable peer or storage never stops a node.
 

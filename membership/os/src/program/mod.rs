@@ -11,6 +11,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::LazyLock;
 use std::{env, iter};
 
 pub use running::Running;
@@ -20,6 +21,8 @@ pub use running::Running;
 pub struct Program {
     /// The `setpriv` commands that come before the program.
     prefix: Vec<String>,
+    /// The user to which `prefix` changes.
+    user: Option<u32>,
     path: OsString,
     arguments: Vec<OsString>,
     variables: Vec<(OsString, OsString)>,
@@ -59,6 +62,7 @@ impl Program {
     pub fn new(path: impl AsRef<OsStr>) -> Self {
         Self {
             prefix: Vec::new(),
+            user: None,
             path: path.as_ref().to_owned(),
             arguments: Vec::new(),
             variables: Vec::new(),
@@ -121,6 +125,7 @@ impl Program {
         if user == rustix::process::geteuid().as_raw() {
             return self;
         }
+        self.user = Some(user);
         let user = format!("--reuid={user}");
         let group = format!("--regid={group}");
         self.setpriv(&[&user, &group, "--init-groups"])
@@ -128,8 +133,26 @@ impl Program {
 
     /// Has the kernel send it a signal, such as `TERM`, when the thread that started it ends. A change of user
     /// cancels that, so call [`Program::user`] first.
+    ///
+    /// `setpriv` can do that since util-linux 2.33. With an older one, such as that of RHEL 8, the agent's own
+    /// `run-as` takes its place, and the signal is KILL.
     pub fn parent_death_signal(&mut self, signal: &str) -> &mut Self {
-        self.setpriv(&[&format!("--pdeathsig={signal}")])
+        static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
+            let probe = Program::new("setpriv")
+                .args(["--pdeathsig=KILL", "true"])
+                .run();
+            probe.is_ok()
+        });
+        if *IS_SUPPORTED {
+            return self.setpriv(&[&format!("--pdeathsig={signal}")]);
+        }
+        self.prefix = ["/proc/self/exe", "run-as", "--dies-with-parent"]
+            .map(str::to_owned)
+            .into();
+        self.prefix
+            .extend(self.user.map(|user| format!("--user={user}")));
+        self.prefix.push("--".to_owned());
+        self
     }
 
     /// The file name of the program, for messages.

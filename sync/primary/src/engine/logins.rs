@@ -16,6 +16,7 @@ pub const MYSQL_STAND_IN: Ipv4Addr = Ipv4Addr::new(127, 255, 255, 254);
 /// The start of a query for the accounts that may be somebody's login. A role has no host or an expired password.
 const MYSQL_ACCOUNTS: &str = "SELECT CONCAT(user, '@', host) FROM mysql.user AS own WHERE host <> '' AND password_expired <> 'Y' \
     AND user NOT IN ('mariadb.sys', 'mysql.sys', 'mysql.session', 'mysql.infoschema')";
+const MYSQL_PACKAGED: &str = "plugin = 'auth_socket' AND user IN ('root', 'debian-sys-maint')";
 const MYSQL_BY_TCP: &str = "('127.0.0.1' LIKE host OR host IN ('127.0.0.0/8', '127.0.0.0/255.0.0.0', '127.0.0.0/255.255.255.0') \
     OR host = 'localhost' AND NOT @@skip_name_resolve)";
 const POSTGRES_BY_TCP: &str = "CASE WHEN netmask IS NULL THEN address IN ('all', 'samehost', 'samenet', 'localhost') \
@@ -62,10 +63,16 @@ pub fn socket_only(is_postgres: bool) -> String {
         ));
     }
     format!(
-        "{MYSQL_ACCOUNTS} AND 'localhost' LIKE host AND (plugin IN ('unix_socket', 'auth_socket') \
+        "{MYSQL_ACCOUNTS} AND 'localhost' LIKE host AND NOT ({MYSQL_PACKAGED}) AND (plugin IN ('unix_socket', 'auth_socket') \
         OR NOT (authentication_string = 'invalid' AND user IN ('root', 'mysql')) AND (authentication_string = 'invalid' \
         OR NOT EXISTS (SELECT 1 FROM mysql.user WHERE user = own.user AND {MYSQL_BY_TCP}))) ORDER BY 1"
     )
+}
+
+/// A query for the administrators of MySQL's package, which the socket admits by their system account. Every host has
+/// them, so the set-up names them once, and they are no lasting warning.
+pub fn mysql_peers() -> String {
+    format!("{MYSQL_ACCOUNTS} AND {MYSQL_PACKAGED}")
 }
 
 /// A query for PostgreSQL's roles that the socket admits by their system account, and TCP only with a password.

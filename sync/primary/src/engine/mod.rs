@@ -1,6 +1,7 @@
 //! The seam between the agent and the engines' own replication.
 //!
 //! - `postgres`, `mysql`, `settings`: the implementations of [`Engine`] and [`Session`].
+//! - `versions`: the oldest servers that they can run.
 //! - `connection`: the agent's own session.
 //! - `behavior`: the settings that all nodes' servers should share.
 //! - `logins`, `hba`, `connection_limit`: what relaying changes for the server's clients.
@@ -22,6 +23,7 @@ mod postgres;
 pub(crate) mod script;
 mod settings;
 pub(crate) mod unpacker;
+pub mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -17,7 +17,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn pid(directory: &Directory) -> Option<i32> {
     let text = paths::read_to_string(directory.join(PID_FILE)).ok()?;
-    text.trim().parse().ok()
+    text.trim().parse().ok().filter(|pid| *pid > 0)
 }
 
 /// Whether the server's program has been replaced since it started.

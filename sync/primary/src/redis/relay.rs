@@ -38,6 +38,7 @@ use super::view::Access;
 use super::{Redis, server};
 use crate::Result;
 use crate::relay::clients::{Relay, Server, Upstream};
+use crate::relay::socket::Socket;
 use crate::relay::transport::{BIND_INTERVAL, BUFFER_BYTES, Listeners, forward, listen};
 
 impl Relay for Redis {
@@ -47,13 +48,12 @@ impl Relay for Redis {
     async fn listen(&self) -> Result<Listeners> {
         let config = &self.0.config;
         let next = "stop and mask the system's Redis service, because the agent runs the server itself; or correct [redis] url, listen or socket";
-        let outcome = listen(
-            &config.host,
-            config.port,
-            &config.listen,
-            config.socket.as_deref(),
-        )
-        .await;
+        let socket = config.socket.as_deref().map(|path| {
+            let this = self.clone();
+            let report = move |problem| this.update(|view| view.socket_problem = problem);
+            Socket::new(path, None, Box::new(report))
+        });
+        let outcome = listen(&config.host, config.port, &config.listen, socket).await;
         outcome.map_err(|error| error.next(next))
     }
 

@@ -32,6 +32,7 @@ impl View {
     pub(super) fn local_problems(&self) -> Vec<Error> {
         let mut problems = self.local.warnings.clone();
         problems.extend(self.listening.clone().and_then(Result::err));
+        problems.extend(self.socket_problem.clone());
         problems.extend(self.failure.clone());
         problems.extend(self.rejection.iter().map(|(error, _)| error.clone()));
         problems.extend(Failover::storage_problem(&self.quorum));

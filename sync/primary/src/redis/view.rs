@@ -121,6 +121,8 @@ pub(super) struct View {
     pub(super) terms: Terms,
     /// Whether the relay listens, or `None` until it has tried.
     pub(super) listening: Option<Result<(), Error>>,
+    /// Why the relay's socket does not work, although it did.
+    pub(super) socket_problem: Option<Error>,
     pub(super) own: Status,
     pub(super) peers: BTreeMap<String, Status>,
     /// The number of the last confirmed observation.
@@ -216,6 +218,7 @@ impl View {
             restarts: Restarts::default(),
             terms: Terms::default(),
             listening: None,
+            socket_problem: None,
             own: Status::default(),
             peers: BTreeMap::new(),
             released: 0,

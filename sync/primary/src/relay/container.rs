@@ -10,9 +10,8 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 
 use super::clients;
-use super::transport::{
-    Client, Listeners, accept_on_socket, accept_tcp, bind_further, open_to_all,
-};
+use super::socket::open_to_all;
+use super::transport::{Client, Listeners, accept_on_socket, accept_tcp, bind_further};
 use crate::Primary;
 use crate::redis::Redis;
 

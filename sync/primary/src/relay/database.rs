@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::clients::{Relay, Server, Upstream};
+use super::socket::Socket;
 use super::socket_login;
 use super::transport::{
     BIND_INTERVAL, BUFFER_BYTES, Listeners, REMOTE_CLIENTS_MAX, ROUTE_TIMEOUT, listen,
@@ -34,7 +35,14 @@ impl Relay for Primary {
     async fn listen(&self) -> Result<Listeners> {
         let config = &self.0.config;
         let url = config.endpoint();
-        listen(url.host, url.port, &config.listen, config.socket.as_deref()).await
+        let socket = config.socket.as_deref().map(|path| {
+            let this = self.clone();
+            let report = move |problem| this.update(|view| view.local.socket_problem = problem);
+            // PostgreSQL does not start in a directory that others can enter.
+            let data_dir = (!url.is_postgres).then_some(&*config.data_dir);
+            Socket::new(path, data_dir, Box::new(report))
+        });
+        listen(url.host, url.port, &config.listen, socket).await
     }
 
     fn set_listening(&self, outcome: Result<()>) -> Option<Result<()>> {

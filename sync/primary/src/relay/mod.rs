@@ -2,6 +2,7 @@
 //!
 //! - `activity`: tells the probe that the server is in use.
 //! - `transport`: listeners, limits and copy loops.
+//! - `socket`: keeps the Unix socket and its directory in place.
 //! - `replication`, `peers`: a standby's connection to its source, and connections to other agents.
 //! - `cancellation`: holds a response that may depend on a commit which no standby has.
 //! - `clients`: leads a client to the writer's server, for the database and for Redis.
@@ -17,5 +18,6 @@ pub(crate) mod container;
 mod database;
 pub(crate) mod peers;
 pub(crate) mod replication;
+pub(crate) mod socket;
 mod socket_login;
 pub(crate) mod transport;

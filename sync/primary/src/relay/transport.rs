@@ -1,21 +1,15 @@
 //! The listeners, limits and copy loops of a relay, for the database and for Redis.
 
-use std::fs::{self, Permissions};
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroUsize;
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
-use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use basic_os::atomic::directory_of;
-use basic_os::paths::{self, Intent};
 use basic_sql::{Code, Error, Stream};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
-use rustix::fs::OFlags;
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -43,12 +37,22 @@ pub(crate) struct Client {
     pub(crate) outside: Option<IpAddr>,
 }
 
+impl Client {
+    pub(super) fn on_socket(stream: UnixStream) -> Self {
+        Self {
+            stream: Box::new(stream),
+            is_on_socket: true,
+            outside: None,
+        }
+    }
+}
+
 /// Listens on a loopback address, or on both for a name, on the `further` addresses, and on a Unix socket.
 pub(crate) async fn listen(
     host: &str,
     port: u16,
     further: &[SocketAddr],
-    socket: Option<&Path>,
+    socket: Option<super::socket::Socket>,
 ) -> Result<Listeners> {
     let mut listeners = SelectAll::new();
     let failed = |address: String, error: io::Error| {
@@ -87,12 +91,9 @@ pub(crate) async fn listen(
             Err(error) => return Err(failed(format!("{host}:{port}"), error)),
         }
     }
-    if let Some(path) = socket {
-        listeners.push(
-            accept_unix(path)
-                .await
-                .map_err(|error| failed(path.display().to_string(), error))?,
-        );
+    if let Some(socket) = socket {
+        let path = socket.path().display().to_string();
+        listeners.push(socket.listen().await.map_err(|error| failed(path, error))?);
     }
     Ok(listeners)
 }
@@ -185,63 +186,11 @@ pub(super) fn accept_tcp(listener: TcpListener) -> Accepted {
     stream::poll_fn(accept).boxed()
 }
 
-/// Any user may connect, as to the server's own socket. The socket grants nothing that the TCP
-/// port does not.
-async fn accept_unix(path: &Path) -> io::Result<Accepted> {
-    let parent = directory_of(path);
-    if !parent.exists() {
-        paths::create_dir_all(parent, 0o755)?;
-        let created = paths::open_with(parent, OFlags::DIRECTORY | OFlags::NOFOLLOW, 0)?;
-        created.set_permissions(Permissions::from_mode(0o755))?;
-    }
-    let parent = paths::directory(parent, Intent::Write)?;
-    let pinned = parent.join(path.file_name().unwrap_or_default());
-    let is_socket = pinned
-        .symlink_metadata()
-        .is_ok_and(|metadata| metadata.file_type().is_socket());
-    if is_socket && UnixStream::connect(path).await.is_err() {
-        fs::remove_file(&pinned)?;
-    }
-    // The kernel lists a socket under the path that it was bound to. Binding replaces nothing.
-    let listener = UnixListener::bind(path)?;
-    open_to_all(&pinned)?;
-    Ok(accept_on_socket(listener))
-}
-
 pub(super) fn accept_on_socket(listener: UnixListener) -> Accepted {
     let accept = move |context: &mut std::task::Context<'_>| {
-        listener.poll_accept(context).map(|accepted| {
-            Some(accepted.map(|(client, _)| Client {
-                stream: Box::new(client),
-                is_on_socket: true,
-                outside: None,
-            }))
-        })
+        listener
+            .poll_accept(context)
+            .map(|accepted| Some(accepted.map(|(client, _)| Client::on_socket(client))))
     };
     stream::poll_fn(accept).boxed()
-}
-
-/// The directory's owner could put a link in the socket's place, so the mode is set through a descriptor.
-#[cfg(target_os = "linux")]
-pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
-    use std::os::fd::AsRawFd as _;
-
-    use rustix::fs::Mode;
-    let socket = fs::File::from(rustix::fs::open(
-        path,
-        OFlags::PATH | OFlags::NOFOLLOW,
-        Mode::empty(),
-    )?);
-    if !socket.metadata()?.file_type().is_socket() {
-        return Err(io::ErrorKind::AlreadyExists.into());
-    }
-    fs::set_permissions(
-        format!("/proc/self/fd/{}", socket.as_raw_fd()),
-        Permissions::from_mode(0o777),
-    )
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
-    fs::set_permissions(path, Permissions::from_mode(0o777))
 }

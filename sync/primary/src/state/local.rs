@@ -89,6 +89,8 @@ pub(crate) struct Local {
     pub(crate) failure: Option<Error>,
     /// Why the server does not follow its source, although it should.
     pub(crate) interruption: Option<Error>,
+    /// Why the relay's socket does not work, although it did.
+    pub(crate) socket_problem: Option<Error>,
     pub(crate) warnings: Vec<Error>,
     pub(crate) saved: Vec<String>,
 }

@@ -131,6 +131,7 @@ impl Status {
         }
         report.is_empty = self.contents.is_some_and(|it| it != Contents::Tables);
         report.is_leading = self.is_leading();
+        report.has_never_followed = !self.intact;
         report.has_backlog = self.backlog > 0;
         report.preferred = self.candidacy == Candidacy::Preferred;
         report.is_full = self.full;

@@ -90,7 +90,10 @@ impl Mysql {
 
     async fn write_copy(&self, session: &Connection, port: u16, to: Sink<'_>) -> Result<()> {
         self.refuse_outside_files()?;
-        self.tool("mariadb-binlog", "mysqlbinlog")?;
+        if self.is_mariadb {
+            // The replay needs it.
+            self.tool("mariadb-binlog", "")?;
+        }
         if let Some(setting) = session.column(ENCRYPTED).await?.pop() {
             let message = format!("the binary log cannot be replayed, because {setting} is on");
             return Err(Error::new(Code::Unsupported, message));

@@ -4,6 +4,7 @@
 //! none of them.
 
 mod accounts;
+mod applier;
 mod binlog;
 mod continuous;
 mod copy;
@@ -100,12 +101,9 @@ impl Mysql {
             .run()
             .await?;
         let is_mariadb = text.contains("MariaDB");
-        let numbers = text
-            .split_once("Ver ")
-            .unwrap_or_default()
-            .1
-            .split('.')
-            .take(2);
+        let (_, full_version) = text.split_once("Ver ").unwrap_or_default();
+        super::versions::require_mysql(full_version)?;
+        let numbers = full_version.split('.').take(2);
         let product = if is_mariadb { "MariaDB" } else { "MySQL" };
         let version = format!("{product} {}", Vec::from_iter(numbers).join("."));
         let mut this = Self {
@@ -284,7 +282,10 @@ impl Engine for Mysql {
     }
 
     fn contents(&self) -> Result<Contents> {
-        let names = self.directory.names()?;
+        let mut names = self.directory.names()?;
+        // The relay's socket may be in the directory.
+        let socket = self.config.socket.as_deref().and_then(|it| it.file_name());
+        names.retain(|name| Some(name.as_ref()) != socket);
         if names.is_empty() {
             return Ok(Contents::Nothing);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::BufWriter;
 use std::os::unix::fs::fchown;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use super::{LOCATIONS, Mysql, SCRATCH_OPTIONS, TRACES, literal};
 use crate::data::directory::Directory;
 use crate::engine::accounts::{Kept, differences};
 use crate::engine::log_stream::{Files, LogCursor};
+use crate::engine::settings::{self, Product};
 use crate::engine::{Engine, LOOPBACK, Replayer, Session};
 use crate::process::scratch::ScratchServer;
 use crate::process::tool::Tool;
@@ -62,12 +64,13 @@ impl Replay {
             }),
             ..live.clone()
         };
-        let gtids = ["--gtid-mode=ON", "--enforce-gtid-consistency=ON"];
+        // MySQL applies the log as a standby does.
+        let as_standby = settings::options(Product::Mysql).filter(|_| !live.is_mariadb);
         let command = (live.server_in(data, &Node::new("scratch", 0)))
             .args(LOCATIONS.map(|name| format!("--{name}={}", data.path.display())))
             .args(live.confinement())
             .option("port", port)
-            .args(gtids.into_iter().filter(|_| !live.is_mariadb))
+            .args(as_standby)
             .args(SCRATCH_OPTIONS);
         let server = scratch.start_scratch(command, data, port).await?;
         Ok(Self {
@@ -83,7 +86,7 @@ impl Replay {
     }
 
     /// Writes the events that are not applied yet to files of their own, and returns their paths in order.
-    fn extract(&mut self, files: &mut Files) -> Result<Vec<String>> {
+    fn extract(&mut self, files: &mut Files) -> Result<Vec<PathBuf>> {
         let mut labels = Vec::from_iter(files.keys().cloned());
         labels.sort_by_cached_key(|label| {
             let (writer, name) = split(label);
@@ -107,7 +110,7 @@ impl Replay {
                 let part = paths::create_new(&path, 0o600)?;
                 fchown(&part, Some(self.data.owner.user), None)?;
                 (self.joiner).copy(file, split(label).0, start, &mut BufWriter::new(part))?;
-                parts.push(path.display().to_string());
+                parts.push(path);
             }
             // Only the last file can still grow.
             if Some(label) == labels.last() {
@@ -125,9 +128,8 @@ impl Replayer for Replay {
     async fn advance(&mut self, files: &mut Files, end: &LogCursor) -> Result<()> {
         let parts = self.extract(files)?;
         let scratch = &self.scratch;
-        let applying = scratch.apply_logs(&parts, end, self.port);
-        self.server.during(applying).await?;
-        Ok(parts.iter().try_for_each(paths::remove_file)?)
+        let applying = scratch.apply_logs(&parts, &self.data, end, self.port);
+        self.server.during(applying).await
     }
 
     async fn complete(&mut self, files: &mut Files, end: &LogCursor) -> Result<()> {
@@ -189,13 +191,21 @@ impl Mysql {
         }
     }
 
-    async fn apply_logs(&self, parts: &[String], end: &LogCursor, port: u16) -> Result<()> {
+    /// Applies and deletes the `parts`.
+    async fn apply_logs(
+        &self,
+        parts: &[PathBuf],
+        data: &Directory,
+        end: &LogCursor,
+        port: u16,
+    ) -> Result<()> {
         let session = Connection::open(self, LOOPBACK, port).await?;
         if !parts.is_empty() {
-            let reader = self.tool("mariadb-binlog", "mysqlbinlog")?;
-            let reader = reader.args(["--verify-binlog-checksum"]).args(parts);
-            let client = self.log_in(self.client()?, LOOPBACK, port)?;
-            reader.pipe(&client).await?;
+            if self.is_mariadb {
+                self.pipe_logs(parts, port).await?;
+            } else {
+                super::applier::apply(&session, data, parts).await?;
+            }
             // The log may have changed the password.
             if Connection::open(self, LOOPBACK, port).await.is_err() {
                 session.run(&self.set_password()?).await?;
@@ -209,6 +219,16 @@ impl Mysql {
             }
         }
         Ok(())
+    }
+
+    async fn pipe_logs(&self, parts: &[PathBuf], port: u16) -> Result<()> {
+        let reader = self
+            .tool("mariadb-binlog", "")?
+            .args(["--verify-binlog-checksum"]);
+        let reader = reader.args(parts.iter().map(|part| part.display().to_string()));
+        let client = self.log_in(self.client()?, LOOPBACK, port)?;
+        reader.pipe(&client).await?;
+        Ok(parts.iter().try_for_each(paths::remove_file)?)
     }
 
     /// Statements that give the URL's account its present password.

@@ -16,7 +16,7 @@ use crate::engine::{Observation, Session as _, settings};
 /// Each server has its own copy of this account, which is not in the log.
 pub(super) const ACCOUNT: &str = crate::engine::STANDBY_ACCOUNT;
 /// The replication filters, as `SHOW REPLICA STATUS` names them. No option can clear them.
-const FILTERS: [&str; 7] = [
+pub(super) const FILTERS: [&str; 7] = [
     "Replicate_Do_DB",
     "Replicate_Ignore_DB",
     "Replicate_Do_Table",
@@ -39,12 +39,12 @@ pub(super) struct ReplicaStatus(Option<Row>);
 
 impl ReplicaStatus {
     /// A column, by MariaDB's name or MySQL's.
-    fn field(&self, names: &[&str]) -> String {
+    pub(super) fn field(&self, names: &[&str]) -> String {
         let value = |name: &&str| self.0.as_ref()?.get(*name);
         text(names.iter().find_map(value).as_ref())
     }
 
-    fn is_applying(&self) -> bool {
+    pub(super) fn is_applying(&self) -> bool {
         self.field(&["Slave_SQL_Running", "Replica_SQL_Running"]) == "Yes"
     }
 
@@ -91,6 +91,12 @@ impl Connection {
         Ok(ReplicaStatus(self.rows("SHOW REPLICA STATUS").await?.pop()))
     }
 
+    /// `channel` is a `FOR CHANNEL` clause.
+    pub(super) async fn channel_status(&self, channel: &str) -> Result<ReplicaStatus> {
+        let mut rows = self.rows(&format!("SHOW REPLICA STATUS {channel}")).await?;
+        Ok(ReplicaStatus(rows.pop()))
+    }
+
     pub(super) async fn start_following(&self, upstream: u16, lineage: &Lineage) -> Result<()> {
         let now = self.observe().await?;
         if !now.has_given_up {
@@ -113,6 +119,7 @@ impl Connection {
             password => (ACCOUNT, password.to_owned()),
         };
         let (user, password) = (literal(user), literal(&password));
+        // The agents encrypt the connection, and their relays read its packets. MySQL 9.5 and later ask for TLS by default.
         let (configure, start) = match self.engine.is_mariadb {
             true => (format!(
                 "SET GLOBAL rpl_semi_sync_slave_enabled = ON, GLOBAL gtid_slave_pos = @@gtid_current_pos;
@@ -123,7 +130,7 @@ impl Connection {
             false => (format!(
                 "SET GLOBAL rpl_semi_sync_replica_enabled = ON;
                 CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {upstream}, SOURCE_AUTO_POSITION = 1,
-                GET_SOURCE_PUBLIC_KEY = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_DELAY = 0"
+                SOURCE_SSL = 0, GET_SOURCE_PUBLIC_KEY = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_DELAY = 0"
             ), format!("START REPLICA USER = {user} PASSWORD = {password}")),
         };
         self.run(&configure).await?;

@@ -23,7 +23,6 @@ use basic_os::paths;
 use basic_sql::{Code, Error};
 use basic_writer::{Confirmation, Node};
 use parking_lot::Mutex;
-use rustix::process::Pid;
 
 use self::account::{Account, RULES_FILE};
 use self::unopened::{Unopened, is_starting};
@@ -97,6 +96,7 @@ impl Postgres {
             .split(|c: char| !c.is_ascii_digit())
             .find(|digits| !digits.is_empty());
         let major = major.unwrap_or_default().to_owned();
+        super::versions::require_postgres(&major)?;
         if directory.owner.user == 0 {
             let message = format!(
                 "{} belongs to root, and PostgreSQL does not run as root",
@@ -285,18 +285,13 @@ impl Engine for Postgres {
             return true;
         };
         let content = content.unwrap_or_default();
-        let text = String::from_utf8_lossy(&content);
-        let Some(pid) = text
-            .lines()
-            .next()
-            .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
-        else {
+        let Some(pid) = lock_holder(&String::from_utf8_lossy(&content)) else {
             return false;
         };
         // After a crash, the id may be another process's.
-        let directory = fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid()));
+        let directory = fs::read_link(format!("/proc/{pid}/cwd"));
         let is_server = || {
-            let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_pid()));
+            let status = fs::read_to_string(format!("/proc/{pid}/status"));
             status.is_ok_and(|status| {
                 status.starts_with("Name:\tpost") && !status.contains("State:\tZ")
             })
@@ -534,6 +529,12 @@ fn installed(major: Option<&str>) -> Result<PathBuf> {
         .map_or_else(|| tool::find(&["postgres"], None), Ok)
 }
 
+/// The process that the lock file names. A server in single-user mode, which `pg_rewind` starts, negates its id.
+fn lock_holder(content: &str) -> Option<u32> {
+    let pid: i32 = content.lines().next()?.parse().ok()?;
+    Some(pid.unsigned_abs()).filter(|pid| *pid > 0)
+}
+
 fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     let number = |digits| u32::from_str_radix(digits, 16).ok().map(u64::from);
@@ -570,4 +571,18 @@ fn identifier(name: &str) -> String {
 /// A string in a settings file.
 fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::lock_holder;
+
+    #[test]
+    fn the_lock_file_names_a_server_in_either_mode() {
+        assert_eq!(lock_holder("3587\n/var/lib/postgresql\n"), Some(3587));
+        assert_eq!(lock_holder("-3587\n/var/lib/postgresql\n"), Some(3587));
+        for cut_short in ["", "0\n", "\0\0\0\0"] {
+            assert_eq!(lock_holder(cut_short), None);
+        }
+    }
 }
