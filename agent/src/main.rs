@@ -20,6 +20,10 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 const DECAY_MILLISECONDS: isize = 1000;
 
 fn main() -> ExitCode {
+    if let Err(error) = basic_os::capabilities::drop_setuid_unless_root() {
+        let _ = writeln!(io::stderr(), "error: cannot give up CAP_SETUID: {error}");
+        return ExitCode::FAILURE;
+    }
     // The default for new arenas, and the one arena that exists. A failure leaves jemalloc's default.
     for setting in ["arenas.dirty_decay_ms\0", "arena.0.dirty_decay_ms\0"] {
         let _ = setting.name().write(DECAY_MILLISECONDS);

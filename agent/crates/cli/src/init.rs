@@ -7,9 +7,9 @@ use basic_agent_config::{FlagValue, PeerSecret};
 use basic_agent_setup::apply::{self, Chores};
 use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
 use basic_agent_setup::plan::{Origin, Request};
-use basic_agent_setup::preflight;
 use basic_agent_setup::systemd::service::{self, Service};
 use basic_agent_setup::undo::Undo;
+use basic_agent_setup::{platform, preflight};
 use basic_agent_wiring::{database, primary};
 use basic_membership::Identity;
 use basic_sql::Topology;
@@ -45,7 +45,8 @@ pub(super) struct SetupArgs {
     /// secret are never replaced.
     #[arg(long)]
     pub(super) force: bool,
-    /// Set the node up for the packaged systemd unit, then enable and start that. Needs root.
+    /// Set the node up for the systemd unit, then enable and start that. Without the package, it also installs the unit
+    /// and this program. Needs root.
     #[arg(long, conflicts_with_all = ["config", "data-dir"])]
     pub(super) service: bool,
     /// Close the API to this host's other accounts; same as --set api.auth=accounts. Joining nodes follow.
@@ -90,8 +91,12 @@ impl SetupArgs {
         let closed = self
             .closed
             .then(|| node::flag(basic_agent_config::SET, "api.auth=accounts"));
+        let admin_group = platform::other_admin_group().filter(|_| self.closed);
+        let admin_group = admin_group
+            .map(|name| node::flag(basic_agent_config::SET, format!("api.admin_group={name}")));
         closed
             .into_iter()
+            .chain(admin_group)
             .chain(self.settings.flags().iter().cloned())
             .chain(app)
             .chain(command)
@@ -152,6 +157,9 @@ impl SetupArgs {
         let is_strict = self.service || has(&["--database", "--directory"]);
         if !self.no_check && (is_strict || has(&["--app-url", "--proxy-listen"])) {
             preflight::check(&node.settings, is_strict, output)?;
+        }
+        if self.service {
+            platform::check(&node.settings, true, output)?;
         }
         self.prepared(node, None, output)
     }
@@ -225,6 +233,7 @@ impl Init {
         }
         self.report(&node, &identity, secret, output)?;
         if let Some(service) = service {
+            service.provide(None)?;
             service.install(output)?;
             Service::start(true, Some(config), output)?;
         }

@@ -97,6 +97,7 @@ impl Join {
         if let Some(chores) = chores {
             chores.finish(&node, service, output)?;
         } else if let Some(service) = service {
+            service.provide(None)?;
             service.install(output)?;
             Service::start(attempts.iter().any(Attempt::has_reached), None, output)?;
         }

@@ -119,6 +119,8 @@ enum Command {
     /// Become a script of a deployment.
     #[command(hide = true)]
     RunScript(exec::RunScript),
+    #[command(hide = true)]
+    UpdateService,
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
@@ -283,6 +285,7 @@ impl Cli {
             Command::KillContainers(kill) => kill.execute(),
             Command::KillUnits(kill) => block_on(kill.execute()),
             Command::RunScript(script) => script.execute(),
+            Command::UpdateService => Ok(basic_agent_setup::systemd::update::update(output)?),
             Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
             Command::Handover(handover) => block_on(handover.execute(&environment, output)),
             Command::Exec(exec) => exec.execute(&environment, output),

@@ -6,7 +6,7 @@
 //!
 //! - [`inspect`]: finds what belongs to a running app, and where it keeps its state.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
-//! - `node`, `preflight`: the new configuration file, and its checks against this host.
+//! - `node`, `preflight`, `platform`: the new configuration file, and its checks against this host.
 //! - `apply`: shows the plan, asks, and hands the app to the agent, through `systemd` or at its first start (`takeover`).
 //! - `containers`: does that for a Compose project.
 //! - `recover`, `loader`: fill the node from a backup. `standby` does that for a standby site, once it is promoted.
@@ -29,6 +29,8 @@ mod loader;
 pub mod node;
 #[doc(hidden)]
 pub mod plan;
+#[doc(hidden)]
+pub mod platform;
 #[doc(hidden)]
 pub mod preflight;
 mod recover;

@@ -218,10 +218,12 @@ impl Database {
                         basic_primary::examine(settings).await.map_err(failed)?,
                         output,
                     ),
-                    _ => self.print(
-                        basic_primary::uninstall(settings).await.map_err(failed)?,
-                        output,
-                    ),
+                    _ => {
+                        let data_dir = settings.data_dir.clone();
+                        let outcome = basic_primary::uninstall(settings).await.map_err(failed)?;
+                        basic_agent_setup::systemd::server_package::thaw(&data_dir)?;
+                        self.print(outcome, output)
+                    }
                 }
             });
         }

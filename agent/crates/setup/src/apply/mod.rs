@@ -9,6 +9,7 @@ use std::fs::{self, DirBuilder};
 use std::io::{IsTerminal as _, stdin};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use crate::inspect::app::Hidden;
 use crate::inspect::coverage::Inspector;
@@ -94,6 +95,9 @@ impl Chores {
             "--advertise and --proxy-listen",
         );
         plan.show(output);
+        crate::platform::check(settings, request.is_service, output)?;
+        let service_files = request.is_service.then(|| Service::preview(settings));
+        let service_files = service_files.transpose()?.unwrap_or_default();
         let has_data =
             !settings.directories.paths.is_empty() || settings.database.sqlite_file().is_some();
         let takeover = Takeover {
@@ -134,7 +138,7 @@ impl Chores {
         if request.checks {
             preflight::check_ports(&node.settings, output)?;
         }
-        this.confirm(&request, node, output)?;
+        this.confirm(&request, node, service_files, output)?;
 
         this.write_files(node)?;
         if let Some(account) = &this.plan.account {
@@ -158,8 +162,15 @@ impl Chores {
         Ok(this)
     }
 
-    fn confirm(&self, request: &Request, node: &NewNode, output: &mut dyn Operator) -> Result<()> {
+    fn confirm(
+        &self,
+        request: &Request,
+        node: &NewNode,
+        service_files: Vec<String>,
+        output: &mut dyn Operator,
+    ) -> Result<()> {
         let mut steps = vec![format!("write {}", node.file.display())];
+        steps.extend(service_files);
         let account = self.plan.account.iter();
         steps.extend(account.map(|it| {
             format!(
@@ -330,6 +341,7 @@ impl Chores {
             self.recover(node, output)?;
             return self.leave_to_operator(output);
         };
+        service.provide(Some(&mut self.undo))?;
         let servers = self.plan.server_units.iter();
         let servers = Vec::from_iter(
             servers.map(|unit| (unit.clone(), units::is_required(unit, &self.app_units))),
@@ -368,11 +380,17 @@ impl Chores {
         self.undo.push(uninstall(node)?)?;
         service.install(output)?;
         output.remark("starting the service; `journalctl -u basic-agent` has its log");
+        let began = SystemTime::now();
         let start = ["systemctl", "restart", "--no-block", service::UNIT];
         if self.is_first {
             self.undo.run(&start)?;
-            start_bystanders(&self.bystanders, node)?;
-            verify::service(&node.settings, Some(self.plan.front_page_works), true)?;
+            start_bystanders(&self.bystanders, node, began)?;
+            verify::service(
+                &node.settings,
+                began,
+                Some(self.plan.front_page_works),
+                true,
+            )?;
             self.undo.commit()?;
         } else {
             // Once it has started, the node is a member, and only the cluster can undo that.
@@ -382,10 +400,10 @@ impl Chores {
                 for unit in &self.bystanders {
                     output.remark(&format!("start {} after the promotion", shown(unit)));
                 }
-                return verify::standby_site(&node.settings);
+                return verify::standby_site(&node.settings, began);
             }
-            start_bystanders(&self.bystanders, node)?;
-            verify::service(&node.settings, None, !awaits_operator)?;
+            start_bystanders(&self.bystanders, node, began)?;
+            verify::service(&node.settings, began, None, !awaits_operator)?;
         }
         if awaits_operator {
             output.remark("start the app now; the agent does not launch it");
@@ -453,9 +471,9 @@ impl Chores {
 }
 
 /// They need the database, and the app's health may need them.
-fn start_bystanders(units: &[String], node: &NewNode) -> Result<()> {
+fn start_bystanders(units: &[String], node: &NewNode, began: SystemTime) -> Result<()> {
     if !units.is_empty() {
-        verify::service(&node.settings, None, false)?;
+        verify::service(&node.settings, began, None, false)?;
     }
     for unit in units {
         service::run(&["systemctl", "start", "--", unit])?;
@@ -529,6 +547,13 @@ fn uninstall(node: &NewNode) -> Result<String> {
     if node.settings.database.url().is_some() {
         commands.push(uninstall_database(node)?);
     }
+    // In /tmp, Redis could not replace a socket of root's.
+    let socket = node
+        .settings
+        .redis
+        .as_ref()
+        .and_then(|it| it.socket.as_deref());
+    commands.extend(socket.map(|path| format!("rm -f {}", quoted(path))));
     commands.push(format!(
         "rm -f {}; systemctl daemon-reload; systemctl reset-failed {} 2>/dev/null",
         service::DROP_IN,

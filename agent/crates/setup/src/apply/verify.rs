@@ -1,19 +1,22 @@
 //! Checks a detected set-up before and after the takeover.
 
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::status::Status;
 use basic_agent_config::{ProbeMode, Settings};
 use basic_agent_wiring::primary;
 
 use crate::error::{Error, Result};
 use crate::plan::Client;
-use crate::systemd::{service, units};
+use crate::systemd::failure;
 use crate::{Operator, block_on, fetch, preflight};
 
 /// How long something may be wrong after the start. A copy that makes progress has no limit.
 const TROUBLE_MAX: Duration = Duration::from_secs(120);
+/// How long the first node's database server may fail to start. The site is down meanwhile.
+const SERVER_FAILURE_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The server of topology `primary` still runs, which the usual check would refuse.
@@ -51,13 +54,27 @@ pub(super) fn database(
 /// Waits until the agent is ready. With `front_page_works`, the app must run here too, and as well as it did.
 pub(super) fn service(
     settings: &Settings,
+    began: SystemTime,
     front_page_works: Option<bool>,
     needs_app: bool,
 ) -> Result<()> {
     let client = Client::new(settings)?;
     let mut fine_at = Instant::now();
+    let mut server_fine_at = Instant::now();
     loop {
         let status = block_on(fetch::status_of(settings))?;
+        if status.is_none() {
+            failure::check(began)?;
+        }
+        match status.as_ref().and_then(server_failure) {
+            Some(error)
+                if front_page_works.is_some() && server_fine_at.elapsed() > SERVER_FAILURE_MAX =>
+            {
+                return Err(Error::Failed(format!("{error}\n  next: {}", error.next)));
+            }
+            Some(_) => {}
+            None => server_fine_at = Instant::now(),
+        }
         let error = status
             .iter()
             .flat_map(|it| &it.findings)
@@ -84,12 +101,7 @@ pub(super) fn service(
                 None => return Ok(()),
             },
         };
-        let has_failed = error.is_some_and(|it| it.code == Code::AppCrashLoop)
-            || status.is_none()
-                && matches!(
-                    &*units::property(service::UNIT, "SubState"),
-                    "failed" | "auto-restart"
-                );
+        let has_failed = error.is_some_and(|it| it.code == Code::AppCrashLoop);
         if has_failed || fine_at.elapsed() > TROUBLE_MAX {
             let message = format!(
                 "the agent has not become ready: {trouble}\n  next: `journalctl -u basic-agent` has its log"
@@ -100,12 +112,24 @@ pub(super) fn service(
     }
 }
 
+/// Why this node's database server does not run, if waiting is unlikely to change that.
+fn server_failure(status: &Status) -> Option<&basic_sql::Error> {
+    use basic_sql::Code::{Invalid, Server, Unsupported};
+
+    let mut nodes = status.database.iter().flat_map(|it| &it.nodes);
+    let own =
+        nodes.find(|it| it.node == status.own_id && it.state == basic_sql::State::Unavailable)?;
+    own.problems
+        .iter()
+        .find(|it| matches!(it.code, Server | Invalid | Unsupported))
+}
+
 /// Waits until the agent of a standby site responds. It never becomes ready.
-pub(super) fn standby_site(settings: &Settings) -> Result<()> {
-    let began = Instant::now();
+pub(super) fn standby_site(settings: &Settings, began: SystemTime) -> Result<()> {
+    let waiting = Instant::now();
     while block_on(fetch::status_of(settings))?.is_none() {
-        let state = units::property(service::UNIT, "SubState");
-        if matches!(&*state, "failed" | "auto-restart") || began.elapsed() > TROUBLE_MAX {
+        failure::check(began)?;
+        if waiting.elapsed() > TROUBLE_MAX {
             let message =
                 "the agent does not respond\n  next: `journalctl -u basic-agent` has its log";
             return Err(Error::Failed(message.to_owned()));

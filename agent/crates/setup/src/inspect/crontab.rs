@@ -16,6 +16,15 @@ const PERIODS: [&str; 4] = ["hourly", "daily", "weekly", "monthly"];
 /// Such a line already runs only on the writer.
 const GUARD: &str = "database writer --check";
 
+/// The host's cron.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Daemon {
+    /// It is the Red Hat family's, whose program is `crond`, and not Debian's.
+    pub(crate) is_cronie: bool,
+    /// With `-P`, as on Ubuntu, it sets no `PATH` of its own.
+    pub(crate) inherits_path: bool,
+}
+
 /// A line that runs a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
@@ -41,14 +50,14 @@ pub(crate) struct Task {
 /// All lines that this user can read, unless no cron daemon runs or would at the next boot.
 pub(crate) fn all() -> Vec<Line> {
     let is_enabled = !matching("/etc/systemd/system/*.wants/cron*.service".as_ref()).is_empty();
-    let is_cron = |it: &Process| matches!(&*it.name, "cron" | "crond");
     if !is_enabled && !Process::all().iter().any(is_cron) {
         return Vec::new();
     }
+    let is_cronie = is_cronie();
     let mut lines = Vec::new();
     for file in [PathBuf::from("/etc/crontab")]
         .into_iter()
-        .chain(parts("/etc/cron.d"))
+        .chain(parts("/etc/cron.d", is_cronie))
     {
         // cron skips a file that others could have written.
         if file
@@ -66,7 +75,7 @@ pub(crate) fn all() -> Vec<Line> {
     }
     for file in PERIODS
         .iter()
-        .flat_map(|period| parts(&format!("/etc/cron.{period}")))
+        .flat_map(|period| parts(&format!("/etc/cron.{period}"), is_cronie))
     {
         lines.push(Line {
             number: 1,
@@ -79,6 +88,27 @@ pub(crate) fn all() -> Vec<Line> {
     }
     lines.retain(|line| !line.text.contains(GUARD));
     lines
+}
+
+impl Daemon {
+    pub(crate) fn of_host() -> Self {
+        let inherits_path = |it: &Process| it.arguments().iter().any(|word| word == "-P");
+        Self {
+            is_cronie: is_cronie(),
+            inherits_path: Process::all()
+                .iter()
+                .filter(|it| is_cron(it))
+                .any(inherits_path),
+        }
+    }
+}
+
+pub(crate) fn is_cronie() -> bool {
+    Path::new("/usr/sbin/crond").exists()
+}
+
+fn is_cron(process: &Process) -> bool {
+    matches!(&*process.name, "cron" | "crond")
 }
 
 impl Line {
@@ -105,16 +135,26 @@ impl Line {
 }
 
 /// The files of a directory, without those that editors and package managers leave behind.
-fn parts(directory: &str) -> Vec<PathBuf> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+fn parts(directory: &str, is_cronie: bool) -> Vec<PathBuf> {
     let mut files = entries(directory.as_ref());
-    files.retain(|file| file_name(file).chars().all(is_plain));
+    files.retain(|file| is_read(file_name(file), is_cronie));
     files.sort();
     files
 }
 
+/// Debian's cron reads only plain names. cronie reads all but the hidden files and the known leftovers.
+fn is_read(name: &str, is_cronie: bool) -> bool {
+    const LEFTOVERS: [&str; 4] = ["~", ".rpmsave", ".rpmorig", ".rpmnew"];
+    if is_cronie {
+        !name.starts_with(['.', '#']) && !LEFTOVERS.iter().any(|end| name.ends_with(end))
+    } else {
+        name.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    }
+}
+
 /// A crontab without an `owner` is the system's, whose lines name their users.
-fn parse(file: &Path, text: &str, owner: Option<&str>) -> Vec<Line> {
+pub(super) fn parse(file: &Path, text: &str, owner: Option<&str>) -> Vec<Line> {
     let mut variables = Vec::new();
     let mut lines = Vec::new();
     for (index, text) in text.lines().enumerate() {
@@ -260,6 +300,19 @@ mod tests {
         let own = parse("/x".as_ref(), "@daily shop mail", Some("ann")).remove(0);
         assert_eq!(own.user, "ann");
         assert_eq!(own.task.unwrap().command, "shop mail");
+    }
+
+    #[test]
+    fn only_cronie_reads_a_file_with_a_dot() {
+        let names = ["shop", "shop.cron", "shop~", ".shop", "shop.rpmnew"];
+        assert_eq!(
+            names.map(|it| is_read(it, true)),
+            [true, true, false, false, false]
+        );
+        assert_eq!(
+            names.map(|it| is_read(it, false)),
+            [true, false, false, false, false]
+        );
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! - [`app`]: the processes behind a URL, and the files and connections that they have open.
 //! - `front`: the web server before the app, by its configuration.
 //! - `units`, `crontab`, `neighbors`: what else this host runs. `marks` decides which of that is the app's.
+//! - `cron_environment`: the variables that a crontab line gets.
 //! - `containers`, `volumes`: the containers of a Compose project, and what they can write.
 //! - [`service`]: the database servers and Redis at the other end of those connections.
 //! - [`roots`], [`files`]: the directories that may be the app's, and what it has written there.
@@ -17,6 +18,7 @@
 pub mod app;
 pub(crate) mod containers;
 pub mod coverage;
+pub(crate) mod cron_environment;
 pub(crate) mod crontab;
 pub mod files;
 pub(crate) mod front;

@@ -7,7 +7,8 @@ use toml_edit::{Array, Item, Table, value};
 
 use super::decisions::{Plan, as_text};
 use super::{Request, Result, launch, refuse};
-use crate::inspect::crontab::{Line, Task};
+use crate::inspect::cron_environment::PamEnvironment;
+use crate::inspect::crontab::{Daemon, Line, Task, is_cronie};
 use crate::inspect::marks::{Evidence, Marks};
 use crate::inspect::names::file_name;
 use crate::inspect::roots::Account;
@@ -118,12 +119,26 @@ fn add_job(plan: &mut Plan, name: &str, line: &Line, task: &Task, account: &Acco
         ("user", value(&account.name)),
         ("working_dir", value(as_text(home)?)),
     ]);
-    if !line.variables.is_empty() {
-        let file = plan.data_dir.join(format!("job-{name}.env"));
-        job["environment_file"] = value(as_text(&file)?);
-        plan.secrets
-            .push((file, launch::environment_file(&line.variables)));
+    let daemon = Daemon::of_host();
+    let pam = PamEnvironment::of(daemon).map_err(|error| {
+        let what = format!(
+            "the variables that cron gives {} are unknown: {error}",
+            line.place()
+        );
+        refuse(what, "use sudo, or correct that file")
+    })?;
+    let variables = pam.of_line(daemon, line, as_text(&account.home)?);
+    let file = plan.data_dir.join(format!("job-{name}.env"));
+    for unread in &pam.unread {
+        plan.note(format!(
+            "the job {name} does not get the variables that {} sets; add those that it needs to {}",
+            unread.display(),
+            file.display()
+        ));
     }
+    job["environment_file"] = value(as_text(&file)?);
+    plan.secrets
+        .push((file, launch::environment_file(&variables)));
     plan.table("jobs").insert(name, Item::Table(job));
     Ok(())
 }
@@ -141,11 +156,9 @@ fn stem(line: &Line) -> String {
     }
 }
 
-/// cron follows the host's zone. Only cronie, whose daemon is `crond`, knows `CRON_TZ`.
+/// cron follows the host's zone. Only cronie knows `CRON_TZ`.
 fn time_zone(line: &Line) -> String {
-    let own = line
-        .variable("CRON_TZ")
-        .filter(|_| Path::new("/usr/sbin/crond").exists());
+    let own = line.variable("CRON_TZ").filter(|_| is_cronie());
     let link = fs::read_link("/etc/localtime").unwrap_or_default();
     let linked = link
         .to_str()

@@ -35,6 +35,27 @@ pub(crate) struct LocalRedis {
     data_dir: PathBuf,
 }
 
+/// Why a running server cannot be taken over.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("it is version {0}, and the agent needs {VERSION_MIN} or later")]
+    TooOld(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for Obstacle {
+    fn from(cause: String) -> Self {
+        Self::Other(cause)
+    }
+}
+
+impl From<&str> for Obstacle {
+    fn from(cause: &str) -> Self {
+        Self::Other(cause.to_owned())
+    }
+}
+
 /// `init`: takes the app's server over, or notes why not. Returns whether it keeps one that is this host's alone.
 pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<bool> {
     let connections = observed.usage.connections.iter();
@@ -60,7 +81,7 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         (_, []) => Err("its process is not visible".to_owned()),
         _ => Err("the app uses several servers".to_owned()),
     };
-    let found = server.and_then(|server| {
+    let found = server.map_err(Obstacle::Other).and_then(|server| {
         used.retain(|address| server.is_at(address));
         let url = given.map_or_else(|| url_of(server, &used), |url| Ok(url.to_owned()))?;
         let mut access = settings(&parse(&url).ok_or("[redis] url is invalid")?, "");
@@ -72,6 +93,13 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     });
     let (url, has_given_password, local) = match found {
         Ok(found) => found,
+        Err(cause @ Obstacle::TooOld(_)) => {
+            let what = format!("the app's Redis cannot be replicated, because {cause}");
+            let next = format!(
+                "upgrade it, from Redis's own packages if the system's are older. If the app can lose all of its data at any time, give --set redis.url={NO_REDIS}"
+            );
+            return Err(refuse(what, next));
+        }
         Err(cause) => {
             plan.note(format!("the app's Redis is not taken over, because {cause}. Without [redis], a failover loses its data. To replicate it, stop its service afterwards, and set [redis] url and data_dir on every node"));
             return Ok(true);
@@ -117,7 +145,7 @@ pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()
     let at = address(&wanted);
     let is_there = |it: &&Server| it.service == Service::Redis && it.is_at(&at);
     if let Some(server) = servers.iter().find(is_there) {
-        let refused = |cause| {
+        let refused = |cause: Obstacle| {
             refuse(
                 format!("this host's Redis cannot be taken over, because {cause}"),
                 "set it up as on the other hosts, with the same password; or stop it",
@@ -127,7 +155,7 @@ pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()
         let local = LocalRedis::of(server, access, Vec::new()).map_err(refused)?;
         if local.access.password.is_some() && !has_password {
             return Err(refused(
-                "it has a password, and the cluster's has none".to_owned(),
+                "it has a password, and the cluster's has none".into(),
             ));
         }
         return local.take_over(plan, why);
@@ -165,12 +193,12 @@ pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()
 }
 
 impl LocalRedis {
-    /// Tries `passwords` and the server's own, unless `access` has one. The error is a cause, in words.
+    /// Tries `passwords` and the server's own, unless `access` has one.
     fn of(
         server: &Server,
         mut access: redis::Config,
         mut passwords: Vec<String>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Obstacle> {
         let process = &server.process;
         let is_main = |unit: &String| units::property(unit, "MainPID") == process.pid.to_string();
         let unit = (launch::unit_of(process).filter(is_main))
@@ -204,12 +232,12 @@ impl LocalRedis {
             .next()
             .and_then(|it| it.parse().ok());
         if version < Some(VERSION_MIN) {
-            return Err(format!("it is older than version {VERSION_MIN}"));
+            return Err(Obstacle::TooOld(field("redis_version").to_owned()));
         } else if field("cluster_enabled") == "1"
             || field("role") != "master"
             || field("connected_slaves") != "0"
         {
-            return Err("it is in cluster mode, or already replicates".to_owned());
+            return Err("it is in cluster mode, or already replicates".into());
         }
         call(&access, &["CONFIG", "GET", "dir"])?;
         Ok(Self {

@@ -11,6 +11,7 @@ use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::Address;
 use basic_os::process::is_executable;
 use basic_primary::logins::{self, Transport};
+use basic_primary::versions;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 
@@ -224,6 +225,8 @@ impl LocalServer {
             if self.is_postgres() {
                 let peers = self.query(&logins::postgres_peers())?;
                 accounts.extend(peers.into_iter().filter(|it| Account::find(it).is_some()));
+            } else {
+                accounts.extend(self.query(&logins::mysql_peers())?);
             }
             accounts.sort();
             accounts.dedup();
@@ -255,8 +258,23 @@ impl LocalServer {
         Ok(())
     }
 
+    /// Refuses a server that the agent could not run.
+    pub(super) fn check_version(&mut self) -> Result<()> {
+        // Without a login, the check of the server's program refuses it, also before the site stops.
+        if self.client().is_err() {
+            return Ok(());
+        }
+        let checked = if self.is_postgres() {
+            versions::require_postgres(&self.query("SHOW server_version")?.concat())
+        } else {
+            versions::require_mysql(&self.query("SELECT VERSION()")?.concat())
+        };
+        checked.map_err(|error| refuse(error.message, error.next))
+    }
+
     /// Plans for the agent to run this server.
     pub(super) fn take_over(&mut self, plan: &mut Plan) -> Result<()> {
+        self.check_version()?;
         self.check_closed_logins()?;
         let process = &self.server.process;
         if matches!(self.used, Address::Ip(address) if !address.ip().is_loopback()) {

@@ -1,4 +1,4 @@
-//! `--service`: fits the packaged systemd unit to a new node, and starts it.
+//! `--service`: fits the systemd unit to a new node, and starts it.
 //!
 //! The unit's sandbox and user cannot touch the app's files. A drop-in therefore makes those files
 //! writable, and runs the agent as their owner, so that whatever it creates is the app's too.
@@ -10,11 +10,15 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use super::host_file::HostFile;
+use super::{failure, installation, server_package};
 use crate::inspect::names;
+use crate::undo::Undo;
 use basic_agent_config::{Config, Settings};
 use basic_os::account::Account;
+use basic_os::atomic::directory_of;
 use basic_os::program::Program;
 use basic_sql::Code;
 
@@ -27,12 +31,21 @@ pub const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
 const CONFIG_DIR: &str = "/etc/basic-agent";
 const STATE_DIR: &str = "/var/lib/basic-agent";
 pub(crate) const UNIT: &str = "basic-agent.service";
-const USER_DEFAULT: &str = "basic-agent";
+pub(super) const USER_DEFAULT: &str = "basic-agent";
 /// This file sorts before the operator's own drop-ins, so those win.
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
 /// What root needs to keep the owners of files, and to run, inspect and stop the app as another user.
 const ROOT_CAPABILITIES: &str =
     "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID CAP_SYS_PTRACE";
+/// `basic_os::capabilities` keeps it from any other user.
+pub(super) const AMBIENT_SETUID: &str = "\
+# From version 255 on, systemd takes this capability even from root, unless it is ambient.
+AmbientCapabilities=CAP_SETUID
+";
+const PRIMARY_DROP_IN: &str = include_str!("../../deploy/primary.conf");
+/// What [`PRIMARY_DROP_IN`] allows a database server, for a node that runs only Redis.
+const REDIS_SANDBOX: &str =
+    "ProtectSystem=yes\nProtectHome=no\nPrivateTmp=no\nReadWritePaths=-/usr/local\n";
 /// The engine's socket gives all of root's rights anyway. The servers' images need mounts, and the relays the
 /// containers' networks. If the agent is killed, so are the processes that hold the containers' leases.
 const COMPOSE_DROP_IN: &str = "
@@ -53,18 +66,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How the unit must run.
 pub struct Service {
-    account: Account,
-    group: String,
+    /// A name or a number.
+    user: String,
     drop_in: String,
     backups: Option<PathBuf>,
+    files: Files,
+}
+
+/// What the service needs on the host, besides its drop-in.
+struct Files {
+    /// These change nothing for a running app or server.
+    early: Vec<HostFile>,
+    /// This keeps the server's own unit from starting.
+    freeze: Option<HostFile>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServiceError {
     #[error("--service needs root; use sudo")]
     NotRoot,
-    #[error("--service needs systemd and the unit {UNIT}; install the package first")]
-    NoUnit(#[source] Box<Self>),
+    #[error("--service needs a host that runs systemd")]
+    NoSystemd(#[source] Box<Self>),
     #[error("the service has a private /tmp and /var/tmp, so it cannot use {}; move that", .0.display())]
     Temporary(PathBuf),
     #[error("the service cannot use the path {0:?}; it must be absolute, and plain text")]
@@ -77,8 +99,6 @@ pub(crate) enum ServiceError {
     File(PathBuf, #[source] io::Error),
     #[error("`{0}` has failed: {1}")]
     Command(String, String),
-    #[error("the service has failed to start; `journalctl -u basic-agent` has its log")]
-    Start,
     #[error("the service runs, but cannot become ready: {}\n  next: {}", .0.message, .0.next)]
     Database(basic_sql::Error),
 }
@@ -95,22 +115,33 @@ impl Service {
         if !rustix::process::geteuid().is_root() {
             return Err(ServiceError::NotRoot.into());
         }
-        run(&["systemctl", "cat", UNIT]).map_err(|error| ServiceError::NoUnit(Box::new(error)))?;
+        run(&["systemctl", "show", "--property=Version"])
+            .map_err(|error| ServiceError::NoSystemd(Box::new(error)))?;
         Ok(())
+    }
+
+    /// Refuses what [`Service::plan`] would refuse of the paths, and describes the host's files that it would write. It
+    /// works before the node's directories exist.
+    pub(crate) fn preview(settings: &Settings) -> Result<Vec<String>, Error> {
+        writable_paths(settings)?;
+        let files = Files::of(settings)?;
+        Ok(files
+            .early
+            .iter()
+            .chain(&files.freeze)
+            .map(HostFile::describe)
+            .collect())
     }
 
     /// Decides the unit's user and drop-in, and changes nothing.
     pub fn plan(settings: &Settings) -> Result<Self, Error> {
         let server = settings.database.server();
+        let writable = writable_paths(settings)?;
         let mut owners = BTreeSet::new();
-        let mut writable = BTreeSet::new();
         let file = settings.database.sqlite_file().map(Path::to_owned);
         for path in file.iter().chain(settings.directories.paths.values()) {
             let path = nearest(path)?;
             owners.insert(path.metadata().map_err(about(&path))?.uid());
-            // SQLite creates files beside the database.
-            let directory = path.ancestors().find(|path| path.is_dir());
-            writable.extend(directory.map(Path::to_owned));
         }
         for path in settings.directories.paths.values() {
             let above = nearest(path)?.metadata().map_err(about(path))?;
@@ -118,52 +149,8 @@ impl Service {
                 return Err(ServiceError::NoOwner(path.clone()).into());
             }
         }
-        // A copy replaces the server's directory by renaming it.
-        for path in server
-            .iter()
-            .flat_map(|server| server.socket.iter().chain([&server.data_dir]))
-        {
-            writable.insert(nearest(path.parent().unwrap_or(path))?);
-        }
-        let mut runtime = None;
-        if let Some(redis) = &settings.redis {
-            writable.insert(nearest(&redis.data_dir)?);
-            if let Some(directory) = redis.socket.as_deref().and_then(Path::parent) {
-                // The package's unit deletes its directory when it stops, and nothing creates it at boot.
-                let is_packaged = |name: &&str| {
-                    ["/run", "/var/run"]
-                        .iter()
-                        .any(|it| directory == Path::new(it).join(name))
-                };
-                runtime = ["redis", "valkey"].into_iter().find(is_packaged);
-                if runtime.is_none() {
-                    writable.insert(nearest(directory)?);
-                }
-            }
-        }
-        for path in settings
-            .process
-            .working_dir
-            .iter()
-            .filter(|path| !names::is_shared(path))
-        {
-            writable.insert(nearest(path)?);
-        }
-        // A shared file is replaced by a rename in its directory.
-        for file in settings.files.values() {
-            let path = nearest(&file.path)?;
-            let directory = path.ancestors().find(|path| path.is_dir());
-            writable.extend(directory.map(Path::to_owned));
-        }
-        let backups = settings.backup.dir.as_deref();
-        let backups = backups.map(nearest).transpose()?;
-        writable.extend(backups.clone());
+        let backups = settings.backup.dir.as_deref().map(nearest).transpose()?;
         let compose = settings.compose.as_ref();
-        if let Some(compose) = compose {
-            nearest(&compose.directory)?;
-            // A volume may be created anew, which a mount point of the unit's would not follow.
-            writable.clear();
-        }
         let needs_root = server.is_some()
             || compose.is_some()
             || settings.redis.is_some()
@@ -176,14 +163,10 @@ impl Service {
             || settings.jobs.values().any(|it| it.process.user.is_some())
             || owners.len() > 1;
         let user = match owners.first() {
-            _ if needs_root => "0".to_owned(),
-            Some(owner) => owner.to_string(),
+            _ if needs_root => "root".to_owned(),
+            Some(owner) => find_account(&owner.to_string())?.0.name,
             None => USER_DEFAULT.to_owned(),
         };
-        let missing = || ServiceError::NoUser(user.clone());
-        let account = Account::find(&user).ok().flatten().ok_or_else(missing)?;
-        let group = account.group_name().map_err(|_| missing())?;
-        let user = &account.name;
 
         let mut drop_in = format!(
             "# Written by `basic-agent init` or `join`. Make changes with `systemctl edit basic-agent`.\n[Service]\nUser={user}\n"
@@ -191,12 +174,11 @@ impl Service {
         if user == "root" {
             drop_in += &format!("CapabilityBoundingSet={ROOT_CAPABILITIES}\nProtectProc=default\n");
         }
-        if !settings.jobs.is_empty() && user == "root" {
-            // As under cron, a job may write its log or a report anywhere, and send mail through a setgid program.
-            drop_in += "ProtectSystem=yes\nProtectHome=no\nNoNewPrivileges=no\n";
+        if user == "root" && server.is_none() {
+            drop_in += AMBIENT_SETUID;
         }
-        if let Some(name) = runtime {
-            drop_in += &format!("RuntimeDirectory={name}\n");
+        if settings.redis.is_some() && server.is_none() {
+            drop_in += REDIS_SANDBOX;
         }
         // Each path becomes a mount point, and files cannot be renamed from one to another.
         let is_outermost = |path: &&PathBuf| {
@@ -214,33 +196,49 @@ impl Service {
             drop_in += &format!("ExecStopPost=-/bin/sh -c '{KILL_UNIT}' {unit}\n");
         }
         if server.is_some() {
-            drop_in += &format!("\n{}", shipped("primary.conf")?);
+            drop_in += &format!("\n{PRIMARY_DROP_IN}");
+        }
+        if !settings.jobs.is_empty() && user == "root" {
+            // As under cron, a job may write its log or a report anywhere, and send mail through a setgid program.
+            drop_in += "ProtectSystem=yes\nProtectHome=no\nNoNewPrivileges=no\n";
         }
         if compose.is_some() {
             drop_in += COMPOSE_DROP_IN;
         }
         Ok(Self {
-            account,
-            group,
+            user,
             drop_in,
             backups,
+            files: Files::of(settings)?,
         })
     }
 
     /// Whether the unit runs as root.
     pub fn is_root(&self) -> bool {
-        self.account.user == 0
+        self.user == "root"
+    }
+
+    /// Writes the files that the service needs, and that change nothing for a running app or server.
+    pub fn provide(&self, mut undo: Option<&mut Undo>) -> Result<(), Error> {
+        for file in &self.files.early {
+            file.write(undo.as_deref_mut())?;
+        }
+        if self.user == USER_DEFAULT {
+            installation::create_default_user()?;
+        }
+        Ok(())
     }
 
     /// Hands the node's files to the unit's user, and enables the unit. The configuration stays root's.
     pub fn install(&self, output: &mut dyn Operator) -> Result<(), Error> {
         let Self {
-            account,
-            group,
+            user,
             drop_in,
             backups,
+            files,
         } = self;
-        let user = &account.name;
+        let (account, group) = find_account(user)?;
+        fs::create_dir_all(STATE_DIR).map_err(about(STATE_DIR.as_ref()))?;
         // The copies of images keep their own owners, and root can use any file.
         let depth = if self.is_root() {
             "--no-dereference"
@@ -257,6 +255,10 @@ impl Service {
         (path.parent().map_or(Ok(()), fs::create_dir_all))
             .and_then(|()| fs::write(path, drop_in))
             .map_err(about(path))?;
+        if let Some(file) = &files.freeze {
+            // `database uninstall` takes it back.
+            file.write(None)?;
+        }
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", UNIT])?;
         output.remark(&format!("the service runs as {user}: {DROP_IN}"));
@@ -281,17 +283,72 @@ impl Service {
         first: Option<&Config>,
         output: &mut dyn Operator,
     ) -> Result<(), Error> {
+        let began = SystemTime::now();
         run(&["systemctl", "restart", "--no-block", UNIT])?;
         if waits {
             output.remark("starting the service; `journalctl -u basic-agent` has its log");
-            wait_started(first)?;
+            wait_started(first, began)?;
         }
         output.remark("the service is started; check it with `basic-agent status`");
         Ok(())
     }
 }
 
-fn wait_started(first: Option<&Config>) -> Result<(), Error> {
+impl Files {
+    fn of(settings: &Settings) -> Result<Self, Error> {
+        let mut early = installation::missing()?;
+        early.extend(server_package::apparmor_rules(settings)?);
+        Ok(Self {
+            early,
+            freeze: server_package::freeze(settings)?,
+        })
+    }
+}
+
+/// The paths that the sandbox must let the agent write to.
+fn writable_paths(settings: &Settings) -> Result<BTreeSet<PathBuf>, ServiceError> {
+    let server = settings.database.server();
+    let redis = settings.redis.as_ref();
+    // SQLite creates files beside the database, and a shared file is replaced by a rename in its directory.
+    let files = settings.files.values().map(|file| file.path.as_path());
+    let directories = settings.directories.paths.values().map(PathBuf::as_path);
+    let working_dir = settings.process.working_dir.as_deref();
+    let needed = (files
+        .chain(settings.database.sqlite_file())
+        .chain(directories))
+    // A copy replaces the server's directory by renaming it.
+    .chain(server.map(|it| directory_of(&it.data_dir)))
+    .chain(redis.map(|it| it.data_dir.as_path()))
+    .chain(working_dir.filter(|path| !names::is_shared(path)))
+    .chain(settings.backup.dir.as_deref());
+    let has_private_tmp = server.is_none() && redis.is_none();
+    let mut writable = BTreeSet::new();
+    for path in needed.chain(settings.compose.iter().map(|it| it.directory.as_path())) {
+        let found = nearest(path)?;
+        if has_private_tmp && (found.starts_with("/tmp") || found.starts_with("/var/tmp")) {
+            return Err(ServiceError::Temporary(path.to_owned()));
+        }
+        quoted(&found)?;
+        writable.extend(found.ancestors().find(|it| it.is_dir()).map(Path::to_owned));
+    }
+    if settings.compose.is_some() {
+        // A volume may be created anew, which a mount point of the unit's would not follow.
+        writable.clear();
+    }
+    Ok(writable)
+}
+
+/// An account, and the name of its group.
+fn find_account(user: &str) -> Result<(Account, String), ServiceError> {
+    let missing = || ServiceError::NoUser(user.to_owned());
+    let account = Account::find(user)
+        .map_err(about("getent".as_ref()))?
+        .ok_or_else(missing)?;
+    let group = account.group_name().map_err(|_| missing())?;
+    Ok((account, group))
+}
+
+fn wait_started(first: Option<&Config>, began: SystemTime) -> Result<(), Error> {
     let property = |name| run(&["systemctl", "show", "--value", "--property", name, UNIT]);
     while !property("Job")?.is_empty() {
         // Before that, the previous agent may still respond.
@@ -306,23 +363,18 @@ fn wait_started(first: Option<&Config>) -> Result<(), Error> {
                 return Err(ServiceError::Database(problem).into());
             }
         }
+        failure::check(began)?;
         sleep(POLL_INTERVAL);
     }
-    match &*property("ActiveState")? {
-        "active" => Ok(()),
-        _ => Err(ServiceError::Start.into()),
-    }
+    failure::check(began)
 }
 
 /// The path without links or, if it does not exist yet, the nearest directory above it.
 fn nearest(path: &Path) -> Result<PathBuf, ServiceError> {
     let found = path.ancestors().find_map(|path| path.canonicalize().ok());
-    match found.filter(|_| path.is_absolute()) {
-        Some(found) if found.starts_with("/tmp") || found.starts_with("/var/tmp") => {
-            Err(ServiceError::Temporary(path.to_owned()))
-        }
-        found => found.ok_or_else(|| ServiceError::Path(path.to_owned())),
-    }
+    found
+        .filter(|_| path.is_absolute())
+        .ok_or_else(|| ServiceError::Path(path.to_owned()))
 }
 
 /// A path as one word of a unit file.
@@ -336,13 +388,6 @@ fn quoted(path: &Path) -> Result<String, ServiceError> {
         .replace('"', "\\\"")
         .replace('%', "%%");
     Ok(format!("\"{escaped}\""))
-}
-
-/// A file that the package has installed along with this program.
-fn shipped(name: &str) -> Result<String, ServiceError> {
-    let program = std::env::current_exe().map_err(about(name.as_ref()))?;
-    let path = program.with_file_name("../share/basic-agent").join(name);
-    fs::read_to_string(&path).map_err(about(&path))
 }
 
 fn about(path: &Path) -> impl FnOnce(io::Error) -> ServiceError {

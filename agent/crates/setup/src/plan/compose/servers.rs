@@ -280,6 +280,7 @@ fn decide_database(
             ),
         ));
     }
+    local.check_version()?;
     let variables = ["POSTGRES_DB", "MARIADB_DATABASE", "MYSQL_DATABASE"]
         .map(|it| server.container.config.variable(it));
     let database = match (given, variables.into_iter().flatten().next()) {

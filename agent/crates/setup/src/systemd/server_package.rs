@@ -1,0 +1,136 @@
+//! Fits the distribution's package of MySQL or MariaDB to a server that the agent runs.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::Settings;
+
+use super::host_file::{HostFile, read};
+use crate::error::{Result, about, refuse};
+
+const PROFILES_DIR: &str = "/etc/apparmor.d";
+/// The AppArmor profiles of the packages. Each includes the file of the same name in `local/`.
+const PROFILES: [&str; 3] = ["usr.sbin.mysqld", "usr.sbin.mariadbd", "mariadbd"];
+/// It exists while the kernel enforces AppArmor's profiles.
+const APPARMOR_ACTIVE: &str = "/sys/kernel/security/apparmor/profiles";
+const RULES_COMMENT: &str =
+    "# Basic Agent prepares copies, replays and drills beside the data directory.";
+
+const PACKAGED_DATA_DIR: &str = "/var/lib/mysql";
+const FROZEN: &str = "/etc/mysql/FROZEN";
+/// The start script of a package that knows [`FROZEN`] names that file.
+const START_SCRIPT: &str = "/usr/share/mysql/mysql-systemd-start";
+const FROZEN_TEXT: &str = "\
+Basic Agent runs this MySQL server, and nothing is wrong with it.
+
+While this file exists, upgrades of the package install the new programs, and
+leave the running server and its data alone. Restart the agents afterwards, one
+at a time. `basic-agent database uninstall` deletes this file, so that
+mysql.service can start again.
+";
+
+/// The local rules that the installed profiles lack. They admit only the data directory itself.
+pub(super) fn apparmor_rules(settings: &Settings) -> Result<Vec<HostFile>> {
+    let Some(data_dir) = mysql_data_dir(settings) else {
+        return Ok(Vec::new());
+    };
+    let mut files = Vec::new();
+    for name in PROFILES {
+        let profile = Path::new(PROFILES_DIR).join(name);
+        let include = format!("<local/{name}>");
+        if !read(&profile)?.is_some_and(|text| text.contains(&include)) {
+            continue;
+        }
+        let path = Path::new(PROFILES_DIR).join("local").join(name);
+        let Some(text) = with_rules(&read(&path)?.unwrap_or_default(), &data_dir)? else {
+            continue;
+        };
+        let purpose = "so that AppArmor lets the server work on copies of its data";
+        let mut file = HostFile::new(path, text, purpose);
+        if Path::new(APPARMOR_ACTIVE).exists() {
+            let profile = profile.display().to_string();
+            let words = [
+                "apparmor_parser",
+                "--replace",
+                "--skip-read-cache",
+                "--write-cache",
+                &profile,
+            ];
+            file.reload = words.map(str::to_owned).into();
+        }
+        files.push(file);
+    }
+    Ok(files)
+}
+
+/// During an upgrade, the scripts of Debian's and Ubuntu's MySQL close the socket's directory, and start a second server
+/// on the data. That fails, and leaves the package half configured. Their own switch for skipping that is a file.
+pub(super) fn freeze(settings: &Settings) -> Result<Option<HostFile>> {
+    let packaged = fs::canonicalize(PACKAGED_DATA_DIR).ok();
+    let is_packaged = packaged.is_some() && mysql_data_dir(settings) == packaged;
+    let is_known = is_packaged && read(START_SCRIPT)?.is_some_and(|text| text.contains(FROZEN));
+    // The package's own file is a link, which may dangle.
+    let is_frozen = Path::new(FROZEN).symlink_metadata().is_ok();
+    let purpose = "so that an upgrade of MySQL's package leaves the running server alone";
+    Ok((is_known && !is_frozen).then(|| HostFile::new(FROZEN, FROZEN_TEXT, purpose)))
+}
+
+/// Lets the package's unit start the server on this data again.
+pub fn thaw(data_dir: &Path) -> Result<()> {
+    let is_packaged = fs::canonicalize(PACKAGED_DATA_DIR).is_ok_and(|it| it == real(data_dir));
+    if is_packaged && read(FROZEN)?.is_some_and(|text| text.starts_with("Basic Agent")) {
+        fs::remove_file(FROZEN).map_err(about(FROZEN.as_ref()))?;
+    }
+    Ok(())
+}
+
+/// `None` unless the agent runs a MySQL or MariaDB that is installed on the host.
+fn mysql_data_dir(settings: &Settings) -> Option<PathBuf> {
+    let is_mysql = !settings.database.url()?.endpoint()?.is_postgres;
+    let is_in_image = settings
+        .compose
+        .as_ref()
+        .is_some_and(|it| it.database.is_some());
+    let server = settings
+        .database
+        .server()
+        .filter(|_| is_mysql && !is_in_image)?;
+    Some(real(&server.data_dir))
+}
+
+fn real(path: &Path) -> PathBuf {
+    path.canonicalize()
+        .unwrap_or_else(|_| path.components().collect())
+}
+
+/// A file of local rules with the agent's at its end, or `None` if it has them.
+fn with_rules(before: &str, data_dir: &Path) -> Result<Option<String>> {
+    let is_plain = |c: char| !c.is_control() && !r#""\*?[]{}^@"#.contains(c);
+    let Some(path) = data_dir.to_str().filter(|path| path.chars().all(is_plain)) else {
+        let what = format!("an AppArmor rule cannot name the data directory {data_dir:?}");
+        return Err(refuse(what, "rename it"));
+    };
+    let rules = format!("\"{path}.*/\" rw,\n\"{path}.*/**\" rwk,\n");
+    let separator = if before.is_empty() { "" } else { "\n" };
+    Ok((!before.contains(&rules)).then(|| format!("{before}{separator}{RULES_COMMENT}\n{rules}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rules_are_added_once_and_keep_the_operators() {
+        let data_dir = Path::new("/var/lib/mysql");
+        let text = with_rules("/data/** r,", data_dir).unwrap().unwrap();
+        let lines = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));
+        let expected = [
+            "/data/** r,",
+            r#""/var/lib/mysql.*/" rw,"#,
+            r#""/var/lib/mysql.*/**" rwk,"#,
+        ];
+        assert_eq!(lines, expected);
+        assert_eq!(with_rules(&text, data_dir).unwrap(), None);
+        assert!(with_rules("", "/a\" rw, /**".as_ref()).is_err());
+    }
+}

@@ -1,0 +1,103 @@
+//! `update-service`: gives a node that an earlier version has set up the files that this version would write.
+//!
+//! The package runs it after each installation. It restarts nothing.
+
+use std::io;
+use std::path::Path;
+
+use basic_os::paths;
+
+use super::host_file::{HostFile, read};
+use super::service::{AMBIENT_SETUID, CONFIG, DROP_IN, UNIT, run};
+use super::{installation, server_package};
+use crate::Operator;
+use crate::error::{Result, about};
+
+/// Needs root.
+pub fn update(output: &mut dyn Operator) -> Result<()> {
+    let mut write = |files: Vec<HostFile>| {
+        files.iter().try_for_each(|file| {
+            output.remark(&format!("basic-agent: {}", file.describe()));
+            file.write(None)
+        })
+    };
+    write(drop_ins()?)?;
+    write(installation::needrestart()?.into_iter().collect())?;
+    write(server_files()?)?;
+    write(installation::refresh_unit()?.into_iter().collect())?;
+    if Path::new("/run/systemd/system").exists() {
+        run(&["systemctl", "daemon-reload"])?;
+    }
+    Ok(())
+}
+
+/// The drop-ins that make the agent root, and would leave it unable to change its user under a newer systemd.
+fn drop_ins() -> Result<Vec<HostFile>> {
+    let directory = basic_os::atomic::directory_of(DROP_IN.as_ref());
+    let names: io::Result<_> = paths::if_present(paths::names(directory));
+    let mut files = Vec::new();
+    for name in names.map_err(about(directory))?.unwrap_or_default() {
+        let path = directory.join(name);
+        if path.extension().is_some_and(|it| it == "conf")
+            && let Some(text) = read(&path)?.as_deref().and_then(with_ambient_setuid)
+        {
+            let purpose =
+                "so that the agent can start programs as other users under systemd 255 and later";
+            files.push(HostFile::new(path, text, purpose));
+        }
+    }
+    Ok(files)
+}
+
+/// `None` if the drop-in needs no change.
+fn with_ambient_setuid(drop_in: &str) -> Option<String> {
+    let values = |wanted: &'static str| {
+        let settings = drop_in.lines().filter_map(|line| line.split_once('='));
+        settings.filter_map(move |(key, value)| (key.trim() == wanted).then_some(value.trim()))
+    };
+    let is_root = matches!(values("User").next_back(), Some("root" | "0"));
+    // An empty value resets the earlier ones.
+    let mut ambient = values("AmbientCapabilities")
+        .rev()
+        .take_while(|it| !it.is_empty());
+    let has_it = ambient.any(|it| it.contains("CAP_SETUID"));
+    (is_root && !has_it).then(|| format!("{drop_in}\n[Service]\n{AMBIENT_SETUID}"))
+}
+
+/// A host that has gone back to a plain server may still have the agent's configuration.
+fn server_files() -> Result<Vec<HostFile>> {
+    let is_enabled = Path::new("/etc/systemd/system/multi-user.target.wants")
+        .join(UNIT)
+        .is_symlink();
+    if !is_enabled || !Path::new(CONFIG).exists() {
+        return Ok(Vec::new());
+    }
+    let settings = crate::node::existing(CONFIG.as_ref())?.settings();
+    let mut files = server_package::apparmor_rules(&settings)?;
+    files.extend(server_package::freeze(&settings)?);
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drop_in_for_root_gets_the_capability_once() {
+        for released in [
+            "[Service]\nUser=root\n",
+            "[Service]\nAmbientCapabilities=CAP_SETUID\nUser = 0\nAmbientCapabilities=\n[Unit]",
+        ] {
+            let updated = with_ambient_setuid(released).unwrap();
+            assert!(updated.starts_with(released) && updated.ends_with("=CAP_SETUID\n"));
+            assert_eq!(with_ambient_setuid(&updated), None);
+        }
+    }
+
+    #[test]
+    fn another_user_does_not_get_it() {
+        for text in ["User=shop", "User=root\nUser=shop", "# User=root", ""] {
+            assert_eq!(with_ambient_setuid(text), None, "{text}");
+        }
+    }
+}
