@@ -157,8 +157,8 @@ def boot(mounts, directory, switch):
     """Boots some machines with systemd. The test's module defines the fixture `mounts`."""
     with Cluster(directory, network=switch) as cluster:
 
-        def boot(count):
-            machines = [Machine(node, mounts) for node in cluster.add(count)]
+        def boot(count, system=None):
+            machines = [Machine(node, mounts, system) for node in cluster.add(count)]
             parallel(Machine.wait_booted, machines)
             return machines
 

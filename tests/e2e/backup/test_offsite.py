@@ -14,13 +14,12 @@ from harness.networks import require_root
 from harness.nodes import ITEMS
 from harness.servers.bucket import Bucket
 from harness.steps.backups import restorable_moment, write
+from harness.steps.buckets import URL, configure, credentials, private
 from harness.steps.directories import with_uploads
 from harness.steps.drills import drill
 from harness.steps.observing import wait_status
 from harness.stores import primary_store
 from harness.support import MIB, wait
-
-URL = "s3://bucket/shop"
 
 
 @pytest.fixture
@@ -35,23 +34,6 @@ def hosts(engine, directory):
     with Cluster(directory, engine, primary_store(engine), app=sql_app) as hosts:
         hosts.add(2)
         yield hosts
-
-
-def private(path, text):
-    path.touch(0o600)
-    path.write_text(text)
-    return path
-
-
-def credentials(directory, name):
-    text = f"aws_access_key_id = {name}\naws_secret_access_key = secret\n"
-    return private(directory / "credentials", text)
-
-
-def configure(nodes, bucket, directory, **settings):
-    key = private(directory / "key", "k" * 32)
-    files = {"key_file": str(key), "credentials_file": str(credentials(directory, "first"))}
-    nodes.configure("backup", url=URL, endpoint=bucket.url, **files, **settings)
 
 
 def add(host, name):

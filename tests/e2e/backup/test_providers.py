@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from backup.test_offsite import URL, configure, credentials
 from harness.servers.bucket import Bucket
+from harness.steps.buckets import URL, configure, credentials
 from harness.steps.directories import replicate
 from harness.support import wait
 

@@ -1,6 +1,7 @@
-"""Containers that boot systemd from discarded overlays of this host's /etc, /usr and /var.
+"""Containers that boot systemd from discarded overlays of a system's /etc, /usr and /var.
 
-Each has its own cgroup, and is in the network of its node, which must be on a switch.
+The system is this host's, or one that `scripts/test-system` makes. MACHINE_SYSTEM names the
+default. Each has its own cgroup, and is in the network of its node, which must be on a switch.
 """
 
 import os
@@ -9,27 +10,28 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from harness.support import BINARIES, Process, run, wait
+from harness.support import BINARIES, SCRIPTS, Process, run, wait
 
+OWN_SYSTEM = "own"
 # systemd-nspawn takes the cgroup of PID 1 for the root, so it gets a PID namespace too.
 ENTER_CGROUP = """echo $$ >"$0/cgroup.procs"
 exec unshare --cgroup --pid --kill-child --mount-proc "$@"
 """
 # Without redirect_dir, an overlay cannot rename a database's directory.
 BOOT = """
-disk=$1 target=$2 first_boot=$3 root=$1/machine
-shift 3
+disk=$1 target=$2 first_boot=$3 system=$4 root=$1/machine
+shift 4
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /sys/fs/cgroup
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 mkdir -p -m 755 $root $root/home $root/srv
 for tree in etc usr var; do
     mkdir -p $root/$tree $disk/$tree $disk/$tree.work
-    mount -t overlay -o lowerdir=/$tree,upperdir=$disk/$tree,workdir=$disk/$tree.work \
+    mount -t overlay -o lowerdir=$system/$tree,upperdir=$disk/$tree,workdir=$disk/$tree.work \
         -o redirect_dir=on overlay $root/$tree
 done
 if [ ! -e $root/bin ]; then
-    cp -P /bin /lib* /sbin $root
+    cp -P $system/bin $system/lib* $system/sbin $root
     rm -f $root/var/lib/man-db/auto-update $root/etc/systemd/system/*.target.wants/*
     (cd $root; eval "$first_boot")
 fi
@@ -37,6 +39,11 @@ exec systemd-nspawn --directory=$root --register=no --keep-unit --link-journal=n
     --resolv-conf=off --capability=CAP_NET_ADMIN --console=pipe "$@" \
     --boot systemd.unit=$target
 """
+
+
+def system_directory(name):
+    """The prefix of a system's paths."""
+    return "" if name == OWN_SYSTEM else run(SCRIPTS / "test-system", name).strip()
 
 
 class Machine:
@@ -48,9 +55,12 @@ class Machine:
     target = "basic.target"
     # A script that runs in the root directory of a new disk, before systemd starts.
     first_boot = ""
+    # Further options of systemd-nspawn.
+    options = ()
 
-    def __init__(self, node, mounts):
+    def __init__(self, node, mounts, system=None):
         """`mounts` maps paths in the machine to this host's files, which it may only read."""
+        self.system = system_directory(system or os.environ.get("MACHINE_SYSTEM", OWN_SYSTEM))
         self.name = node.name
         self.address = node.address
         self.network = node.network
@@ -62,9 +72,10 @@ class Machine:
         self.power_on()
 
     def power_on(self):
-        options = [f"--machine={self.name}"]
+        options = [f"--machine={self.name}", *self.options]
         options += [f"--bind-ro={source}:{path}" for path, source in self.mounts.items()]
-        boot = ("sh", "-ec", BOOT, "sh", self.disk, self.target, self.first_boot, *options)
+        arguments = (self.disk, self.target, self.first_boot, self.system, *options)
+        boot = ("sh", "-ec", BOOT, "sh", *arguments)
         # systemd leaves its own cgroups behind, so each boot gets a new one.
         cgroup = tempfile.mkdtemp(dir=self.cgroup)
         with self.network:

@@ -1,4 +1,4 @@
-"""The README's first block and the manual's six steps, as written, on one cluster with systemd.
+"""The README's first block and the manual's six steps, as written, on a cluster of Debian 13.
 
 An example that is added to one of these pages fails the test until a step runs it, or `NOT_RUN`
 gives the reason.
@@ -297,11 +297,13 @@ class Team:
             machine.sh(f"hostname {machine.name}; hostname >/etc/hostname")
             # Without the lists of the distribution's packages, apt starts sooner.
             machine.sh("rm -rf /var/lib/apt/lists/*")
+            # As on Ubuntu, apt then restarts the services whose program it has replaced.
+            machine.write("/etc/needrestart/conf.d/auto.conf", "$nrconf{restart} = 'a';\n")
             machine.write(AUTHORITY_ROOT, self.authority.cert.read_text())
             add_operator(machine)
             django_shop.install(machine)
 
-        machines = self.boot(count)
+        machines = self.boot(count, "debian-13")
         parallel(prepare, machines)
         return machines
 

@@ -23,10 +23,10 @@ from harness.support import wait
 SERVERS = ("postgres", "mariadb")
 
 
-def start_shop(machine, engine):
+def start_shop(machine, engine, install=True):
     """Runs sample-server, with secrets in its command line and environment.
 
-    Returns the units that it needs.
+    Returns the units that it needs. With `install`, the machine also gets the agent's package.
     """
     account = f"shop:{DATABASE_PASSWORD}@127.0.0.1"
     servers = []
@@ -52,7 +52,8 @@ def start_shop(machine, engine):
     machine.sh("systemctl start shop")
     wait(Client(machine, SHOP).send, "GET", "/health")
     account_request(machine, SHOP, "register", USER)
-    install_agent(machine)
+    if install:
+        install_agent(machine)
     return ["shop", *servers]
 
 
@@ -69,16 +70,16 @@ def assert_serves(machine, port, newcomer):
 class Server:
     """One machine that runs sample-server, and how it was before any set-up."""
 
-    def __init__(self, machine, engine):
+    def __init__(self, machine, engine, install=True):
         self.machine = machine
-        self.units = start_shop(machine, engine)
+        self.units = start_shop(machine, engine, install)
         self.init = init(machine, SHOP)
         self.before = self.state()
 
     def state(self):
         units = " ".join([*self.units, "postgresql", "mariadb.socket", "basic-agent"])
         show = f"systemctl show -p Id,LoadState,ActiveState,UnitFileState,DropInPaths {units}"
-        return self.machine.sh(f"{show}; find /etc/basic-agent -mindepth 1")
+        return self.machine.sh(f"{show}; find /etc/basic-agent -mindepth 1", code=None)
 
     def block_agent(self, script):
         """Runs a script before each start of the agent, until `unblock_agent`."""

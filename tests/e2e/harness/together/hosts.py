@@ -46,14 +46,16 @@ class Host(Machine):
 
     target = "multi-user.target"
 
-    def __init__(self, node: Node, engine: str) -> None:
+    def __init__(
+        self, node: Node, engine: str, mounts: dict[str, Any] = MOUNTS, system: str | None = None
+    ) -> None:
         self.engine = engine
         self.first_boot = FIRST_BOOT.format(name=node.name)
         self.disk = node.directory / "disk"
         self.disk.mkdir()
         run("mount", "-t", "tmpfs", "-o", "size=8g,mode=755", "tmpfs", self.disk)
         node.cleanup.callback(run, "umount", "--lazy", self.disk)
-        super().__init__(node, MOUNTS)
+        super().__init__(node, mounts, system)
 
     def install(self) -> None:
         """Leaves the shop running as one plain server."""
