@@ -309,6 +309,12 @@ impl Containers {
             warn!(cause, "cannot keep the Compose project in order");
             self.set_unavailable(failure.clone());
         }
+        // Docker's published ports end with its daemon, so the containers have failed only because of the engine.
+        if report.failure.is_some() && failure.is_none() {
+            self.supervisor
+                .all()
+                .for_each(|it| it.forget_container_failure());
+        }
         report.failure = failure;
     }
 

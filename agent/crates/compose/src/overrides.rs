@@ -176,19 +176,21 @@ impl Compose {
             replaced: service.image.clone(),
             image: format!("{}:{tag}", service.repository()),
         };
+        let lack = format!(
+            "this host lacks the image {}, and cannot pull it",
+            deployed.image
+        );
         if self.engine.image(&deployed.image).await?.is_none() {
             let pull = self.data_dir.join("compose-pull.json");
             let document = json!({ "services": { name: { "image": deployed.image } } });
             atomic::replace(&pull, document.to_string().as_bytes())?;
             let file = std::path::absolute(&pull)?.display().to_string();
             self.run(false, &["--file", &file, "pull", "--quiet", name])
-                .await?;
+                .await
+                .map_err(|error| io::Error::other(format!("{lack}: {error}")))?;
         }
         if self.engine.image(&deployed.image).await?.is_none() {
-            return Err(io::Error::other(format!(
-                "this host lacks the image {}, and cannot pull it",
-                deployed.image
-            )));
+            return Err(io::Error::other(lack));
         }
         atomic::replace(&self.deployed_path(), &serde_json::to_vec(&deployed)?)?;
         self.write_override().await

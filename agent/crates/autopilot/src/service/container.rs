@@ -43,6 +43,13 @@ impl Service {
         }
     }
 
+    /// Lets this node be chosen as the writer again, although its container was failing when it last ran here.
+    pub(crate) fn forget_container_failure(&self) {
+        if self.container().is_some() {
+            self.update(|state| state.life.forget_failure());
+        }
+    }
+
     /// Delays a failed check while a command of Compose may be its cause. The exit that follows discards the check.
     pub(super) async fn await_container_exit(&self) {
         let Some(compose) = self.container().and(self.context.compose()) else {
