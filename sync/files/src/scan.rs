@@ -91,7 +91,7 @@ impl Tree {
             let has_writer = stat.modified == stat.changed && self.watcher.is_open(key);
             // One writer's close may follow the next one's truncation.
             let is_truncated = stat.size == 0 && previous.is_some_and(|it| it.content.size() > 0);
-            reason != Reason::Overdue && (has_writer || is_truncated && is_locked(&place))
+            reason != Reason::Overdue && (has_writer || is_truncated && is_rewritten(&place))
         };
         // A file that several processes append to may never be closed by all of them.
         let is_appended = || {
@@ -332,10 +332,11 @@ pub(crate) fn read_content(place: &Place<'_>, size: u64) -> io::Result<Content> 
     })
 }
 
-/// Whether a process holds an exclusive `flock` on the file.
-fn is_locked(place: &Place<'_>) -> bool {
-    let lock = |file| rustix::fs::flock(file, FlockOperation::NonBlockingLockShared);
-    place
-        .file()
-        .is_ok_and(|file| lock(file) == Err(Errno::WOULDBLOCK))
+/// Whether a file that was seen empty is being rewritten under an exclusive `flock`, or has been since. Two truncations
+/// within one tick of the kernel's clock leave the same state, so only a look under the lock tells that it stays empty.
+fn is_rewritten(place: &Place<'_>) -> bool {
+    place.file().is_ok_and(|file| {
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK)
+            || file.metadata().is_ok_and(|it| it.len() > 0)
+    })
 }
