@@ -20,6 +20,8 @@ use crate::{Directories, Outcome};
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
 /// How long a new writer waits for files while none arrive.
 const STALL_MAX: Duration = Duration::from_secs(30);
+/// The same, while a live node does not respond to this one. Its link is then cut rather than busy.
+const SILENT_STALL_MAX: Duration = Duration::from_secs(5);
 /// A shorter time behind is no reason to move requests or the writer's role.
 const BEHIND_GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
@@ -51,8 +53,16 @@ impl Directories {
             trees().map(|tree| of(tree)).collect::<Vec<_>>()
         };
         let (mut catching_up, mut last) = (std::pin::pin!(self.catch_up()), progress());
-        while timeout(STALL_MAX, &mut catching_up).await.is_err() {
-            if std::mem::replace(&mut last, progress()) == last {
+        let mut moved = Instant::now();
+        while timeout(10 * POLL, &mut catching_up).await.is_err() {
+            if std::mem::replace(&mut last, progress()) != last {
+                moved = Instant::now();
+            }
+            let limit = match self.has_silent_member() {
+                true => SILENT_STALL_MAX,
+                false => STALL_MAX,
+            };
+            if moved.elapsed() > limit {
                 return warn!("taking over before the directories have caught up");
             }
         }
@@ -75,6 +85,15 @@ impl Directories {
             }
         };
         let _ = timeout(UNREACHABLE_WAIT, following).await;
+    }
+
+    fn has_silent_member(&self) -> bool {
+        let members = self.0.members.borrow().clone();
+        let is_live = |node: &String| members.get(node).is_some_and(|it| it.is_live);
+        self.0.trees.iter().any(|tree| {
+            let progress = tree.progress.borrow();
+            (progress.followers.iter()).any(|(node, it)| it.is_silent && is_live(node))
+        })
     }
 
     /// Ends each refill of a directory once it has caught up.

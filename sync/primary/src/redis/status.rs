@@ -31,6 +31,8 @@ pub(super) struct Status {
     pub(super) busy: bool,
     pub(super) waiting: bool,
     pub(super) sees_writer: bool,
+    /// The status of the cluster's writer arrives, which may be another node than Redis's writer.
+    pub(super) sees_cluster_writer: bool,
     /// The server is alive, but has not responded for some seconds.
     pub(super) is_stalled: bool,
     /// The agent takes part in the stages of a handover, which the next two fields delay.
@@ -50,7 +52,7 @@ pub(super) struct Status {
 }
 
 impl Status {
-    /// `is_wanted` is false if another node is the cluster's writer.
+    /// `is_wanted` is false if another node is nearer to the cluster's writer.
     pub(super) fn report(&self, is_wanted: bool) -> Report<Position> {
         let mut report = Report::default();
         report.id = self.id;

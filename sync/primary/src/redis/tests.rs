@@ -10,6 +10,7 @@ use super::files;
 use super::position::{Mark, Position, Stored};
 use super::profile::{Memory, Settings, count_acl_file_commands};
 use super::session::Info;
+use super::status::Status;
 use super::terms::Terms;
 use super::view::{Observation, View};
 use crate::data::directory::Directory;
@@ -79,6 +80,26 @@ fn data_is_saved_before_a_copy_unless_the_writer_has_collected_it() {
         view.local.position.term = data;
         assert_eq!(view.has_own_data(), is_saved, "row {row}");
     }
+}
+
+#[test]
+fn redis_moves_towards_a_cluster_writer_to_which_the_link_is_cut() {
+    let now = Instant::now();
+    let mut quorum = Quorum::default();
+    quorum.node = Node::new("a", 1);
+    let mut view = View::new(quorum, now);
+    let writer = Node::new("c", 3);
+    let record = json!({"version": term(2), "writer": writer, "standbys": [], "phase": "open"});
+    view.follow_cluster(serde_json::from_value(record).unwrap(), now);
+    let wanted = |view: &View| ["a", "b", "c"].map(|node| view.is_wanted(node));
+
+    // Nobody hears a writer that has died, so Redis stays.
+    view.peers.insert("b".to_owned(), Status::default());
+    assert_eq!(wanted(&view), [false, false, false]);
+    view.peers.get_mut("b").unwrap().sees_cluster_writer = true;
+    assert_eq!(wanted(&view), [false, true, false]);
+    view.peers.insert("c".to_owned(), Status::default());
+    assert_eq!(wanted(&view), [false, false, true]);
 }
 
 #[test]

@@ -584,6 +584,8 @@ impl View {
             busy: self.delays_handover(now),
             waiting: !self.election.waiting_for().is_empty() || self.is_refused_as_successor(),
             sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
+            sees_cluster_writer: (self.cluster.as_ref())
+                .is_some_and(|record| self.peers.contains_key(&record.writer.name)),
             is_stalled: seen.is_some_and(|seen| now >= seen.at + OBSERVATION_AGE_MAX),
             moves_clients: true,
             is_sending: self.handover.is_sending(now),
@@ -597,11 +599,21 @@ impl View {
         }
     }
 
+    /// Whether Redis should move to this node. Its place is on the cluster's writer, where the app may run alone. If the
+    /// link to that one is cut, a node that reaches both passes it on.
+    pub(super) fn is_wanted(&self, node: &str) -> bool {
+        let Some(record) = &self.cluster else {
+            return true;
+        };
+        match self.status(&record.writer.name) {
+            Some(_) => record.writer.name == node,
+            None => (self.peers.get(node)).is_some_and(|peer| peer.sees_cluster_writer),
+        }
+    }
+
     fn reports(&self) -> Reports<Position> {
-        let wanted = self.cluster.as_ref().map(|record| &record.writer.name);
-        let is_wanted = |node: &String| wanted.is_none_or(|wanted| wanted == node);
         let node = &self.quorum.node.name;
-        let mut own = self.own.report(is_wanted(node));
+        let mut own = self.own.report(self.is_wanted(node));
         // Offsets are comparable only within one promotion. Data of a later term makes the election begin a new one.
         if let Some(term) = self.term.filter(|_| !self.is_leading())
             && is_same_term(self.local.promoted, self.term)
@@ -611,7 +623,7 @@ impl View {
         let peers = self
             .peers
             .iter()
-            .map(|(node, peer)| (node.clone(), peer.report(is_wanted(node))));
+            .map(|(node, peer)| (node.clone(), peer.report(self.is_wanted(node))));
         let mut reports: Reports<Position> = peers.chain([(node.clone(), own)]).collect();
         self.vouch(&mut reports);
         reports
