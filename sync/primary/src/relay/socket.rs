@@ -20,7 +20,7 @@ use rustix::fs::OFlags;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{info, warn};
 
 use super::transport::{Accepted, Client};
@@ -46,6 +46,8 @@ pub(crate) struct Socket {
     bound: Option<Bound>,
     /// It becomes readable when the socket or its directory changes.
     watch: Option<pipe::Receiver>,
+    /// Clients that keep arriving must not postpone the next check.
+    checked: Instant,
     report: Reporter,
     is_broken: bool,
 }
@@ -69,6 +71,7 @@ impl Socket {
             search_bits: if is_open { SEARCH_BITS } else { 0 },
             bound: None,
             watch: None,
+            checked: Instant::now(),
             report,
             is_broken: false,
         }
@@ -98,7 +101,7 @@ impl Socket {
             };
             tokio::select! {
                 biased;
-                () = changed(self.watch.as_mut()) => {}
+                () = changed(self.watch.as_mut(), self.checked) => {}
                 accepted = accepting => return accepted.map(|(client, _)| client),
             }
             let outcome = self.restore().await;
@@ -123,6 +126,7 @@ impl Socket {
     /// Makes the directory, its permissions and the socket what they should be.
     async fn restore(&mut self) -> io::Result<()> {
         self.watch = None;
+        self.checked = Instant::now();
         let directory = directory_of(&self.path).to_owned();
         if !directory.try_exists()? {
             if self.is_in_data {
@@ -190,13 +194,13 @@ fn identity(file: &Metadata) -> (u64, u64) {
 }
 
 /// Returns once the socket should be checked.
-async fn changed(watch: Option<&mut pipe::Receiver>) {
+async fn changed(watch: Option<&mut pipe::Receiver>, checked: Instant) {
     let Some(watch) = watch else {
-        return sleep(RETRY_INTERVAL).await;
+        return sleep_until(checked + RETRY_INTERVAL).await;
     };
     // The buffer has room for an event with the longest name.
-    if let Ok(Err(_)) = timeout(CHECK_INTERVAL, watch.read(&mut [0; 512])).await {
-        sleep(RETRY_INTERVAL).await;
+    if let Ok(Err(_)) = timeout_at(checked + CHECK_INTERVAL, watch.read(&mut [0; 512])).await {
+        sleep_until(checked + RETRY_INTERVAL).await;
     }
 }
 
@@ -246,6 +250,7 @@ pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use tokio::sync::watch::{Receiver, channel};
+    use tokio::time::{sleep, timeout};
 
     use super::*;
 
