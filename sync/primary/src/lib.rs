@@ -86,8 +86,10 @@ pub struct Config {
     pub url: DatabaseUrl,
     /// The server's data directory, or SQLite's file.
     pub data_dir: PathBuf,
-    /// The server and its options. Empty for the installed one.
+    /// The server and its options, after any variables as `NAME=value`. Empty for the installed one.
     pub command: Vec<String>,
+    /// The variables, once an engine has taken them from `command`.
+    variables: Vec<(String, String)>,
     /// A Unix socket on which the relay also listens.
     pub socket: Option<PathBuf>,
     /// Further addresses on which the relay listens.
@@ -113,6 +115,7 @@ impl Config {
             data_dir: path.map(PathBuf::from).unwrap_or_default(),
             url: url.unwrap_or_else(|| "sqlite:none".parse().expect("it is a valid URL")),
             command: Vec::new(),
+            variables: Vec::new(),
             socket: None,
             listen: Vec::new(),
             has_app_on_all_nodes: false,
@@ -121,6 +124,19 @@ impl Config {
             directory,
             is_disposable: false,
         }
+    }
+
+    /// The settings as an engine uses them: `command` begins with a program of this host or of an image.
+    fn resolved(&self) -> Self {
+        let mut config = self.clone();
+        config.command = Image::expand(&self.command).unwrap_or(config.command);
+        while let Some((name, value)) = config.command.first().and_then(|it| it.split_once('='))
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        {
+            config.variables.push((name.to_owned(), value.to_owned()));
+            config.command.remove(0);
+        }
+        config
     }
 
     fn has_server(&self) -> bool {

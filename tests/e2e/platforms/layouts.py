@@ -87,6 +87,9 @@ class PackagedMysql(Mariadb):
 
     def install(self, host):
         host.write("/etc/mysql/conf.d/small.cnf", f"[mysqld]\n{SMALL_MYSQL}")
+        zone = "[Service]\nEnvironment=TZ=CST-8\n"
+        host.write("/etc/systemd/system/mysql.service.d/override.conf", zone)
+        host.sh("systemctl daemon-reload")
         # On an empty directory, the package's script creates the server.
         host.sh(f"""DEBIAN_FRONTEND=noninteractive dpkg-reconfigure mysql-server
             systemctl enable --now mysql

@@ -158,6 +158,8 @@ def test_a_cluster_lives_on(name, new_hosts, bucket):
     site.set_up()
     if isinstance(layout, PackagedMysql):
         assert_apparmor_accepts_the_rules(site.hosts[0])
+        zone = "echo 'SELECT @@system_time_zone' | basic-agent database shell"
+        assert "CST" in site.hosts[-1].sh(zone)
     site.fail_over()
     site.restore(bucket)
     site.reinstall_package()

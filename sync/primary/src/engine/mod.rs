@@ -43,7 +43,6 @@ use crate::engine::confirmed_log::FilePosition;
 use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::log_stream::{Files, LogCursor, Sink};
 use crate::engine::script::{Definitions, Replacement};
-use crate::process::image::Image;
 use crate::process::server::{Launch, Launcher};
 use crate::process::tool::{self, Tool};
 use crate::{Config, Result};
@@ -334,15 +333,7 @@ pub(crate) trait Session: Send + Sync {
 }
 
 pub(crate) async fn open(config: &Arc<Config>) -> Result<Arc<dyn Engine>> {
-    let config = &Image::expand(&config.command).map_or_else(
-        || config.clone(),
-        |command| {
-            Arc::new(Config {
-                command,
-                ..Config::clone(config)
-            })
-        },
-    );
+    let config = &Arc::new(config.resolved());
     let mut directory = Directory::open(&config.data_dir)?;
     // A new directory gets the engine's usual account, rather than root from its parent.
     let is_postgres = config.endpoint().is_postgres;

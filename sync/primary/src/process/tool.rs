@@ -105,6 +105,12 @@ impl Tool {
         Self { directory, ..self }
     }
 
+    /// Adds the options and the variables of `[database] command`.
+    pub(crate) fn configured(mut self, config: &crate::Config) -> Self {
+        self.program.envs(config.variables.iter().cloned());
+        self.args(config.command.iter().skip(1))
+    }
+
     pub(crate) fn variable(mut self, name: &str, value: Option<String>) -> Self {
         self.program.envs(value.map(|value| (name, value)));
         self

@@ -20,8 +20,8 @@ pub(crate) fn advice_for_unit(unit: &str) -> String {
     format!("disable it, and add [services.NAME] unit = {unit:?} on every node")
 }
 
-/// The setting that replaces a crontab line.
-pub(crate) const ADVICE_FOR_LINE: &str = "replace it with [jobs.NAME] command and schedule on every node, or begin its command with `basic-agent database writer --check &&`";
+/// The setting that replaces a crontab line. cron's search path lacks the directory of an agent without a package.
+pub(crate) const ADVICE_FOR_LINE: &str = "replace it with [jobs.NAME] command and schedule on every node, or begin its command with `PATH=$PATH:/usr/local/bin basic-agent database writer --check &&`";
 
 /// The setting that lets the agent run a program that was started by hand.
 pub(crate) const ADVICE_FOR_PROCESS: &str = "stop it, and add [services.NAME] command, or a systemd unit and [services.NAME] unit, on every node";

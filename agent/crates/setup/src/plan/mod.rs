@@ -24,6 +24,7 @@ mod observe;
 mod recipe;
 mod redis;
 mod server;
+mod server_variables;
 mod tracked;
 
 use std::path::{Path, PathBuf};

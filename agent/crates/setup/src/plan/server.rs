@@ -19,6 +19,7 @@ use super::account::{NewAccount, run};
 use super::configuration::Configuration;
 use super::database::Used;
 use super::decisions::Plan;
+use super::server_variables::ServerVariables;
 use super::{Error, Result, launch, listen, refuse, units};
 
 /// The name of `[database] password_file` in the data directory.
@@ -232,7 +233,7 @@ impl LocalServer {
             accounts.dedup();
             if !accounts.is_empty() {
                 plan.note(format!(
-                    "the database's socket will lead to the server over TCP, so these accounts need a password that is valid from 127.0.0.1: {}. `basic-agent database shell` logs in as an administrator",
+                    "the database's socket will lead to the server over TCP, so these accounts need a password that is valid from 127.0.0.1: {}. Until then they cannot log in, and a dump that a crontab makes as one of them is empty. `basic-agent database shell` logs in as an administrator",
                     accounts.join(", ")
                 ));
             }
@@ -305,12 +306,18 @@ impl LocalServer {
         if process.name == "mariadbd" && !is_executable("mariadb-backup") {
             plan.note("install mariadb-backup on every host; without it, copies are slow and some tables are refused");
         }
-        plan.set(
-            "database",
-            "command",
-            Array::from_iter(without_own_options(words, self.is_postgres())),
-        );
         let unit = launch::unit_of(process);
+        let variables = ServerVariables::of(&process.environment());
+        // A server that was started by hand has all variables of somebody's shell.
+        if unit.is_some() && !variables.others.is_empty() {
+            plan.note(format!(
+                "the database server does not get these variables of its unit: {}. If it needs one, put NAME=value first in [database] command",
+                variables.others.join(", ")
+            ));
+        }
+        let words = without_own_options(words, self.is_postgres());
+        let command = variables.kept.into_iter().chain(words);
+        plan.set("database", "command", Array::from_iter(command));
         plan.processes
             .extend(unit.is_none().then(|| process.clone()));
         plan.server_units.extend(units::of_server(&data_dir, unit));

@@ -44,21 +44,28 @@ pub(super) fn missing() -> Result<Vec<HostFile>> {
                 "a copy of this program, which the service runs",
             )
         }),
-        Some(path) if !has_unit && !is_own_binary(&path)? => {
-            let what = format!(
-                "the service would run {}, which is another version than this program",
-                path.display()
-            );
-            return Err(refuse(
-                what,
-                "run that program instead, or replace it with this one",
-            ));
-        }
+        Some(_) if !has_unit => require_own_binary()?,
         Some(_) => {}
     }
     files.extend((!has_unit).then(own_unit));
     files.extend(needrestart()?);
     Ok(files)
+}
+
+/// Fails if the service would run another version than this program.
+pub(super) fn require_own_binary() -> Result<()> {
+    match installed_binary() {
+        Some(path) if !is_own_binary(&path)? => {
+            let path = path.display();
+            Err(refuse(
+                format!("the service would run {path}, which is another version than this program"),
+                format!(
+                    "run that program instead, or replace it with this one: sudo install NEW {path}"
+                ),
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Brings a unit that was written without the package up to date. Fails if it hides the package's.

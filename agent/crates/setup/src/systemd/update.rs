@@ -28,7 +28,7 @@ pub fn update(output: &mut dyn Operator) -> Result<()> {
     if Path::new("/run/systemd/system").exists() {
         run(&["systemctl", "daemon-reload"])?;
     }
-    Ok(())
+    installation::require_own_binary()
 }
 
 /// The drop-ins that make the agent root, and would leave it unable to change its user under a newer systemd.

@@ -180,8 +180,7 @@ impl Mysql {
 
     /// A program that takes the server's options, with those of `[database] command`.
     fn server(&self, program: &std::path::Path) -> Tool {
-        let tool =
-            Tool::new(program, self.directory.owner).args(self.config.command.iter().skip(1));
+        let tool = Tool::new(program, self.directory.owner).configured(&self.config);
         tool.args((self.directory.owner.user == 0).then_some("--user=root"))
     }
 
@@ -484,7 +483,9 @@ impl Engine for Mysql {
     }
 
     fn confined_command(&self) -> Option<Vec<String>> {
-        let mut command = vec![self.program.display().to_string()];
+        let variables = self.config.variables.iter();
+        let mut command = Vec::from_iter(variables.map(|(name, value)| format!("{name}={value}")));
+        command.push(self.program.display().to_string());
         command.extend(self.config.command.iter().skip(1).cloned());
         command.extend(LOCATIONS.map(|name| format!("--{name}=./")));
         command.extend(self.confinement().map(str::to_owned));

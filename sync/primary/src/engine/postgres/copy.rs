@@ -57,7 +57,7 @@ impl Postgres {
         self.directory.remove(STANDBY_SIGNAL)?;
         let recovery = Tool::new(&self.program, self.directory.owner)
             .args(["--single"])
-            .args(self.config.command.iter().skip(1))
+            .configured(&self.config)
             .args(["-D", &path.to_string()])
             .option("config_file", self.directory.join(SETTINGS_FILE).display())
             .option("data_directory", &path)

@@ -358,7 +358,7 @@ impl Engine for Postgres {
         );
         let path = self.directory.path.display().to_string();
         let plain = Tool::new(&self.program, self.directory.owner)
-            .args(self.config.command.iter().skip(1))
+            .configured(&self.config)
             .args(["-D", &path])
             .option("config_file", self.directory.join(SETTINGS_FILE).display())
             .option("data_directory", &path);
