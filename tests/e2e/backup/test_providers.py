@@ -7,9 +7,11 @@ from contextlib import closing
 
 import pytest
 
+from harness.cluster import hosts_of
 from harness.servers.bucket import Bucket
 from harness.steps.buckets import URL, configure, credentials
 from harness.steps.directories import replicate
+from harness.stores import primary_store
 from harness.support import wait
 
 
@@ -19,13 +21,17 @@ def bucket():
         yield bucket
 
 
-def test_a_bucket_at_its_own_domain_with_late_listings_is_set_up(agents, directory):
-    agents.start(nodes=1)
-    with closing(Bucket(own_domain=True)) as bucket:
+def test_a_bucket_at_its_own_domain_with_late_listings_is_set_up(directory):
+    with (
+        closing(Bucket(own_domain=True)) as bucket,
+        hosts_of(directory, "sqlite", primary_store("sqlite")) as agents,
+    ):
+        agents.start("CREATE TABLE orders (name TEXT)", nodes=1)
         bucket.is_listed = lambda _, age: age > 1
         flags = ("--endpoint", bucket.url, "--credentials-file", credentials(directory, "first"))
         result = json.loads(agents[0].cli("backup setup --json", URL, *flags))
         assert result["drill"]["error"] is None
+        assert "continuous backup: replayed" in str(result["drill"])
         assert [name.split("/")[:2] for name in bucket.names("/backups/")] == [["shop", "backups"]]
 
 

@@ -61,6 +61,20 @@ pub async fn work(plan: Plan, launcher: Launcher) -> Outcome {
     outcome
 }
 
+/// Waits until the storage lists a moment that has just been stored, because some providers' listings lag. The replay
+/// then reports a log that is really missing, or a storage that fails.
+async fn await_listed(storage: &Storage, moment: Timestamp) {
+    const LAG_MAX: std::time::Duration = std::time::Duration::from_secs(10);
+    let listed = async {
+        while let Ok(newest) = storage.newest_moment().await
+            && newest.is_none_or(|it| it.time < moment)
+        {
+            tokio::time::sleep(LAG_MAX / 20).await;
+        }
+    };
+    let _ = tokio::time::timeout(LAG_MAX, listed).await;
+}
+
 impl Worker {
     async fn run(&mut self) -> Result {
         self.scheduled().await?;
@@ -123,6 +137,9 @@ impl Worker {
     async fn continuous(&mut self, moment: Timestamp) -> std::result::Result<(), Failure> {
         let (location, config) = self.plan.storage();
         let storage = Storage::open(&location, &config)?;
+        if matches!(location, Location::Bucket(_)) {
+            await_listed(&storage, moment).await;
+        }
         let settings = self.plan.database.as_ref().map(PlannedDatabase::settings);
         let replay = Replay::inside(settings, &self.plan.scratch).await;
         let replay = replay.map_err(Failure::Unfit)?;
