@@ -14,6 +14,7 @@ from harness.steps.sites import kinds
 from harness.support import TIMEOUT, repeating, wait
 
 
+@pytest.mark.ci_engine("mariadb", "sqlite")
 def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):
     store, target = directory / "backups", directory / "then"
     primary.configure("backup", dir=str(store), continuous=True)
@@ -153,6 +154,7 @@ def test_a_moment_after_the_only_large_file_was_deleted_can_be_restored(primary,
 
 
 @pytest.mark.engines("postgres", "mariadb")
+@pytest.mark.ci_engine("mariadb")
 def test_only_whole_server_rolls_other_databases_back(primary, directory, engine):
     host = primary[0]
     primary.configure("backup", dir=str(directory / "backups"), continuous=True)

@@ -42,6 +42,7 @@ def definitions(db):
 
 
 @pytest.mark.engines(*SERVERS)
+@pytest.mark.ci_engine("postgres")
 def test_a_new_cluster_gets_the_accounts_and_the_databases_settings(managed, engine):
     old, *new = managed
     with old.store.by_hand() as db:

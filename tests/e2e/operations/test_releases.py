@@ -30,6 +30,7 @@ def reports_only_the_deployment(host):
 
 
 @pytest.mark.engines("postgres", "sqlite")
+@pytest.mark.ci_engine("sqlite")
 def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
     first, second, _ = shop.hosts
     with shop.visitors(first, second):

@@ -70,6 +70,7 @@ def book(title):
     return f"INSERT INTO books (title) VALUES ('{title}')"
 
 
+@pytest.mark.ci_engine("postgres")
 def test_an_awkward_database_survives_its_writer_and_becomes_plain_again(managed, engine):
     first, empty, tableless = managed
     first.store.create(*COMMON, *AWKWARD[engine], book("Émile"))
@@ -116,6 +117,7 @@ def test_an_awkward_database_survives_its_writer_and_becomes_plain_again(managed
 
 
 @pytest.mark.parametrize("seed", os.environ.get("DATABASE_SEEDS", "1").split(","))
+@pytest.mark.ci_engine("mariadb")
 def test_handovers_a_partition_and_a_crash_lose_no_write(managed, engine, seed):
     print(f"repeat with DATABASE_SEEDS={seed} DATABASE_ENGINES={engine}")
     rng, history = random.Random(f"{seed} {engine}"), History(seed)
@@ -235,6 +237,7 @@ def test_a_server_that_hangs_during_its_start_is_ended(managed):
     assert server.pid not in host.network.pids()
 
 
+@pytest.mark.ci_engine("postgres")
 def test_adopt_backup_and_restore(managed, engine):
     writer, joiner, _ = managed
     pair, items = managed[:2], "SELECT name, amount FROM items"
