@@ -7,11 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from harness.cluster import hosts_of
 from harness.servers.bucket import Bucket
 from harness.steps.buckets import URL, configure, credentials
 from harness.steps.directories import replicate
-from harness.stores import primary_store
 from harness.support import wait
 
 
@@ -21,15 +19,16 @@ def bucket():
         yield bucket
 
 
-def test_a_bucket_at_its_own_domain_with_late_listings_is_set_up(directory):
-    with (
-        closing(Bucket(own_domain=True)) as bucket,
-        hosts_of(directory, "sqlite", primary_store("sqlite")) as agents,
-    ):
-        agents.start("CREATE TABLE orders (name TEXT)", nodes=1)
+@pytest.mark.engines("sqlite")
+def test_a_bucket_at_its_own_domain_with_late_listings_is_set_up(primary, directory):
+    primary.start("CREATE TABLE orders (name TEXT)", nodes=1)
+    outside = primary.network.attach("storage", 254)
+    with outside:
+        bucket = Bucket(address=outside.address, own_domain=True)
+    with closing(bucket):
         bucket.is_listed = lambda _, age: age > 1
         flags = ("--endpoint", bucket.url, "--credentials-file", credentials(directory, "first"))
-        result = json.loads(agents[0].cli("backup setup --json", URL, *flags))
+        result = json.loads(primary[0].cli("backup setup --json", URL, *flags))
         assert result["drill"]["error"] is None
         assert "continuous backup: replayed" in str(result["drill"])
         assert [name.split("/")[:2] for name in bucket.names("/backups/")] == [["shop", "backups"]]
