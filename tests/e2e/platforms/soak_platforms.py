@@ -185,7 +185,7 @@ def test_a_failed_set_up_gives_the_packaged_mysql_back(new_hosts):
     host.write("/etc/systemd/system/basic-agent.service.d/a.conf", "[Service]\nExecStartPre=false")
     assert "the set-up is undone" in host.sh(init(host, SHOP), code=1)
     assert host.sh(files) == before
-    assert layout.users(host) == {USER}
+    assert host.sh("mysql -Ne 'SELECT username FROM shop.users'").split() == [USER]
 
 
 def test_a_node_of_the_last_release_gets_the_correction_with_the_package(new_hosts, directory):
