@@ -29,8 +29,8 @@ def make_standby_site(stack: Stack, replaced: Host) -> None:
     [words] = re.findall(r"`basic-agent (init --recover [^`]+)`", finding["next"])
     assert replaced.request("/orders/late", "late").status == 0
     assert not [kind for kind in ("app", "worker", "database") if replaced.processes(kind)]
-    write_secret(replaced, "/root/recovery.key", stack.recovery_key)
-    words = words.replace("RECOVERY_KEY", "/root/recovery.key") + " --yes"
+    write_secret(replaced, "/var/recovery.key", stack.recovery_key)
+    words = words.replace("RECOVERY_KEY", "/var/recovery.key") + " --yes"
     assert "agent still runs" in replaced.agent(words).expect(1)
     replaced.sh("systemctl stop basic-agent")
     replaced.agent(words).expect()

@@ -42,7 +42,7 @@ class Action:
             "handover": f"handover {host.name}",
             "rolling-restart": "restart --rolling",
             "drain": f"drain {host.name}",
-            "backup": "backup --force --output /root/manual.backup",
+            "backup": "backup --force --output /var/manual.backup",
             "drill": "backup drill",
         }
         return cls(kind, host, words[kind])

@@ -74,15 +74,15 @@ class Stack:
 
     def back_up_to(self, bucket: Bucket) -> None:
         first = self.hosts[0]
-        write_secret(first, "/root/storage.credentials", CREDENTIALS)
-        storage = f"--endpoint {bucket.url} --credentials-file /root/storage.credentials"
+        write_secret(first, "/var/storage.credentials", CREDENTIALS)
+        storage = f"--endpoint {bucket.url} --credentials-file /var/storage.credentials"
         self.recovery_key = first.sh(f"basic-agent backup setup {STORAGE} {storage}")
         self.bucket = bucket
 
     def recover(self, host: Host, flags: str = "") -> Command:
         """Runs `init --recover`. It is repeated while the lost site's log is too recent."""
-        write_secret(host, "/root/recovery.key", self.recovery_key)
-        words = f"init --recover {STORAGE} --key-file /root/recovery.key --service --yes"
+        write_secret(host, "/var/recovery.key", self.recovery_key)
+        words = f"init --recover {STORAGE} --key-file /var/recovery.key --service --yes"
         attempts = []
 
         def is_final() -> bool:
