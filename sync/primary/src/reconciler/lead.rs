@@ -78,14 +78,10 @@ impl Reconciler {
                 has_quiesced = self.drain(&connection) => Ok(has_quiesced),
             }
         };
-        // A server that was a standby may still be connecting to its last source.
-        let refusing = async {
-            while self.upstream.accept().await.is_ok() {}
-            pending().await
-        };
         let has_quiesced = tokio::select! {
             outcome = self.supervise(&server, leading) => outcome?,
-            never = refusing => never,
+            // A server that was a standby may still be connecting to its last source.
+            never = self.refuse_upstream() => never,
         };
         // On a full disk the server cannot finish its commits. The standbys have those that it acknowledged.
         if !has_quiesced && !self.primary.view().local.is_full {

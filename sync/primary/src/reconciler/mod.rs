@@ -105,7 +105,11 @@ impl Reconcile for Reconciler {
         self.primary.update(|view| view.local.forget_server());
         if let Some(server) = &self.server {
             let is_running = !server.process.is_stopping();
-            match server.process.stop().await {
+            let stopped = tokio::select! {
+                stopped = server.process.stop() => stopped,
+                never = self.refuse_upstream() => never,
+            };
+            match stopped {
                 Ok(()) if is_running => info!("stopped the database server"),
                 outcome => debug!(?outcome, "the database server has ended"),
             }
@@ -123,6 +127,13 @@ impl Reconciler {
             upstream,
             own_changes_replaced: None,
         })
+    }
+
+    /// Closes the connections of a server that looks for a source which it will not get. MariaDB waits a minute for
+    /// the greeting on such a connection, and does not stop before that.
+    async fn refuse_upstream<T>(&self) -> T {
+        while self.upstream.accept().await.is_ok() {}
+        pending().await
     }
 
     async fn wait(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
