@@ -29,6 +29,7 @@ use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
+use basic_os::listeners;
 use basic_os::shutdown::ShutdownGuard;
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -152,6 +153,10 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
             .events
             .stopping(&StopReason::Defect(error.to_string()));
     }
+    // After a failure, systemd starts the agent again.
+    if outcome.is_ok() && !is_restarting().await {
+        listeners::release_all();
+    }
     let recorded = match &change {
         Some(change) => succession.record(change).await,
         None => Ok(()),
@@ -186,6 +191,21 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         warn!("{removed}");
     }
     Ok(outcome?)
+}
+
+/// Whether the next agent is about to start, and to take over the connections that arrive meanwhile.
+async fn is_restarting() -> bool {
+    let asking = tokio::task::spawn_blocking(listeners::is_restarting);
+    match timeout(ANNOUNCE_MAX, asking).await {
+        Ok(Ok(Ok(is_restarting))) => is_restarting,
+        outcome => {
+            warn!(
+                ?outcome,
+                "systemd does not say whether this is a restart, so the ports close"
+            );
+            false
+        }
+    }
 }
 
 async fn host_shutdown(guard: &mut Option<ShutdownGuard>) {
@@ -261,6 +281,7 @@ impl Agent {
             database.inspect(|database| adoption::note_if_ready(&config, database));
             announce(&cluster, AnnouncedState::Active).await;
             systemd::notify("READY=1");
+            listeners::release_unused();
             info!(took_ms = began.elapsed().as_millis(), "ready");
             if let Some(directories) = directories {
                 withdraw_while_behind(&directories, &cluster).await;

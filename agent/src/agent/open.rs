@@ -74,7 +74,8 @@ impl Opened {
         let identity = Identity::load_or_create(data_dir, configured, SystemTime::now())?;
 
         let address = config.api.listen;
-        let api = TcpListener::bind(address).await;
+        let api = basic_os::listeners::tcp(address, || std::net::TcpListener::bind(address));
+        let api = api.and_then(TcpListener::from_std);
         let api = api.map_err(|source| RunError::BindApi { address, source })?;
         let api_listeners = Listeners::open(&config.access)
             .await

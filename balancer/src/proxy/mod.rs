@@ -438,6 +438,12 @@ impl Drop for RunningProxy {
 
 /// Binds `count` listeners to one address, exclusively for this process.
 fn listen(address: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, SocketAddr)> {
+    let listeners = basic_os::listeners::tcp_group(address, count, || bind(address, count))?;
+    let local_addr = listeners[0].local_addr()?;
+    Ok((listeners, local_addr))
+}
+
+fn bind(address: SocketAddr, count: usize) -> io::Result<Vec<TcpListener>> {
     let first = socket(address)?;
     first.bind(&address.into())?;
     first.listen(BACKLOG)?;
@@ -454,7 +460,7 @@ fn listen(address: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, So
         next.listen(BACKLOG)?;
         listeners.push(next.into());
     }
-    Ok((listeners, local_addr))
+    Ok(listeners)
 }
 
 fn socket(address: SocketAddr) -> io::Result<Socket> {

@@ -79,6 +79,7 @@ impl Ports {
     /// Stops listening at `address`, unless it is the main one. Connections stay open.
     pub fn close(&self, address: SocketAddr) {
         if address != self.main && self.is_open(address) {
+            basic_os::listeners::release(address);
             self.change(|state| state.extra.retain(|port| port.address != address));
         }
     }

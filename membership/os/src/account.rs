@@ -1,9 +1,16 @@
 //! The users and groups of this host.
 
+use std::ops::Range;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use crate::credentials::Credentials;
 use crate::program::{Failure, Program};
+
+/// Neither the distributions nor systemd give these numbers to accounts.
+const NAMELESS_USERS: Range<u32> = 65520..65534;
 
 /// An entry of the user database, which includes directory services such as LDAP.
 #[derive(Clone, Debug)]
@@ -61,6 +68,53 @@ impl Account {
     }
 }
 
+/// The name of a user number. It blocks, but starts a program only for an account of a directory service.
+pub fn name_of(user: u32) -> io::Result<Option<String>> {
+    match Names::users().name(user) {
+        Some(name) => Ok(Some(name.to_owned())),
+        None => Ok(Account::find(&user.to_string())?.map(|it| it.name)),
+    }
+}
+
+/// Connects to a Unix socket so that its server sees the named account. It blocks.
+///
+/// If this host has no such account, the server sees a user number that has none either. The socket is given as an open
+/// file, because that account may be unable to enter its directory.
+pub fn connect_as(name: Option<&str>, socket: &fs::File) -> io::Result<UnixStream> {
+    let user = match name {
+        Some(name) => user_named(name)?,
+        None => None,
+    };
+    let user = user.map_or_else(nameless_user, Ok)?;
+    let connect = || UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()));
+    if user == rustix::process::geteuid().as_raw() {
+        return connect();
+    }
+    let credentials = Credentials::of(user).ok_or(io::ErrorKind::PermissionDenied)?;
+    credentials.run(connect)
+}
+
+/// `None` also if the account's number belongs to another name, which is the one that a server would see.
+fn user_named(name: &str) -> io::Result<Option<u32>> {
+    let user = match Names::users().id(name) {
+        Some(user) => Some(user),
+        None => Account::find(name)?.map(|it| it.user),
+    };
+    match user {
+        Some(user) if name_of(user)?.as_deref() == Some(name) => Ok(Some(user)),
+        _ => Ok(None),
+    }
+}
+
+fn nameless_user() -> io::Result<u32> {
+    for user in NAMELESS_USERS {
+        if name_of(user)?.is_none() {
+            return Ok(user);
+        }
+    }
+    Err(io::Error::other("every spare user number has an account"))
+}
+
 impl Names {
     /// Reads the local users.
     pub fn users() -> Self {
@@ -111,6 +165,15 @@ mod tests {
         for key in ["no-such-account", "--help", ""] {
             assert!(Account::find(key).unwrap().is_none(), "{key}");
         }
+    }
+
+    #[test]
+    fn only_the_name_that_a_server_would_see_has_a_user() {
+        assert_eq!(user_named("root").unwrap(), Some(0));
+        for other in ["0", "no-such-account", ""] {
+            assert_eq!(user_named(other).unwrap(), None, "{other}");
+        }
+        assert_eq!(name_of(nameless_user().unwrap()).unwrap(), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! - `program`: the only way to run another program, and `account`: as whom it runs.
 //! - `process`: a long-lived program whose descendants cannot outlive the agent. `lines` splits its output.
 //! - `unit`: services of systemd, `timer`: its timers, and `journal`: a unit's output. `systemd` reports the agent's own state to it.
+//! - `listeners`: listening sockets that systemd keeps open while the agent restarts.
 //! - `paths`: file access where another account can put a link. `credentials` gives a thread that account's rights.
 //! - `atomic`: files that are replaced atomically, and the only sync of a directory.
 //! - `saved`: copies of data that the agent has replaced.
@@ -27,6 +28,8 @@ mod credentials;
 #[doc(hidden)]
 pub mod journal;
 pub mod lines;
+#[doc(hidden)]
+pub mod listeners;
 #[doc(hidden)]
 pub mod paths;
 pub mod process;

@@ -1,14 +1,26 @@
 //! The service manager itself: its version, and the `sd_notify(3)` protocol for units with `Type=notify`.
 
-use std::io;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 use crate::program::Program;
 
+/// The kernel queues only a few messages for the service manager, so a burst of them may have to wait.
+const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Sends a state such as `READY=1` to the service manager, if there is one.
 pub fn notify(state: &str) {
+    notify_with(state, &[]);
+}
+
+/// Like [`notify`], and passes descriptors along.
+pub(crate) fn notify_with(state: &str, descriptors: &[BorrowedFd<'_>]) {
     if let Ok(name) = std::env::var("NOTIFY_SOCKET")
-        && let Err(error) = send(&name, state)
+        && let Err(error) = send(&name, state, descriptors)
     {
         tracing::warn!(%error, state, "cannot notify systemd");
     }
@@ -24,10 +36,17 @@ pub fn version() -> io::Result<u32> {
         .ok_or_else(|| io::Error::other(format!("systemctl --version printed {output:?}")))
 }
 
-fn send(name: &str, state: &str) -> io::Result<usize> {
+fn send(name: &str, state: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<usize> {
     let socket = UnixDatagram::unbound()?;
-    socket.set_nonblocking(true)?;
-    socket.send_to_addr(state.as_bytes(), &address(name)?)
+    socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+    socket.connect_addr(&address(name)?)?;
+    let mut space = vec![MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(descriptors.len()))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    if !descriptors.is_empty() {
+        control.push(SendAncillaryMessage::ScmRights(descriptors));
+    }
+    let text = [IoSlice::new(state.as_bytes())];
+    Ok(sendmsg(&socket, &text, &mut control, SendFlags::empty())?)
 }
 
 fn address(name: &str) -> io::Result<SocketAddr> {

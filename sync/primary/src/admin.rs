@@ -73,6 +73,14 @@ pub async fn examine(config: Config) -> Result<Plan> {
     Ok(plan)
 }
 
+/// The product and the major version of the server that the agent would run, which all nodes must share.
+///
+/// # Errors
+/// If that server is not installed, is too old, or does not fit the data directory.
+pub async fn installed_version(config: Config) -> Result<String> {
+    Ok(engine::open(&Arc::new(config)).await?.version().to_owned())
+}
+
 /// Makes the data directory an ordinary server's, while the agent is stopped.
 ///
 /// # Errors

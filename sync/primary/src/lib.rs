@@ -51,8 +51,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep_until, timeout};
 
+#[doc(hidden)]
+pub use admin::installed_version;
 pub use admin::{examine, shell, uninstall};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
+#[doc(hidden)]
+pub use backup::empty_server::try_server;
 pub use backup::released::{Rebuild, Replayed, replay};
 #[doc(hidden)]
 pub use backup::replay::Replay;
@@ -92,6 +96,8 @@ pub struct Config {
     variables: Vec<(String, String)>,
     /// A Unix socket on which the relay also listens.
     pub socket: Option<PathBuf>,
+    /// The clients of `socket` reach the server's own socket, under their system accounts.
+    pub peer_authentication: bool,
     /// Further addresses on which the relay listens.
     pub listen: Vec<SocketAddr>,
     /// Every node's app has its own connections to the writer's server.
@@ -117,6 +123,7 @@ impl Config {
             command: Vec::new(),
             variables: Vec::new(),
             socket: None,
+            peer_authentication: false,
             listen: Vec::new(),
             has_app_on_all_nodes: false,
             log_max: 1 << 30,
@@ -146,6 +153,11 @@ impl Config {
     /// Whether the server runs from the copy of a container image.
     fn has_image(&self) -> bool {
         self.command.first().and_then(Image::of).is_some()
+    }
+
+    /// An image's accounts are not the host's.
+    fn passes_accounts(&self) -> bool {
+        self.peer_authentication && self.socket.is_some() && !self.has_image()
     }
 
     fn admits_other_hosts(&self) -> bool {

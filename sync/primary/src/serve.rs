@@ -82,12 +82,8 @@ impl Primary {
             );
             return write(&mut stream, &Err::<(), _>(refusal)).await;
         };
-        match purpose {
-            Purpose::Client => return self.serve_remote_client(current, None, stream).await,
-            Purpose::OutsideClient(address) => {
-                return (self.serve_remote_client(current, Some(address), stream)).await;
-            }
-            _ => {}
+        if purpose.is_client() {
+            return self.serve_remote_client(current, purpose, stream).await;
         }
         write(&mut stream, &Ok::<(), Error>(())).await?;
         let serving = async {

@@ -46,6 +46,7 @@ impl Run {
         if std::process::id() == 1 {
             return launch::init();
         }
+        basic_os::listeners::inherit();
         let mut sources = self.settings.sources(environment);
         if !self.command.is_empty() {
             sources.flags.push(command_flag(&self.command));

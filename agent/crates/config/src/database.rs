@@ -62,6 +62,8 @@ pub struct PrimaryConfig {
     pub command: CommandLine,
     /// A Unix socket that also leads to the writer.
     pub socket: Option<PathBuf>,
+    /// The server learns the system account of that socket's clients.
+    pub peer_authentication: bool,
     /// Further addresses that lead to the writer.
     pub listen: Vec<SocketAddr>,
     /// The bytes of log that are kept for an absent standby.

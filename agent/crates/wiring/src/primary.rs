@@ -35,6 +35,7 @@ pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
         own.data_dir = server.data_dir;
         own.command = server.command.words().to_vec();
         own.socket = server.socket;
+        own.peer_authentication = server.peer_authentication;
         own.listen = server.listen;
         own.log_max = server.log_max;
     }

@@ -2,22 +2,16 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 use basic_sql::{Code, Error};
-use basic_writer::Node;
 use rusqlite::{Connection, ErrorCode};
-use tokio::time::sleep;
 
+use super::empty_server::{self, EmptyServer};
 use crate::data::directory::Directory;
 use crate::engine::accounts::Restoration;
 use crate::engine::script::{self, Replacement, SavedCopy};
-use crate::engine::{self, Engine, LOOPBACK, PID_FILE, Session};
-use crate::process::scratch::ScratchServer;
+use crate::engine::{Engine, Session};
 use crate::{Config, Launcher, Result};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What was checked in a restored database.
 #[derive(Debug, Default)]
@@ -42,34 +36,11 @@ pub async fn check_dump(
     scratch: &Path,
     launcher: &Launcher,
 ) -> Result<Checked> {
-    let mut config = config.clone();
-    let mut installed = engine::open(&Arc::new(config.clone())).await?;
-    if let Some(command) = installed.confined_command() {
-        config.command = command;
-        installed = engine::open(&Arc::new(config.clone())).await?;
-    }
-    let mut directory = Directory::open(scratch)?.child("server");
-    directory.owner = installed.directory().owner;
-    directory.create()?;
-    let data = directory.child("data");
-    let node = Node::new("scratch", 0);
-    installed.initialize(&data, &node, launcher).await?;
-    data.remove(PID_FILE)?;
-    let listener = std::net::TcpListener::bind((LOOPBACK, 0))?;
-    // No path and no address of these settings leads to the live server.
-    let config = Arc::new(Config {
-        url: (config.url.clone()).on_loopback(listener.local_addr()?.port()),
-        data_dir: data.path,
-        directory: directory.path.clone(),
-        socket: None,
-        ..config
-    });
-    let engine = engine::open(&config).await?;
-    drop(listener);
-    let mut server = ScratchServer::start(&engine.scratch_server(&node))?;
-    let checked = server.during(restore(&*engine, &config, script)).await?;
-    drop(server);
-    directory.delete().map(|()| checked)
+    let directory = Directory::open(scratch)?.child("server");
+    let mut empty = EmptyServer::start(config, directory, launcher).await?;
+    let restoring = restore(&*empty.engine, &empty.config, script);
+    let checked = empty.server.during(restoring).await?;
+    empty.delete().map(|()| checked)
 }
 
 /// Runs SQLite's integrity check on a copy of a database. Blocks.
@@ -104,16 +75,7 @@ pub fn check_sqlite(path: &Path) -> Result<Checked> {
 async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Result<Checked> {
     let wanted = script::read_preamble(config, &mut script)?;
     let url = config.endpoint();
-    // The server writes its PID file once it has the port. Until then, another process could respond there.
-    while !engine.directory().join(PID_FILE).exists() {
-        sleep(POLL_INTERVAL).await;
-    }
-    let session = loop {
-        match engine.connect_to(url.host, url.port).await {
-            Err(error) if error.code == Code::Connection => sleep(POLL_INTERVAL).await,
-            session => break session?,
-        }
-    };
+    let session = empty_server::connect(engine, config).await?;
     session.create_database().await?;
     let current = engine.definitions().await?;
     let accounts = wanted.as_ref().map_or(&[][..], |it| &it.accounts);

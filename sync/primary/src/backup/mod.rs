@@ -10,6 +10,7 @@
 mod continuous;
 pub(crate) mod drill;
 mod dump;
+pub(crate) mod empty_server;
 pub(crate) mod released;
 pub(crate) mod replay;
 mod rollback;

@@ -43,7 +43,16 @@ pub(crate) enum Evidence {
 /// The connections that read the binary log. Their threads open its files before they send any of it.
 struct Replicas {
     opens: FileEvents,
-    ports: Mutex<BTreeSet<u16>>,
+    keys: Mutex<BTreeSet<ConnectionKey>>,
+}
+
+/// How the relay and the server both know a client's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ConnectionKey {
+    /// The port from which it comes, over TCP.
+    Port(u16),
+    /// The id in the server's greeting, on the server's own socket.
+    Id(u32),
 }
 
 pub(crate) struct GuardSession(ReconnectingSession);
@@ -68,7 +77,7 @@ impl Guard {
             log: has_binary_log.then(|| ConfirmedLog::new(directory.clone())),
             replicas: has_binary_log.then(|| Replicas {
                 opens: FileEvents::watch(directory, Event::Open(LOG_PREFIX)),
-                ports: Mutex::default(),
+                keys: Mutex::default(),
             }),
             waiting: session(),
             asking: session(),
@@ -82,22 +91,22 @@ impl Guard {
         }
     }
 
-    /// Whether what has just arrived for the connection from that port may be a replica's confirmation.
-    pub(crate) async fn is_replica(&self, port: u16) -> Result<bool> {
-        let Some(Replicas { opens, ports }) = &self.replicas else {
+    /// Whether what has just arrived for that connection may be a replica's confirmation.
+    pub(crate) async fn is_replica(&self, key: ConnectionKey) -> Result<bool> {
+        let Some(Replicas { opens, keys }) = &self.replicas else {
             return Ok(false);
         };
-        // The port may have been an earlier connection's.
-        if ports.lock().contains(&port) {
+        // A port may have been an earlier connection's.
+        if keys.lock().contains(&key) {
             opens.raise();
         }
         let listing = async {
             let listed = self.asking.with(|it| async move { it.replicas().await });
-            *ports.lock() = listed.await?;
+            *keys.lock() = listed.await?;
             Ok(())
         };
         opens.handle(listing).await?;
-        Ok(ports.lock().contains(&port))
+        Ok(keys.lock().contains(&key))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The logins that relaying changes. The set-up and the running agent ask the server with the same queries.
 //!
-//! A local client reaches the server over TCP from 127.0.0.1, also if it uses the relay's socket. A client on another host
-//! comes from a *stand-in*: another loopback address, to which the rules for local clients do not apply.
+//! A local client reaches the server over TCP from 127.0.0.1, also if it uses the relay's socket, unless
+//! `[database] peer_authentication` is on. A client on another host comes from a *stand-in*:
+//! another loopback address, to which the rules for local clients do not apply.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -125,8 +126,8 @@ pub(super) fn mysql_gained(client: IpAddr) -> String {
 /// The warning about the result of [`socket_only`].
 pub(super) fn socket_advice(config: &Config, accounts: &[String]) -> Option<Error> {
     let message = "[database] socket leads to the server over TCP from 127.0.0.1, where peer authentication and rules for the socket alone do not apply, so these accounts cannot log in";
-    let next = "let each account that is in use log in from 127.0.0.1 with a password, and put that in the app's settings";
-    advice(accounts, message, next).filter(|_| config.socket.is_some())
+    let next = "run `sudo basic-agent configure --set database.peer_authentication=true`; or let each account that is in use log in from 127.0.0.1 with a password, and put that in the app's settings";
+    advice(accounts, message, next).filter(|_| config.socket.is_some() && !config.passes_accounts())
 }
 
 /// Reports the result of [`passwordless`] over TCP. With `is_new`, the server's own settings have no TCP port on

@@ -179,6 +179,8 @@ pub(crate) trait Engine: Send + Sync {
     }
     /// Prepares the directory, and returns the command.
     async fn launch(&self, start: &Start<'_>) -> Result<Launch>;
+    /// The Unix socket of the server that was launched with this port, if it has one.
+    fn own_socket(&self, port: u16) -> Option<std::path::PathBuf>;
     /// Undoes what [`Engine::launch`] has prepared.
     fn uninstall(&self) -> Result<()>;
     async fn connect_to(&self, host: &str, port: u16) -> Result<Arc<dyn Session>>;
@@ -289,8 +291,8 @@ pub(crate) trait Session: Send + Sync {
     async fn visible_end(&self) -> Result<Option<FilePosition>> {
         Ok(None)
     }
-    /// The ports from which the binary log is being read.
-    async fn replicas(&self) -> Result<BTreeSet<u16>> {
+    /// The connections that read the binary log.
+    async fn replicas(&self) -> Result<BTreeSet<guard::ConnectionKey>> {
         Ok(BTreeSet::new())
     }
     /// Makes a writer whose log was reset forget its earlier position.

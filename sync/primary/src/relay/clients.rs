@@ -42,6 +42,17 @@ pub(crate) trait Relay: Clone + Send + Sync + 'static {
         &self,
         client: IpAddr,
     ) -> impl Future<Output = Result<Option<Upstream<Self::Local>>>> + Send;
+    /// Whether a client of the Unix socket reaches the server under its own account.
+    fn passes_accounts(&self) -> bool {
+        false
+    }
+    /// Like [`Relay::connect`], for such a client.
+    fn connect_as(
+        &self,
+        _user: u32,
+    ) -> impl Future<Output = Result<Option<Upstream<Self::Local>>>> + Send {
+        self.connect()
+    }
     /// What the requests of this node's clients wait for, if anything.
     fn barrier(&self) -> Option<Barrier>;
 
@@ -141,16 +152,24 @@ pub(crate) async fn accept<R: Relay>(relay: &R, mut listeners: Listeners) {
     }
 }
 
-/// Connects to the writer, for a client on this host or at the address `outside`.
-pub(crate) async fn reach<R: Relay>(
-    relay: &R,
-    outside: Option<IpAddr>,
-) -> Result<Upstream<R::Local>> {
+/// Where a client comes from, as far as that decides about its login.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin {
+    Local,
+    /// A local user whose account the server is to see.
+    User(u32),
+    /// An address of another host.
+    Outside(IpAddr),
+}
+
+/// Connects to the writer for a client.
+pub(crate) async fn reach<R: Relay>(relay: &R, origin: Origin) -> Result<Upstream<R::Local>> {
     let reaching = async {
         loop {
-            let upstream = match outside {
-                Some(address) => relay.connect_outside(address).await?,
-                None => relay.connect().await?,
+            let upstream = match origin {
+                Origin::Local => relay.connect().await?,
+                Origin::User(user) => relay.connect_as(user).await?,
+                Origin::Outside(address) => relay.connect_outside(address).await?,
             };
             match upstream {
                 Some(upstream) => return Ok(upstream),
@@ -165,11 +184,16 @@ pub(crate) async fn reach<R: Relay>(
 
 async fn serve<R: Relay>(relay: R, mut client: Client) -> io::Result<()> {
     let accepted = Instant::now();
-    let Upstream { term, mut server } = match reach(&relay, client.outside).await {
+    let origin = match (client.outside, client.user) {
+        (Some(address), _) => Origin::Outside(address),
+        (None, Some(user)) if relay.passes_accounts() => Origin::User(user),
+        (None, _) => Origin::Local,
+    };
+    let Upstream { term, mut server } = match reach(&relay, origin).await {
         Ok(upstream) => upstream,
         Err(error) => return relay.refuse(client.stream, error).await,
     };
-    if client.is_on_socket {
+    if client.is_on_socket && !matches!(origin, Origin::User(_)) {
         let server: &mut dyn Stream = match &mut server {
             Server::Local(server) => server,
             Server::Remote(server) => server,

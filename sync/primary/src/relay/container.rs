@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 
 use super::clients;
 use super::socket::open_to_all;
-use super::transport::{Client, Listeners, accept_on_socket, accept_tcp, bind_further};
+use super::transport::{Client, Listeners, accept_on_socket, accept_tcp, bind_anywhere};
 use crate::Primary;
 use crate::redis::Redis;
 
@@ -85,7 +85,9 @@ impl Entrance {
     }
 
     fn bind(&self) -> io::Result<Vec<TcpListener>> {
-        let bind = |address: IpAddr| bind_further(SocketAddr::new(address, self.port));
+        let bind = |address: IpAddr| {
+            TcpListener::from_std(bind_anywhere(SocketAddr::new(address, self.port))?)
+        };
         let mut bound = vec![bind(Ipv4Addr::UNSPECIFIED.into())?];
         // The host may have no IPv6.
         bound.extend(bind(Ipv6Addr::UNSPECIFIED.into()));

@@ -8,19 +8,19 @@ use std::time::Duration;
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
 use basic_writer::frame::write;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+use tokio_util::either::Either;
 
 use super::clients::{Relay, Server, Upstream};
 use super::socket::Socket;
-use super::socket_login;
 use super::transport::{
     BIND_INTERVAL, BUFFER_BYTES, Listeners, REMOTE_CLIENTS_MAX, ROUTE_TIMEOUT, listen,
 };
-use crate::engine::guard::Guard;
+use super::{account, socket_login};
+use crate::engine::guard::{ConnectionKey, Guard};
 use crate::relay::peers::{Purpose, connect_local, connect_local_from};
 use crate::state::access::{Access, Route};
 use crate::{Primary, Result};
@@ -28,9 +28,12 @@ use crate::{Primary, Result};
 /// A handover may wait for a busy worker. After this long, the election moves the role in any case.
 const HANDOVER_MAX: Duration = Duration::from_secs(30);
 
+/// A connection to this node's server: over TCP, or to its own socket under a client's account.
+type Connection = Either<TcpStream, UnixStream>;
+
 impl Relay for Primary {
     const NAME: &'static str = "database";
-    type Local = TcpStream;
+    type Local = Connection;
 
     async fn listen(&self) -> Result<Listeners> {
         let config = &self.0.config;
@@ -53,12 +56,21 @@ impl Relay for Primary {
         self.next_runtime()
     }
 
-    async fn connect(&self) -> Result<Option<Upstream<TcpStream>>> {
-        self.connect_client(None).await
+    async fn connect(&self) -> Result<Option<Upstream<Connection>>> {
+        self.connect_client(Purpose::Client).await
     }
 
-    async fn connect_outside(&self, client: IpAddr) -> Result<Option<Upstream<TcpStream>>> {
-        self.connect_client(Some(client)).await
+    async fn connect_outside(&self, client: IpAddr) -> Result<Option<Upstream<Connection>>> {
+        self.connect_client(Purpose::OutsideClient(client)).await
+    }
+
+    fn passes_accounts(&self) -> bool {
+        self.0.config.passes_accounts()
+    }
+
+    async fn connect_as(&self, user: u32) -> Result<Option<Upstream<Connection>>> {
+        let name = account::name_of(user).await?;
+        self.connect_client(Purpose::AccountClient(name)).await
     }
 
     fn barrier(&self) -> Option<basic_sql::Barrier> {
@@ -100,40 +112,30 @@ impl Relay for Primary {
     async fn join_client(
         &self,
         term: Option<Version>,
-        client: Box<dyn Stream>,
-        server: TcpStream,
+        mut client: Box<dyn Stream>,
+        server: Connection,
     ) -> io::Result<()> {
-        let guard = self.guard().ok_or(io::ErrorKind::NotConnected)?;
-        let serving = term.zip(Some(server.peer_addr()?.port()));
-        let (requests, mut to_client) = tokio::io::split(client);
-        let (mut responses, to_server) = server.into_split();
-        let mut gate = self.0.access.subscribe();
-        let mut end = self.0.access.subscribe();
-        let requesting = async {
-            // Dropping the sending side passes the end on. The server's last words must still arrive.
-            let _ = self.pass_requests(&guard, requests, to_server).await;
-            std::future::pending().await
-        };
-        let responding = async {
-            let mut buffer = vec![0; BUFFER_BYTES];
-            loop {
-                let length = responses.read(&mut buffer).await?;
-                self.0.traffic.fetch_add(1, Relaxed);
-                (self.check_response(&guard).await).map_err(io::Error::other)?;
-                let may_respond = gate
-                    .wait_for(|access| !access.holding || access.serving != serving)
-                    .await;
-                if !may_respond.is_ok_and(|access| access.serving == serving) || length == 0 {
-                    return to_client.shutdown().await;
-                }
-                to_client.write_all(&buffer[..length]).await?;
-                to_client.flush().await?;
+        match server {
+            Either::Left(server) => {
+                let serving = term.zip(Some(server.peer_addr()?.port()));
+                let key = ConnectionKey::Port(server.local_addr()?.port());
+                self.join_server(serving, key, client, server.into_split())
+                    .await
             }
-        };
-        tokio::select! {
-            outcome = responding => outcome,
-            never = requesting => never,
-            () = async { drop(end.wait_for(|access| access.serving != serving).await) } => Ok(()),
+            Either::Right(mut server) => {
+                // If the server has been restarted since the connection was made, that has ended anyway.
+                let serving = self.0.access.borrow().serving;
+                let serving = serving.filter(|(of, _)| Some(*of) == term);
+                let serving = Some(serving.ok_or(io::ErrorKind::NotConnected)?);
+                // Only MySQL's connections need to be told apart.
+                let id = if self.0.config.endpoint().is_postgres {
+                    0
+                } else {
+                    socket_login::pass_greeting(&mut server, &mut client).await?
+                };
+                self.join_server(serving, ConnectionKey::Id(id), client, server.into_split())
+                    .await
+            }
         }
     }
 
@@ -175,13 +177,52 @@ impl Primary {
             .map(drop)
     }
 
-    /// `outside` is the address of a client on another host.
-    async fn connect_client(&self, outside: Option<IpAddr>) -> Result<Option<Upstream<TcpStream>>> {
+    /// Relays between a client and this node's server, for as long as that is `serving`.
+    async fn join_server(
+        &self,
+        serving: Option<(Version, u16)>,
+        key: ConnectionKey,
+        client: Box<dyn Stream>,
+        (mut responses, to_server): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let guard = self.guard().ok_or(io::ErrorKind::NotConnected)?;
+        let (requests, mut to_client) = tokio::io::split(client);
+        let mut gate = self.0.access.subscribe();
+        let mut end = self.0.access.subscribe();
+        let requesting = async {
+            // Dropping the sending side passes the end on. The server's last words must still arrive.
+            let _ = self.pass_requests(&guard, key, requests, to_server).await;
+            std::future::pending().await
+        };
+        let responding = async {
+            let mut buffer = vec![0; BUFFER_BYTES];
+            loop {
+                let length = responses.read(&mut buffer).await?;
+                self.0.traffic.fetch_add(1, Relaxed);
+                (self.check_response(&guard).await).map_err(io::Error::other)?;
+                let may_respond = gate
+                    .wait_for(|access| !access.holding || access.serving != serving)
+                    .await;
+                if !may_respond.is_ok_and(|access| access.serving == serving) || length == 0 {
+                    return to_client.shutdown().await;
+                }
+                to_client.write_all(&buffer[..length]).await?;
+                to_client.flush().await?;
+            }
+        };
+        tokio::select! {
+            outcome = responding => outcome,
+            never = requesting => never,
+            () = async { drop(end.wait_for(|access| access.serving != serving).await) } => Ok(()),
+        }
+    }
+
+    /// `purpose` says which kind of client it is.
+    async fn connect_client(&self, purpose: Purpose) -> Result<Option<Upstream<Connection>>> {
         let (writer, term) = self.route(|access| &access.database_route).await?;
         let server = if writer == self.0.config.node {
-            self.admit_client(term, outside).await.map(Server::Local)
+            self.admit_client(term, purpose).await.map(Server::Local)
         } else {
-            let purpose = outside.map_or(Purpose::Client, Purpose::OutsideClient);
             let remote = self.open_in(term, &writer, purpose).await;
             remote.map(Server::Remote)
         };
@@ -207,12 +248,12 @@ impl Primary {
     pub(crate) async fn serve_remote_client(
         &self,
         term: Option<Version>,
-        outside: Option<IpAddr>,
+        purpose: Purpose,
         mut client: Box<dyn Stream>,
     ) -> io::Result<()> {
         let place = self.0.remote_clients.try_acquire();
         let server = match place {
-            Ok(_) => self.admit_client(term, outside).await,
+            Ok(_) => self.admit_client(term, purpose).await,
             Err(_) => Err(Error::new(
                 Code::Busy,
                 format!("the writer already has {REMOTE_CLIENTS_MAX} connections from other nodes"),
@@ -224,11 +265,7 @@ impl Primary {
     }
 
     /// Connects to this node's server, if it is the open writer in `term`.
-    async fn admit_client(
-        &self,
-        term: Option<Version>,
-        outside: Option<IpAddr>,
-    ) -> Result<TcpStream> {
+    async fn admit_client(&self, term: Option<Version>, purpose: Purpose) -> Result<Connection> {
         let closed = || Error::new(Code::NoWriter, "this node is not the writer");
         let mut access = self.0.access.subscribe();
         self.0.activity.note();
@@ -242,30 +279,43 @@ impl Primary {
             let is_open = matches!(access.database_route, Route::Open(_)) && access.term == term;
             access.serving.filter(|_| is_open).ok_or_else(closed)?.1
         };
-        let Some(client) = outside else {
-            return connect_local(port).await.map_err(|_| closed());
+        let connected = match purpose {
+            Purpose::OutsideClient(client) => {
+                let guard = self.guard().ok_or_else(closed)?;
+                let asking = (guard.asking).with(|it| async move { it.stand_in(client).await });
+                connect_local_from(asking.await?, port).await
+            }
+            Purpose::AccountClient(name) => {
+                let engine = self.view().local.engine.clone().ok_or_else(closed)?;
+                if let Some(socket) = engine.own_socket(port) {
+                    let owner = engine.directory().owner.user;
+                    return account::connect(name, socket, owner)
+                        .await
+                        .map(Either::Right);
+                }
+                // While the setting is being turned on, this node may not have it yet.
+                connect_local(port).await
+            }
+            _ => connect_local(port).await,
         };
-        let guard = self.guard().ok_or_else(closed)?;
-        let asking = (guard.asking).with(|it| async move { it.stand_in(client).await });
-        let source = asking.await?;
-        connect_local_from(source, port).await.map_err(|_| closed())
+        connected.map(Either::Left).map_err(|_| closed())
     }
 
     /// Forwards a client's requests to this node's server, until they end.
     async fn pass_requests(
         &self,
         guard: &Guard,
+        key: ConnectionKey,
         mut from: impl AsyncRead + Unpin,
-        mut to: OwnedWriteHalf,
+        mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let mut buffer = vec![0; BUFFER_BYTES];
-        let port = to.local_addr()?.port();
         loop {
             let length = from.read(&mut buffer).await?;
             self.0.activity.note();
             if length == 0 {
                 return Ok(());
-            } else if guard.is_replica(port).await.map_err(io::Error::other)? {
+            } else if guard.is_replica(key).await.map_err(io::Error::other)? {
                 // A replica outside the cluster must confirm nothing, and it sends nothing else any more.
                 return tokio::io::copy(&mut from, &mut tokio::io::sink())
                     .await

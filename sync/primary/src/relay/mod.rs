@@ -8,8 +8,9 @@
 //! - `clients`: leads a client to the writer's server, for the database and for Redis.
 //! - `barrier`: holds a client's queries until the other nodes have this node's files.
 //! - `container`: listeners inside the container that has the server's name.
-//! - `socket_login`, `database`: the database's part of that.
+//! - `account`, `socket_login`, `database`: the database's part of that.
 
+mod account;
 pub(crate) mod activity;
 mod barrier;
 pub(crate) mod cancellation;

@@ -40,6 +40,8 @@ pub(crate) enum Purpose {
     Client,
     /// ... for a client at that address, which an older agent refuses, ...
     OutsideClient(IpAddr),
+    /// ... for a client of the Unix socket that has this account or none, which an older agent refuses too, ...
+    AccountClient(Option<String>),
     /// ... for a standby, ...
     Replicate,
     /// ... or for a program that copies it.
@@ -48,6 +50,15 @@ pub(crate) enum Purpose {
     Snapshot,
     /// One frame follows, once the server has applied that much.
     Checksums(Log),
+}
+
+impl Purpose {
+    pub(crate) fn is_client(&self) -> bool {
+        matches!(
+            self,
+            Self::Client | Self::OutsideClient(_) | Self::AccountClient(_)
+        )
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,7 +86,7 @@ impl Primary {
             .others
             .get(node)
             .map(|member| member.address);
-        let is_client = matches!(purpose, Purpose::Client | Purpose::OutsideClient(_));
+        let is_client = purpose.is_client();
         let connect = self.0.connect_client.get().filter(|_| is_client);
         let connect = connect.unwrap_or(&self.0.connect);
         let opening = async {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_os::atomic::directory_of;
+use basic_os::listeners;
 use basic_os::paths::{self, Intent};
 use basic_sql::{Code, Error};
 use futures_util::{StreamExt as _, stream};
@@ -142,6 +143,15 @@ impl Socket {
         let directory = paths::directory(&directory, Intent::Write)?;
         let pinned = directory.join(self.path.file_name().unwrap_or_default());
         let found = paths::if_present(pinned.symlink_metadata())?;
+        if self.bound.is_none()
+            && let Some(listener) = listeners::inherited_unix(&self.path)
+            && let Some(file) = found.as_ref().filter(|it| it.file_type().is_socket())
+        {
+            self.bound = Some(Bound {
+                listener: UnixListener::from_std(listener)?,
+                file: identity(file),
+            });
+        }
         let own = self.bound.as_ref().map(|bound| bound.file);
         if found
             .as_ref()
@@ -156,6 +166,7 @@ impl Socket {
         remove_if_unused(&pinned).await?;
         // The kernel lists a socket under the path that it was bound to. Binding replaces nothing.
         let listener = UnixListener::bind(&self.path)?;
+        listeners::keep_unix(&listener);
         open_to_all(&pinned)?;
         let file = identity(&pinned.symlink_metadata()?);
         if self.bound.replace(Bound { listener, file }).is_some() {

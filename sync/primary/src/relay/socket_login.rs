@@ -57,6 +57,21 @@ pub(crate) async fn relay(
     write(client, sequence.wrapping_add(1), &response.payload).await
 }
 
+/// Relays the server's greeting, and returns the connection's id. That is 0 if the server has refused the connection.
+pub(super) async fn pass_greeting(
+    server: &mut (impl AsyncRead + Unpin),
+    client: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<u32> {
+    Ok(connection_id(&pass(server, client).await?).unwrap_or(0))
+}
+
+/// The id follows the server's version, which ends with a zero.
+fn connection_id(greeting: &[u8]) -> Option<u32> {
+    let rest = greeting.strip_prefix(&[10])?;
+    let rest = rest.get(rest.iter().position(|byte| *byte == 0)? + 1..)?;
+    Some(u32::from_le_bytes(*rest.first_chunk()?))
+}
+
 /// The greeting has the nonce in two parts: after the version and the connection id, and after the flags.
 fn nonce(greeting: &[u8]) -> Option<Vec<u8>> {
     let rest = greeting.strip_prefix(&[10])?;
@@ -107,6 +122,7 @@ mod tests {
         ]
         .concat();
         assert_eq!(nonce(&greeting).unwrap(), b"abcdefghijklmnopqrst");
+        assert_eq!(connection_id(&greeting), Some(7));
         assert!((0..greeting.len()).all(|end| nonce(&greeting[..end]).is_none()));
     }
 }

@@ -33,6 +33,8 @@ pub(super) type Accepted = BoxStream<'static, io::Result<Client>>;
 pub(crate) struct Client {
     pub(crate) stream: Box<dyn Stream>,
     pub(crate) is_on_socket: bool,
+    /// The user of a client on a socket, if the kernel has named it.
+    pub(crate) user: Option<u32>,
     /// The client's address, unless that is a loopback address.
     pub(crate) outside: Option<IpAddr>,
 }
@@ -40,6 +42,7 @@ pub(crate) struct Client {
 impl Client {
     pub(super) fn on_socket(stream: UnixStream) -> Self {
         Self {
+            user: stream.peer_cred().ok().map(|it| it.uid()),
             stream: Box::new(stream),
             is_on_socket: true,
             outside: None,
@@ -72,7 +75,7 @@ pub(crate) async fn listen(
         if bound.iter().any(|other| covers(*other, address)) {
             continue;
         }
-        match bind_further(address) {
+        match kept(address, || bind_anywhere(address)) {
             Ok(listener) => listeners.push(accept_tcp(listener)),
             // The host has no IPv6.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => continue,
@@ -84,7 +87,8 @@ pub(crate) async fn listen(
         if bound.iter().any(|it| covers(*it, (address, port).into())) {
             continue;
         }
-        match TcpListener::bind((address, port)).await {
+        let address = SocketAddr::new(address, port);
+        match kept(address, || bind_with(address, |_| Ok(()))) {
             Ok(listener) => listeners.push(accept_tcp(listener)),
             // The host has no IPv6.
             Err(error) if !listeners.is_empty() && error.kind() != io::ErrorKind::AddrInUse => {}
@@ -155,20 +159,38 @@ fn covers(bound: SocketAddr, address: SocketAddr) -> bool {
         && (bound.ip() == address.ip() || is_same_family && bound.ip().is_unspecified())
 }
 
+/// A listener that stays open while the agent restarts.
+fn kept(
+    address: SocketAddr,
+    bind: impl Fn() -> io::Result<std::net::TcpListener>,
+) -> io::Result<TcpListener> {
+    TcpListener::from_std(basic_os::listeners::tcp(address, bind)?)
+}
+
 /// The address need not exist yet: a bridge may come up after the agent, and a floating address moves.
-pub(super) fn bind_further(address: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn bind_anywhere(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    bind_with(address, |socket| {
+        if address.is_ipv6() {
+            socket.set_only_v6(true)?;
+        }
+        // The option applies to both families.
+        #[cfg(target_os = "linux")]
+        socket.set_freebind_v4(true)?;
+        Ok(())
+    })
+}
+
+fn bind_with(
+    address: SocketAddr,
+    set_options: impl FnOnce(&Socket) -> io::Result<()>,
+) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    // The option applies to both families.
-    #[cfg(target_os = "linux")]
-    socket.set_freebind_v4(true)?;
+    set_options(&socket)?;
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    Ok(socket.into())
 }
 
 pub(super) fn accept_tcp(listener: TcpListener) -> Accepted {
@@ -178,6 +200,7 @@ pub(super) fn accept_tcp(listener: TcpListener) -> Accepted {
                 client.set_nodelay(true).map(|()| Client {
                     stream: Box::new(client),
                     is_on_socket: false,
+                    user: None,
                     outside: Some(peer.ip().to_canonical()).filter(|ip| !ip.is_loopback()),
                 })
             }))
@@ -188,9 +211,13 @@ pub(super) fn accept_tcp(listener: TcpListener) -> Accepted {
 
 pub(super) fn accept_on_socket(listener: UnixListener) -> Accepted {
     let accept = move |context: &mut std::task::Context<'_>| {
-        listener
-            .poll_accept(context)
-            .map(|accepted| Some(accepted.map(|(client, _)| Client::on_socket(client))))
+        listener.poll_accept(context).map(|accepted| {
+            Some(accepted.map(|(client, _)| Client {
+                // A container's users are not the host's accounts.
+                user: None,
+                ..Client::on_socket(client)
+            }))
+        })
     };
     stream::poll_fn(accept).boxed()
 }

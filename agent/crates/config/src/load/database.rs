@@ -37,6 +37,7 @@ impl Reader {
         let data_dir = self.optional(&keys::DATA_DIR);
         let command = self.required(&keys::COMMAND);
         let socket = self.optional(&keys::SOCKET);
+        let peer_authentication = self.required(&keys::PEER_AUTHENTICATION);
         let listen = self.required(&keys::LISTEN).0;
         let has_server = (config.url.iter()).any(|url| url.parsed().endpoint().is_some());
         if let Some(address) = listen.first()
@@ -65,6 +66,7 @@ self.application.run_on = RunOn::Writer;
                     data_dir,
                     command,
                     socket,
+                    peer_authentication,
                     listen,
                     log_max,
                 }));

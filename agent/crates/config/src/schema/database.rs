@@ -27,6 +27,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &COMMAND,
     &CONTAINER,
     &SOCKET,
+    &PEER_AUTHENTICATION,
     &LISTEN,
     &LOG_MAX,
 ];
@@ -135,6 +136,12 @@ pub(crate) static SOCKET: Key<PathBuf> = Key::new(
         example: "/run/mysqld/mysqld.sock",
     },
     "Topology primary: a Unix socket that also leads to the writer's server, for an app that connects that way.",
+);
+
+pub(crate) static PEER_AUTHENTICATION: Key<bool> = Key::new(
+    id("peer_authentication"),
+    Initial::Default("false"),
+    "Topology primary: a client of socket reaches the server's own socket under its system account, so that logins such as sudo -u postgres psql work. Otherwise it reaches the server over TCP. The agents must run as root.",
 );
 
 pub(crate) static LISTEN: Key<ListenAddresses> = Key::new(

@@ -399,6 +399,10 @@ impl Engine for Mysql {
         Ok(Launch::new(server, false))
     }
 
+    fn own_socket(&self, _: u16) -> Option<PathBuf> {
+        Some(self.directory.join(SOCKET))
+    }
+
     fn uninstall(&self) -> Result<()> {
         // MariaDB would otherwise try to follow the agent's port.
         self.directory.remove(SOURCE_FILE)

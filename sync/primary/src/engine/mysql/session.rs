@@ -18,6 +18,7 @@ use crate::data::history::{Lineage, Log};
 use crate::engine::behavior::Behavior;
 use crate::engine::confirmed_log::FilePosition;
 use crate::engine::connection_limit::{self, ConnectionLimit};
+use crate::engine::guard::ConnectionKey;
 use crate::engine::logins::{self, Transport};
 use crate::engine::settings::{self, Rule};
 use crate::engine::{Maintenance, Observation, Session, advice, login_failed};
@@ -373,16 +374,15 @@ impl Session for Connection {
         })
     }
 
-    async fn replicas(&self) -> Result<BTreeSet<u16>> {
+    async fn replicas(&self) -> Result<BTreeSet<ConnectionKey>> {
         // The thread of a closed connection may linger while another has its port.
-        let sql = "SELECT SUBSTRING_INDEX(host, ':', -1) AS port FROM information_schema.processlist \
-            GROUP BY port HAVING MIN(command LIKE 'Binlog Dump%')";
-        Ok(self
-            .column(sql)
-            .await?
-            .iter()
-            .flat_map(|port| port.parse())
-            .collect())
+        let sql = "SELECT IF(host LIKE '%:%', SUBSTRING_INDEX(host, ':', -1), CONCAT('#', id)) AS connection_key \
+            FROM information_schema.processlist GROUP BY connection_key HAVING MIN(command LIKE 'Binlog Dump%')";
+        let parse = |key: &String| match key.strip_prefix('#') {
+            Some(id) => id.parse().ok().map(ConnectionKey::Id),
+            None => key.parse().ok().map(ConnectionKey::Port),
+        };
+        Ok(self.column(sql).await?.iter().filter_map(parse).collect())
     }
 
     async fn forget_position(&self) -> Result<()> {
@@ -439,7 +439,8 @@ impl Session for Connection {
                 status == "ENABLED",
             )
         };
-        let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist WHERE host LIKE '%:%'";
+        let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist \
+            WHERE host LIKE '%:%' OR host = 'localhost' AND command <> 'Daemon'";
         let effective = self.column("SELECT @@max_connections").await?.concat();
         Ok(Maintenance {
             connection_limit: ConnectionLimit {

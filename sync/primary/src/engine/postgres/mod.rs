@@ -46,6 +46,9 @@ const PASSWORD_FILE: &str = "pgsql_tmp.basic-agent.pgpass";
 const LOCK_FILE: &str = "postmaster.pid";
 /// A short name for the directory of a scratch server, because a socket's path has at most 107 bytes.
 const OWN_DIRECTORY: &str = "/proc/self/cwd";
+/// The directory of the server's own socket. Base backups and `pg_rewind` leave its content out.
+const SOCKET_DIRECTORY: &str = "pg_stat_tmp";
+const SOCKET_PREFIX: &str = ".s.PGSQL.";
 const STANDBY_SIGNAL: &str = "standby.signal";
 const OWN_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 /// Settings, with their labels in the output of `pg_controldata`.
@@ -228,6 +231,23 @@ impl Postgres {
         }
     }
 
+    /// Returns the value of `unix_socket_directories`. Each start has another port, so a crash's socket would stay.
+    fn prepare_socket_directory(&self) -> Result<String> {
+        if !self.config.passes_accounts() {
+            return Ok(String::new());
+        }
+        let directory = self.directory.child(SOCKET_DIRECTORY);
+        if !directory.path.try_exists()? {
+            directory.create()?;
+        }
+        for name in directory.names()? {
+            if name.starts_with(SOCKET_PREFIX) {
+                directory.remove(&name)?;
+            }
+        }
+        Ok(format!("{OWN_DIRECTORY}/{SOCKET_DIRECTORY}"))
+    }
+
     /// The server's own settings: those that the command names, the directory's, or Debian's.
     fn settings_file(&self) -> PathBuf {
         let named = self.config.command.iter().rev().find_map(|word| {
@@ -378,7 +398,7 @@ impl Engine for Postgres {
             .args((raised > limit).then(|| format!("--max_connections={raised}")))
             .option("listen_addresses", "127.0.0.1")
             .option("port", start.port)
-            .option("unix_socket_directories", "")
+            .option("unix_socket_directories", self.prepare_socket_directory()?)
             .option("external_pid_file", PID_FILE)
             .option("primary_conninfo", upstream)
             .option("wal_keep_size", log_max)
@@ -390,6 +410,11 @@ impl Engine for Postgres {
             false => Vec::new(),
         };
         Ok(Launch::new(tool.args(limits), true))
+    }
+
+    fn own_socket(&self, port: u16) -> Option<PathBuf> {
+        let name = format!("{SOCKET_DIRECTORY}/{SOCKET_PREFIX}{port}");
+        (self.config.passes_accounts()).then(|| self.directory.join(&name))
     }
 
     fn uninstall(&self) -> Result<()> {

@@ -165,7 +165,7 @@ impl Connection {
             redis
                 .until_access(|access| !access.stage.is_draining())
                 .await;
-            reach(&redis, None).await
+            reach(&redis, crate::relay::clients::Origin::Local).await
         };
         let leaving = poll_fn(|context| -> Poll<io::Result<()>> {
             while self.poll_client(context)? {}
