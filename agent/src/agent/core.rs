@@ -56,6 +56,10 @@ impl Core {
             api_address,
         } = node;
         let advertised = config.peer.advertised(peers.address());
+        if let Err(error) = basic_agent_observe::note_own_address(&config.node.data_dir, advertised)
+        {
+            tracing::warn!(%error, "cannot note this host's address, so a change of it will not be recognized");
+        }
         let credentials = keys.credentials.clone();
         let connector = Connector::new(&credentials, Connector::TIMEOUT_DEFAULT);
         let incoming_control = routes.serve(Protocol::Control, INCOMING_WAITING);

@@ -76,7 +76,7 @@ kinds! {
     DeletionsKept;
     ClockOff: ClockAhead;
     DatedAhead;
-    NotReached;
+    NotReached: AddressLost;
     Alone: SeedIsSelf;
     SeedSilent: SeedUnresolved;
     Stalled;
@@ -88,7 +88,7 @@ kinds! {
     Migration: MigrationRolledBack, MigrationWaiting, SplitGroupUnhealthy, SplitExcludesWriter;
     SettingsNotApplied:
         SettingsInvalid, RestartRequired, CertificatePending, DomainNotServed, CertificateMissing, CertificateRenewalFailed,
-        ProxyUntrusted;
+        ProxyUntrusted, SettingsDiffer, ChangeNotFollowed;
     KeysDiffer;
     BackupFailed:
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,

@@ -46,3 +46,6 @@ fn seeded() -> proptest::test_runner::Config {
         ..Default::default()
     }
 }
+
+#[doc(hidden)]
+pub use findings::address::note_own_address;

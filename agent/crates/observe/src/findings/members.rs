@@ -53,6 +53,12 @@ fn outlasting(facts: &Facts<'_>, member: &Member) -> Vec<Finding> {
 }
 
 fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
+    // A node that hears nobody cannot tell who has failed, and may be about to remove the writer.
+    let caution = if facts.others_live().next().is_none() {
+        "this node hears no other, so first check its own network, and `basic-agent status` on another host. If this host's address has changed, run `sudo basic-agent configure --set peer.advertise=NEW_ADDRESS:PORT`. Otherwise "
+    } else {
+        ""
+    };
     Finding::error(
         Kind::MemberFailed,
         format!("member {} has failed", member.id),
@@ -60,7 +66,7 @@ fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
     .cause("its agent or machine stopped, or the network is partitioned")
     .evidence(heard(member, facts))
     .next(format!(
-        "check the agent on {} and start it if it is down; it catches up and rejoins automatically. If it \
+        "{caution}check the agent on {} and start it if it is down; it catches up and rejoins automatically. If it \
          is permanently gone: basic-agent remove {}",
         member.peer.ip(),
         member.id

@@ -4,6 +4,7 @@
 //! function per finding. An error means that something is not working. A warning needs a look, or is a reminder of
 //! an operator's decision. Each finding has a [`Kind`] that is stable across versions, for scripts.
 
+pub(crate) mod address;
 mod apps;
 mod clocks;
 mod database;

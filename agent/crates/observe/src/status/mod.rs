@@ -146,6 +146,13 @@ impl Monitor {
         findings.extend(sqlite_access::finding(&config));
         findings.extend(self.features().flat_map(|feature| feature.exact_findings()));
         findings::excuse_updates(&mut findings, &members);
+        let is_alone = !members.iter().any(|it| it.live && !it.is_self);
+        if is_alone
+            && known.iter().any(|it| it.peer != own_address)
+            && let Some(lost) = findings::address::lost(&config.node.data_dir, own_address, &known)
+        {
+            findings = vec![lost.about(&sources.cluster.identity().id)];
+        }
         findings.sort_by_key(|finding| (finding.severity, finding.code));
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
             // In a cluster too large for a full mesh, most peers have no direct link and are
