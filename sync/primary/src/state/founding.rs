@@ -57,7 +57,13 @@ impl View {
             .local
             .contents
             .filter(|_| self.member().is_none() && self.goal() == Goal::Wait)?;
-        let next = "start the other nodes with topology \"primary\", and check [peer] seeds and the firewall; `basic-agent database adopt --as-source` makes this node's data the cluster's";
+        let mut next = "start the other nodes with topology \"primary\", and check [peer] seeds and the firewall, for TCP and UDP".to_owned();
+        // A joining node has only what its own app had seeded, and that must not replace the cluster's data.
+        let is_joining = self.config.is_disposable && self.record().is_none();
+        if contents == Contents::Tables && !is_joining {
+            next +=
+                "; `basic-agent database adopt --as-source` makes this node's data the cluster's";
+        }
         let missing = Vec::from_iter(
             self.expected()
                 .filter(|node| !self.peers.contains_key(*node))
@@ -80,6 +86,7 @@ impl View {
             Some(node) => format!(
                 "{node} was the last writer, so `basic-agent database adopt --as-source` on {node} loses nothing; then run `basic-agent database adopt` on the others"
             ),
+            None if self.local.contents != Some(Contents::Tables) => "restore the last writer's host; this node has no tables, so it cannot be the source".to_owned(),
             None => "restore the last writer's host. Without it, `basic-agent database adopt --as-source` makes this node's data the cluster's, and may lose acknowledged writes".to_owned(),
         };
         Error::new(Code::Isolated, message).next(next)
