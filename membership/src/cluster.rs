@@ -249,6 +249,12 @@ impl Cluster {
         self.shared.journal.snapshot()
     }
 
+    /// Completes when the probe with this number arrives at the gossip port.
+    #[doc(hidden)]
+    pub fn expect_probe(&self, number: u64) -> tokio::sync::oneshot::Receiver<()> {
+        self.shared.journal.probes.expect(number)
+    }
+
     /// Replaces the complete set of operator directives. Returns immediately; the members are
     /// updated within the same gossip round. An unchanged set has no effect. May be called at any
     /// time: a directive for an unknown node applies once that node appears.

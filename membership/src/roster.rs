@@ -21,6 +21,9 @@ pub(crate) mod reconnector;
 mod store;
 pub(crate) mod writer;
 
+#[doc(hidden)]
+pub use store::read;
+
 /// Maximum number of nodes in the roster.
 pub const ENTRIES_MAX: usize = 1024;
 

@@ -17,6 +17,7 @@
 //! | `inspect` | the rules that a message must obey before chitchat reads it |
 //! | `validation` | all checks of an arriving frame, in their order; no IO |
 //! | `endpoint` | the datagrams and the connection path |
+//! | `probes` | a joining host's test of the port |
 //! | `datagrams` | the interface to the network |
 //! | `socket` | chitchat's view of the endpoint |
 //! | [`large_frames`] | the interface to the agent's peer port |
@@ -30,6 +31,8 @@ pub(crate) mod forge;
 pub(crate) mod inspect;
 pub mod keyring;
 pub mod large_frames;
+#[doc(hidden)]
+pub mod probes;
 mod replay;
 pub(crate) mod sealed;
 pub(crate) mod socket;

@@ -22,6 +22,7 @@ use crate::name::{ClusterName, NodeId};
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     state: Mutex<State>,
+    pub(crate) probes: crate::transport::probes::Probes,
 }
 
 #[derive(Debug, Default)]

@@ -92,6 +92,13 @@ pub(super) fn load(path: &Path, cluster: &ClusterName) -> Result<Roster, RosterE
 ///
 /// # Errors
 /// [`RosterError::Write`]. The file holds either the complete old or the complete new roster.
+/// The members in a stopped agent's file, which stays as it is.
+#[doc(hidden)]
+pub fn read(path: &Path) -> io::Result<Vec<RosterEntry>> {
+    let (_, roster) = decode(&fs::read(path)?).map_err(io::Error::other)?;
+    Ok(roster.iter().cloned().collect())
+}
+
 pub(super) fn save(path: &Path, cluster: &ClusterName, roster: &Roster) -> Result<(), RosterError> {
     let replaced = encode(cluster, roster).and_then(|bytes| replace(path, &bytes));
     replaced.map_err(|source| RosterError::Write {

@@ -160,6 +160,9 @@ impl Endpoint {
                             counters.bytes_received += len as u64;
                         });
                         let frame = buffer.get(..len).unwrap_or_default();
+                        if self.journal.probes.receive(frame) {
+                            continue;
+                        }
                         self.accept(Source::Datagram(from), frame, Moment::now()).await
                     }
                     Err(error) => {

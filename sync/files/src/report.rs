@@ -153,7 +153,10 @@ impl ProblemKind {
     pub fn advice(self) -> &'static str {
         match self {
             Self::Index | Self::Full => "free up space; the agent retries automatically",
-            Self::Unavailable | Self::Unwritable | Self::Unreadable | Self::Unknown => {
+            Self::Unavailable | Self::Unwritable => {
+                "give the agent's user access, or add the path to [app] ignore; the agent retries automatically. If the file system is read-only only for the service, its ReadWritePaths= lacks the directory, and `sudo basic-agent configure --copy app.directories` adds it"
+            }
+            Self::Unreadable | Self::Unknown => {
                 "give the agent's user access, or add the path to [app] ignore; the agent retries automatically"
             }
             Self::Unwatched => "raise fs.inotify.max_user_watches with sysctl",

@@ -120,6 +120,12 @@ impl Compose {
         Ok(new)
     }
 
+    /// The part of the version in a server's copy that its data depends on, such as 17 or 11.4.
+    pub async fn version_of(&self, server: &Server) -> io::Result<String> {
+        let directory = ComposeConfig::image_directory(&self.data_dir, &server.service);
+        series(&Image::open(&directory)?, server.kind).await
+    }
+
     /// `None` if the server runs as its container and the project say.
     pub async fn staleness(
         &self,

@@ -21,7 +21,7 @@ mod export;
 pub mod leased;
 pub mod overrides;
 pub mod project;
-mod release;
+pub mod release;
 pub mod sandbox;
 pub mod server;
 

@@ -53,7 +53,7 @@ impl Compose {
 }
 
 /// The agent keeps the append-only file on, and the server saves a snapshot after it only if it stops in order.
-fn is_snapshot_outdated(directory: &Path) -> bool {
+pub fn is_snapshot_outdated(directory: &Path) -> bool {
     let changed = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
     let Ok(logs) = basic_os::paths::if_present(fs::read_dir(directory.join("appendonlydir")))
     else {

@@ -15,6 +15,8 @@ mod application;
 mod autopilot;
 mod backup_key;
 mod buffers;
+#[doc(hidden)]
+pub mod by_name;
 mod check;
 mod collection;
 mod compose;

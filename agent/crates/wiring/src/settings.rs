@@ -47,7 +47,8 @@ pub fn membership(
     Ok(settings)
 }
 
-pub(crate) fn roster_file(config: &Config) -> std::path::PathBuf {
+#[doc(hidden)]
+pub fn roster_file(config: &Config) -> std::path::PathBuf {
     config.node.data_dir.join("roster.json")
 }
 
