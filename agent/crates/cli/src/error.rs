@@ -160,7 +160,7 @@ impl From<basic_agent_setup::Error> for CliError {
             Error::Backup(error) => error.into(),
             Error::Runtime(error) => Self::Runtime(error),
             Error::Other(error) => Self::Agent(error),
-            Error::Refused { .. } | Error::Failed(_) | Error::File(..) => {
+            Error::Refused { .. } | Error::Refusals(_) | Error::Failed(_) | Error::File(..) => {
                 Self::Agent(Box::new(error))
             }
         }

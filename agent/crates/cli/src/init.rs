@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use basic_agent_config::{FlagValue, PeerSecret};
+use basic_agent_config::{Config, FlagValue, PeerSecret, Sources};
 use basic_agent_setup::apply::{self, Chores};
+use basic_agent_setup::journal::Transaction;
 use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
 use basic_agent_setup::plan::{Origin, Request};
 use basic_agent_setup::systemd::service::{self, Service};
-use basic_agent_setup::undo::Undo;
 use basic_agent_setup::{platform, preflight};
 use basic_agent_wiring::{database, primary};
 use basic_membership::Identity;
@@ -66,6 +66,7 @@ pub(super) struct SetupArgs {
 /// A node whose settings have been checked, before its own files are written.
 pub(super) struct Prepared {
     pub(super) node: NewNode,
+    /// With `--service`, unless there are `chores`.
     pub(super) service: Option<Service>,
     /// With `--detect`. Dropping it undoes the set-up.
     pub(super) chores: Option<Chores>,
@@ -105,6 +106,7 @@ impl SetupArgs {
 
     /// The configuration file to write.
     pub(super) fn file(&self) -> Result<PathBuf, CliError> {
+        log_decisions()?;
         if self.service {
             Service::require()?;
             return Ok(service::CONFIG.into());
@@ -113,17 +115,17 @@ impl SetupArgs {
     }
 
     /// With `--detect`, begins a set-up that is undone if it fails.
-    pub(super) fn begin(&self, file: &Path) -> Result<Option<Undo>, CliError> {
-        let undo = self.detect.then(|| Undo::open(file, self.service));
-        Ok(undo.transpose()?)
+    pub(super) fn begin(&self, file: &Path) -> Result<Option<Transaction>, CliError> {
+        let transaction = self.detect.then(|| Transaction::open(file, self.service));
+        Ok(transaction.transpose()?)
     }
 
-    /// Plans and checks a node with these flags. `origin` matters only with an `undo`.
+    /// Plans and checks a node with these flags. `origin` matters only with a `transaction`.
     pub(super) fn prepare(
         &self,
         file: PathBuf,
         mut flags: Vec<FlagValue>,
-        undo: Option<Undo>,
+        transaction: Option<Transaction>,
         origin: Origin,
         output: &mut Output,
     ) -> Result<Prepared, CliError> {
@@ -131,7 +133,7 @@ impl SetupArgs {
             self.service
                 .then(|| node::flag("--data-dir", service::DATA_DIR)),
         );
-        let Some(undo) = undo else {
+        let Some(transaction) = transaction else {
             return self.check(NewNode::plan(file, flags)?, output);
         };
         let request = Request {
@@ -142,7 +144,7 @@ impl SetupArgs {
             checks: !self.no_check,
             origin,
         };
-        let (node, chores) = apply::prepare(request, undo, output)?;
+        let (node, chores) = apply::prepare(request, transaction, output)?;
         self.prepared(node, Some(chores), output)
     }
 
@@ -170,13 +172,11 @@ impl SetupArgs {
         chores: Option<Chores>,
         output: &mut Output,
     ) -> Result<Prepared, CliError> {
-        let service = self
-            .service
-            .then(|| Service::plan(&node.settings))
-            .transpose()?;
-        let is_root = service
-            .as_ref()
-            .map_or(rustix::process::geteuid().is_root(), Service::is_root);
+        let service = (self.service && chores.is_none()).then(|| Service::plan(&node.settings));
+        let service = service.transpose()?;
+        let is_root = (service.as_ref().map(Service::is_root))
+            .or_else(|| chores.as_ref()?.is_root())
+            .unwrap_or_else(|| rustix::process::geteuid().is_root());
         for warning in node.loaded.access_warnings(is_root) {
             output.remark(format_args!("warning: {}; {}", warning.fact, warning.next));
         }
@@ -200,8 +200,8 @@ impl SetupArgs {
 impl Init {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
         let file = self.setup.file()?;
-        let undo = if self.recovery.is_given() {
-            Some(Undo::open(&file, self.setup.service)?)
+        let transaction = if self.recovery.is_given() {
+            Some(Transaction::open(&file, self.setup.service)?)
         } else {
             self.setup.begin(&file)?
         };
@@ -218,7 +218,9 @@ impl Init {
             node,
             service,
             chores,
-        } = self.setup.prepare(file, flags, undo, origin, output)?;
+        } = self
+            .setup
+            .prepare(file, flags, transaction, origin, output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured = configured.transpose().map_err(SetupError::Name)?;
@@ -226,15 +228,14 @@ impl Init {
             Identity::load_or_create(&config.node.data_dir, configured, SystemTime::now())
                 .map_err(SetupError::Identity)?;
         let secret = read_or_make_secret(&node)?;
-        node.write()?;
         if let Some(chores) = chores {
-            chores.finish(&node, service, output)?;
+            chores.finish(&node, output)?;
             return self.report(&node, &identity, secret, output);
         }
+        node.write()?;
         self.report(&node, &identity, secret, output)?;
         if let Some(service) = service {
-            service.provide(None)?;
-            service.install(output)?;
+            service.install(&node, output)?;
             Service::start(true, Some(config), output)?;
         }
         Ok(())
@@ -330,4 +331,21 @@ impl Init {
         ));
         output.text(&format!("{token}\n"))
     }
+}
+
+/// With `BASIC_AGENT_LOG_LEVEL=debug`, a command that changes the host logs each decision and each program that it runs.
+pub(super) fn log_decisions() -> Result<(), CliError> {
+    let Ok(level) = std::env::var("BASIC_AGENT_LOG_LEVEL") else {
+        return Ok(());
+    };
+    let sources = Sources {
+        flags: vec![node::flag(
+            basic_agent_config::SET,
+            format!("log.level={level}"),
+        )],
+        ..Sources::default()
+    };
+    Ok(basic_agent_observe::telemetry::init(
+        &Config::load(&sources)?.config.log,
+    )?)
 }

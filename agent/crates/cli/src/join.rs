@@ -45,10 +45,10 @@ impl Join {
         let token = self.token(environment, output)?;
         let file = self.setup.file()?;
         let flags = self.setup.flags();
-        let mut undo = self.setup.begin(&file)?;
-        if let Some(undo) = undo.as_mut().filter(|_| self.setup.force) {
+        let mut transaction = self.setup.begin(&file)?;
+        if let Some(transaction) = transaction.as_mut().filter(|_| self.setup.force) {
             let data_dir = basic_agent_setup::id::data_dir(&flags, self.setup.service);
-            basic_agent_setup::replaced::set_aside(data_dir, undo, output)?;
+            basic_agent_setup::replaced::set_aside(data_dir, transaction, output)?;
         }
         let is_kept = file.exists() && !self.setup.force;
         let Prepared {
@@ -67,7 +67,8 @@ impl Join {
                 &token,
             ));
             let origin = Origin::Cluster(choices_of(&flags, &token)?.into());
-            self.setup.prepare(file, flags, undo, origin, output)?
+            self.setup
+                .prepare(file, flags, transaction, origin, output)?
         } else {
             let flags = with_access(with_seeds(flags, &token), &token);
             self.setup.prepare(file, flags, None, Origin::App, output)?
@@ -88,17 +89,16 @@ impl Join {
             write_secret(path, token.secret())?;
         }
         // Write the file last, so that a failure leaves nothing that blocks another attempt.
-        if !is_kept {
+        if !is_kept && chores.is_none() {
             node.write()?;
         }
 
         let attempts = contact(&identity.id, config, &token)?;
         self.report(&node, identity.id.as_str(), &attempts, output)?;
         if let Some(chores) = chores {
-            chores.finish(&node, service, output)?;
+            chores.finish(&node, output)?;
         } else if let Some(service) = service {
-            service.provide(None)?;
-            service.install(output)?;
+            service.install(&node, output)?;
             Service::start(attempts.iter().any(Attempt::has_reached), None, output)?;
         }
         Ok(())

@@ -121,6 +121,9 @@ enum Command {
     RunScript(exec::RunScript),
     #[command(hide = true)]
     UpdateService,
+    /// Undo the pending steps of an interrupted set-up.
+    #[command(hide = true)]
+    UndoSetup { journal: std::path::PathBuf },
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
@@ -286,6 +289,9 @@ impl Cli {
             Command::KillUnits(kill) => block_on(kill.execute()),
             Command::RunScript(script) => script.execute(),
             Command::UpdateService => Ok(basic_agent_setup::systemd::update::update(output)?),
+            Command::UndoSetup { journal } => {
+                Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
+            }
             Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
             Command::Handover(handover) => block_on(handover.execute(&environment, output)),
             Command::Exec(exec) => exec.execute(&environment, output),

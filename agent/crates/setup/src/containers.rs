@@ -18,8 +18,7 @@ use tracing::{info, warn};
 
 use crate::block_on;
 use crate::error::{Error, Result};
-use crate::node::quoted;
-use crate::undo::line;
+use crate::node::{line, quoted};
 
 /// What the takeover of a project needs besides the settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

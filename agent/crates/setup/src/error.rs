@@ -16,6 +16,8 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error("{what}. Nothing was changed\n  next: {next}")]
     Refused { what: String, next: String },
+    #[error("{} things are in the way. Nothing was changed{}", .0.len(), list(.0))]
+    Refusals(Vec<Refusal>),
     #[error("{0}")]
     Failed(String),
     #[error("cannot use {}", .0.display())]
@@ -32,6 +34,46 @@ pub enum Error {
     Runtime(#[source] io::Error),
     #[error(transparent)]
     Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// An obstacle to a set-up, with what the operator can do about it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq)]
+pub struct Refusal {
+    pub(crate) what: String,
+    pub(crate) next: String,
+}
+
+impl Refusal {
+    pub(crate) fn new(what: impl Into<String>, next: impl Into<String>) -> Self {
+        let refusal = Self {
+            what: what.into(),
+            next: next.into(),
+        };
+        tracing::debug!(refusal.what, "refused");
+        refusal
+    }
+}
+
+impl Error {
+    pub(crate) fn from_refusals(refusals: Vec<Refusal>) -> Self {
+        match <[Refusal; 1]>::try_from(refusals) {
+            Ok([Refusal { what, next }]) => Self::Refused { what, next },
+            Err(refusals) => Self::Refusals(refusals),
+        }
+    }
+
+    /// Its message, and those of its sources.
+    pub(crate) fn with_causes(&self) -> String {
+        let first: &dyn std::error::Error = self;
+        let chain = std::iter::successors(Some(first), |it| it.source());
+        Vec::from_iter(chain.map(ToString::to_string)).join(": ")
+    }
+}
+
+fn list(refusals: &[Refusal]) -> String {
+    let item = |Refusal { what, next }: &Refusal| format!("\n- {what}\n  next: {next}");
+    refusals.iter().map(item).collect()
 }
 
 /// Why a node was not set up.
@@ -151,10 +193,7 @@ impl SetupError {
 }
 
 pub(crate) fn refuse(what: impl Into<String>, next: impl Into<String>) -> Error {
-    Error::Refused {
-        what: what.into(),
-        next: next.into(),
-    }
+    Error::from_refusals(vec![Refusal::new(what, next)])
 }
 
 pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> Error {

@@ -7,10 +7,11 @@
 //! - [`inspect`]: finds what belongs to a running app, and where it keeps its state.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`, `platform`: the new configuration file, and its checks against this host.
-//! - `apply`: shows the plan, asks, and hands the app to the agent, through `systemd` or at its first start (`takeover`).
+//! - `apply`: turns that into `steps`, shows them, and asks. They hand the app to the agent, through `systemd` or at its
+//!   first start (`takeover`).
+//! - `journal`: applies the steps to the `host`, and undoes them if the set-up fails or is interrupted.
 //! - `containers`: does that for a Compose project.
 //! - `recover`, `loader`: fill the node from a backup. `standby` does that for a standby site, once it is promoted.
-//! - `undo`: reverts a set-up that fails or is interrupted.
 
 #[doc(hidden)]
 pub mod apply;
@@ -19,11 +20,14 @@ pub mod containers;
 mod error;
 #[doc(hidden)]
 pub mod fetch;
+mod host;
 #[doc(hidden)]
 pub mod id;
 pub mod inspect;
 #[doc(hidden)]
 pub mod join;
+#[doc(hidden)]
+pub mod journal;
 mod loader;
 #[doc(hidden)]
 pub mod node;
@@ -38,19 +42,18 @@ mod recover;
 pub mod replaced;
 #[doc(hidden)]
 pub mod standby;
+mod steps;
 #[doc(hidden)]
 pub mod systemd;
 #[doc(hidden)]
 pub mod takeover;
-#[doc(hidden)]
-pub mod undo;
 
 use std::net::SocketAddr;
 
 use basic_agent_backup::Console;
 use basic_agent_config::{Config, Printable};
 
-pub use error::{Error, SetupError};
+pub use error::{Error, Refusal, SetupError};
 
 /// The person who runs the set-up.
 #[doc(hidden)]

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use basic_agent_config::{Loaded, REHEARSAL_LABEL};
 use basic_agent_wiring::redis::settings as redis_access;
-use basic_os::program::Program;
 use basic_primary::redis;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, InlineTable, table, value};
 
 use crate::error::{Error, Result, about};
+use crate::node::own_program;
 use crate::{Operator, block_on, fetch};
 
 const KEPT_TABLES: [&str; 7] = [
@@ -153,13 +153,6 @@ fn settings(node: &Loaded, api: SocketAddr, proxy: SocketAddr) -> io::Result<Str
     }
     settings["api"]["auth"] = value("accounts");
     Ok(settings.to_string())
-}
-
-/// This program again. The variables of this shell must not override the configuration file.
-fn own_program() -> io::Result<Program> {
-    let mut program = Program::new(std::env::current_exe()?);
-    program.without_settings();
-    Ok(program)
 }
 
 fn free_addresses() -> io::Result<[SocketAddr; 2]> {

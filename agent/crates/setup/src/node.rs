@@ -17,8 +17,9 @@ use basic_agent_config::{
 use basic_agent_control::keys::KeyFile;
 use basic_membership::replace::replace;
 use basic_os::paths;
+use basic_os::program::Program;
 
-use crate::error::{Error, Result, SetupError, about};
+use crate::error::{Error, Result, SetupError};
 
 /// Name of the configuration file where none is given.
 pub const FILE_DEFAULT: &str = "basic-agent.toml";
@@ -135,14 +136,16 @@ pub fn run_command(file: &Path) -> String {
     format!("basic-agent run --config {}", quoted(file))
 }
 
-/// The command that removes what the agent has added to the database.
-pub(crate) fn uninstall_database(node: &NewNode) -> Result<String> {
-    let own = std::env::current_exe().map_err(about(Path::new("/proc/self/exe")))?;
-    let own = quoted(&own);
-    let file = quoted(&node.file);
-    Ok(format!(
-        "{own} database uninstall --config {file} >/dev/null"
-    ))
+/// This program again. The variables of this shell must not override the configuration file.
+pub(crate) fn own_program() -> io::Result<Program> {
+    let mut program = Program::new(std::env::current_exe()?);
+    program.without_settings();
+    Ok(program)
+}
+
+/// Words as a shell command.
+pub(crate) fn line(words: &[impl AsRef<str>]) -> String {
+    Vec::from_iter(words.iter().map(|word| quoted(word.as_ref().as_ref()))).join(" ")
 }
 
 /// A path as one word for a shell.

@@ -1,28 +1,98 @@
 //! `init --recover`: fills the new node before its first start, or makes it a standby site.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Stdio;
 
+use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Purpose, Recovery, Remainder};
 use basic_agent_backup::standby::StandbyFiles;
 use basic_agent_config::DatabaseSettings;
-use basic_os::paths::{self, Intent, Owner};
+use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
-use rustix::fs::OFlags;
 
 use crate::error::{Error, Result, about, refuse};
 use crate::inspect::roots::Account;
 use crate::loader::Loader;
-use crate::node::{NewNode, quoted, uninstall_database};
-use crate::plan::{Client, Plan};
+use crate::node::{NewNode, quoted};
+use crate::plan::{Client, Plan, Request};
+use crate::steps::{SetAside, Step, Task};
 use crate::takeover::Takeover;
-use crate::undo::Undo;
 use crate::{Operator, block_on};
 
 /// Without these files in its directory, PostgreSQL takes the distribution's.
 const POSTGRES_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 
+/// Refuses a recovery that would go wrong. Any other set-up passes.
+pub(crate) fn check(request: &Request, plan: &Plan, node: &NewNode) -> Result<()> {
+    let Some(recovery) = request.recovery() else {
+        return Ok(());
+    };
+    let units = plan.service_units.iter().chain(&node.settings.process.unit);
+    if let Some(unit) = units.chain(&plan.server_units).next()
+        && !request.is_service
+    {
+        let what = format!("{unit} must not run during the recovery");
+        return Err(refuse(what, "give --service"));
+    }
+    check_host(node, plan)?;
+    check_purpose(recovery, request, plan, node)?;
+    if keeps_place(recovery, node) {
+        block_on(recovery.require_silence())??;
+    }
+    Ok(())
+}
+
+/// Refuses a rehearsal or a standby site that would act beside the cluster of the backup, or could not follow it.
+fn check_purpose(
+    recovery: &Recovery,
+    request: &Request,
+    plan: &Plan,
+    node: &NewNode,
+) -> Result<()> {
+    let settings = &node.settings;
+    let is_shared = matches!(settings.database, DatabaseSettings::Shared { .. });
+    let refusal = match (recovery.purpose, plan.crontab.first()) {
+        (Purpose::Replacement, _) => return Ok(()),
+        (_, Some(line)) if !request.is_service => refuse(
+            format!("{} would run on this host too", line.place()),
+            "comment it out, or give --service",
+        ),
+        (Purpose::StandbySite, _) if !recovery.is_continuous() => refuse(
+            format!(
+                "the cluster stores no continuous backup in {}",
+                recovery.location
+            ),
+            "run `basic-agent backup setup` on it, or set [backup] continuous there",
+        ),
+        (Purpose::Rehearsal, _) if has_same_place(recovery, node) => refuse(
+            "a rehearsal must not store backups in the cluster's place",
+            "leave out backup.url and backup.dir",
+        ),
+        (Purpose::Rehearsal, _) if !settings.node.is_rehearsal() => refuse(
+            "--label would remove the label that marks a rehearsal",
+            "leave it out",
+        ),
+        (Purpose::Rehearsal, _) if is_shared && !request.has("database.url") => refuse(
+            "the rehearsal would use the cluster's shared database",
+            "give it another with --database URL, and configure this host's app for that too",
+        ),
+        _ => return Ok(()),
+    };
+    Err(refusal)
+}
+
+/// Whether the new cluster now takes over the place that it was recovered from.
+fn keeps_place(recovery: &Recovery, node: &NewNode) -> bool {
+    recovery.purpose == Purpose::Replacement && has_same_place(recovery, node)
+}
+
+fn has_same_place(recovery: &Recovery, node: &NewNode) -> bool {
+    let own = Location::of(&node.settings, &node.settings.offsite);
+    own.is_some_and(|own| own.to_string() == recovery.location.to_string())
+}
+
 /// Refuses a host on which the result would be wrong.
-pub(crate) fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
+fn check_host(node: &NewNode, plan: &Plan) -> Result<()> {
     let config = &node.loaded.config;
     // The app would go on writing to the files that are set aside.
     if !launches_app(node) && Client::new(config)?.get(config.app.health.as_str()).is_ok() {
@@ -48,11 +118,82 @@ pub(crate) fn is_standby_site_again(recovery: &Recovery, node: &NewNode) -> bool
     recovery.purpose == Purpose::StandbySite && standby.exist() && !standby.is_promoted()
 }
 
-/// The app and the database server must have been stopped.
+/// The steps that fill the node, once the app and the servers have stopped. It only reads.
+pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
+    let settings = &node.settings;
+    let database = &settings.database;
+    let mut steps = Vec::new();
+    let mut previous = None;
+    if !is_standby_site_again(recovery, node) {
+        let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
+        // The data directory would be deleted, with the log and the files that were set aside.
+        let data_dir = quoted(&settings.node.data_dir);
+        let kept = quoted(
+            &settings
+                .node
+                .data_dir
+                .with_added_extension(format!("failed-{time}")),
+        );
+        let reversal = format!(
+            "{}[ ! -e {data_dir} ] || {{ mv -T {data_dir} {kept} && echo kept: {kept}; }}",
+            Takeover::reversal(settings)
+        );
+        steps.push(Step::Task(Task::Protect { reversal }));
+        if let Some(server) = database.server() {
+            let step = set_aside(&server.data_dir, &time)?;
+            previous.clone_from(&step.saved);
+            steps.push(Step::SetAside(step));
+        }
+        if let Some(redis) = &settings.redis {
+            steps.push(Step::SetAside(set_aside(&redis.data_dir, &time)?));
+        }
+    }
+    // The host's own server stays in use, and the agent's tables would keep its account alive.
+    let uses_own_server = database.is_per_node() && database.sqlite_file().is_none();
+    steps.push(Step::Task(Task::Restore {
+        lines: describe(recovery, node),
+        previous,
+        release: (uses_own_server && recovery.purpose != Purpose::StandbySite)
+            .then(|| node.file.clone()),
+    }));
+    Ok(steps)
+}
+
+fn describe(recovery: &Recovery, node: &NewNode) -> Vec<String> {
+    let place = &recovery.location;
+    let mut lines = Vec::new();
+    match &node.settings.database {
+        DatabaseSettings::Shared { .. } => {
+            lines.push("leave the shared database as it is, unless it is empty".to_owned());
+        }
+        DatabaseSettings::PerNode { url, .. } if url.sqlite_path().is_none() => {
+            lines.push("save this host's own database, and replace it".to_owned());
+        }
+        _ => {}
+    }
+    if recovery.purpose == Purpose::StandbySite {
+        lines.push(format!(
+            "follow the backups in {place}, and run no app until a promotion"
+        ));
+    } else {
+        lines.push(format!("restore {}", recovery.backup.display()));
+        let moment = recovery.moment.iter();
+        lines.extend(moment.map(|it| format!("take the database and the files as of {it}")));
+    }
+    if keeps_place(recovery, node) {
+        lines.push(format!(
+            "store backups in {place}, in the lost cluster's stead"
+        ));
+    }
+    lines
+}
+
+/// Fills the node. `previous` is where the host's own database server is now. Nothing is undone while `hold` is open.
 pub(crate) fn run(
     recovery: &Recovery,
     node: &NewNode,
-    undo: &mut Undo,
+    previous: Option<&Path>,
+    hold: Stdio,
     output: &mut dyn Operator,
 ) -> Result<()> {
     let data_dir = &node.settings.node.data_dir;
@@ -61,18 +202,14 @@ pub(crate) fn run(
         return standby.create(recovery).map_err(about(data_dir));
     }
     let database = &node.settings.database;
-    let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
-    // The undo script would delete it, with the log and the files that were set aside.
-    undo.push(keep_failed(data_dir, &time))?;
-    undo.push(Takeover::reversal(&node.settings))?;
     let server = database.server().map(|it| &it.data_dir);
-    let previous = server.map(|it| set_aside(it, &time, undo, output));
-    let previous = previous.transpose()?.flatten();
     let redis = &node.settings.redis;
-    if let Some(redis) = redis {
-        set_aside(&redis.data_dir, &time, undo, output)?;
+    if let Some(previous) = previous {
+        output.remark(&format!(
+            "this host's own database is now in {}",
+            previous.display()
+        ));
     }
-
     if recovery.purpose == Purpose::StandbySite {
         Takeover::finish(&node.settings, output)?;
         return standby.create(recovery).map_err(about(data_dir));
@@ -82,12 +219,7 @@ pub(crate) fn run(
     let scratch = tempfile::tempdir_in(data_dir).map_err(about(data_dir))?;
     let remainder = Remainder(scratch.path().to_owned());
     let is_replayed = block_on(recovery.replay(&node.settings, &remainder, output))??;
-    if database.is_per_node() && database.sqlite_file().is_none() {
-        // The host's own server stays in use, and the agent's tables would keep its account alive.
-        undo.push(uninstall_database(node)?)?;
-    }
-    // The agent holds the pipe, so that nothing is undone under it.
-    let loader = Loader::start(&node.loaded, undo.hold().map_err(about(data_dir))?)?;
+    let loader = Loader::start(&node.loaded, hold)?;
     let is_shared = matches!(database, DatabaseSettings::Shared { .. });
     let loaded = block_on(async {
         if is_replayed {
@@ -115,50 +247,23 @@ pub(crate) fn run(
             paths::remove_file(&path).map_err(about(&path))?;
         }
     }
+    if keeps_place(recovery, node) {
+        block_on(recovery.release())??;
+    }
     Ok(())
 }
 
-/// Leaves an empty directory, in which the agent creates a server with its account. Returns where the old one is.
-fn set_aside(
-    directory: &Path,
-    time: &str,
-    undo: &mut Undo,
-    output: &mut dyn Operator,
-) -> Result<Option<PathBuf>> {
-    let directory = match paths::canonicalize(directory, Intent::Write) {
-        Ok(directory) => directory,
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(about(directory)(error));
-        }
-        Err(_) => {
-            undo.push(keep_failed(directory, time))?;
-            return Ok(None);
-        }
-    };
-    let saved = directory.with_added_extension(format!("before-recovery-{time}"));
-    let from = quoted(&saved);
-    let to = quoted(&directory);
-    let failed = keep_failed(&directory, time);
-    undo.push(format!(
-        "if [ -e {from} ]; then {failed}; mv -T {from} {to}; fi"
-    ))?;
-    let moving = || {
-        let old = paths::metadata(&directory)?;
-        paths::rename(&directory, &saved)?;
-        paths::create_dir_all_for(&directory, Some(Owner::of(&old)))?;
-        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
-        paths::open_with(&directory, flags, 0)?.set_permissions(old.permissions())
-    };
-    moving().map_err(about(&directory))?;
-    output.remark(&format!(
-        "this host's own database is now in {}",
-        saved.display()
-    ));
-    Ok(Some(saved))
-}
-
-/// The command that moves a directory away after a failure.
-fn keep_failed(directory: &Path, time: &str) -> String {
-    let kept = quoted(&directory.with_added_extension(format!("failed-{time}")));
-    format!("mv -T {} {kept} && echo kept: {kept}", quoted(directory))
+/// The step that leaves an empty directory, in which the agent creates a server with its account.
+fn set_aside(directory: &Path, time: &str) -> Result<SetAside> {
+    let real = paths::if_present(paths::canonicalize(directory, Intent::Write));
+    let real = real.map_err(about(directory))?;
+    let saved = real
+        .as_ref()
+        .map(|it| it.with_added_extension(format!("before-recovery-{time}")));
+    let directory = real.unwrap_or_else(|| directory.to_owned());
+    Ok(SetAside {
+        failed: Some(directory.with_added_extension(format!("failed-{time}"))),
+        directory,
+        saved,
+    })
 }

@@ -8,13 +8,14 @@ use basic_agent_config::{Loaded, REPLACED_LABEL};
 use basic_agent_control::generation::Replacement;
 use basic_agent_wiring::adoption::REPLACED_FILE_NAME;
 use basic_os::atomic::replace;
-use basic_os::{paths, saved};
+use basic_os::saved;
 use basic_sync::storage::RedbStorage;
 
 use crate::Operator;
 use crate::error::{Result, about, refuse};
-use crate::node::{self, quoted};
-use crate::undo::Undo;
+use crate::journal::Transaction;
+use crate::node;
+use crate::steps::{SetAside, Stage, Step};
 
 /// Returns the settings to run with instead, if the node was replaced. They leave only the API and the alerts.
 pub fn prepare(loaded: &Loaded) -> Result<Option<Loaded>> {
@@ -35,7 +36,11 @@ pub fn prepare(loaded: &Loaded) -> Result<Option<Loaded>> {
 }
 
 /// Moves the data directory of a replaced node away, so that the set-up begins with a new one.
-pub fn set_aside(data_dir: &Path, undo: &mut Undo, output: &mut dyn Operator) -> Result<()> {
+pub fn set_aside(
+    data_dir: &Path,
+    transaction: &mut Transaction,
+    output: &mut dyn Operator,
+) -> Result<()> {
     let data_dir = &absolute(data_dir).map_err(about(data_dir))?;
     if Replacement::read(data_dir)
         .map_err(about(data_dir))?
@@ -51,15 +56,13 @@ pub fn set_aside(data_dir: &Path, undo: &mut Undo, output: &mut dyn Operator) ->
         ));
     }
     let saved = data_dir.with_added_extension(format!("replaced-{}", saved::timestamp()));
-    let from = quoted(&saved);
-    let to = quoted(data_dir);
-    undo.push(format!(
-        "if [ -e {from} ]; then rm -rf {to}; mv -T {from} {to}; fi"
-    ))?;
-    paths::rename(data_dir, &saved).map_err(about(data_dir))?;
-    paths::create_dir_all(data_dir, 0o700)
-        .and_then(|()| replace(&data_dir.join(REPLACED_FILE_NAME), b""))
-        .map_err(about(data_dir))?;
+    let step = Step::SetAside(SetAside {
+        directory: data_dir.clone(),
+        saved: Some(saved.clone()),
+        failed: None,
+    });
+    transaction.run(&[step.at(Stage::Preparation)], None)?;
+    replace(&data_dir.join(REPLACED_FILE_NAME), b"").map_err(about(data_dir))?;
     output.remark(&format!(
         "the agent's data of the replaced cluster is now in {}",
         saved.display()

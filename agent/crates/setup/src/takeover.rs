@@ -23,7 +23,9 @@ use tracing::info;
 use wildmatch::WildMatch;
 
 use crate::containers::ProjectTakeover;
-use crate::node::quoted;
+use crate::inspect::roots::Account;
+use crate::node::{line, quoted};
+use crate::plan::launch;
 use crate::systemd::service;
 use crate::{Error, Operator, preflight};
 
@@ -161,6 +163,43 @@ pub(crate) fn stop(process: &Process) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The command that starts a process again as it was, without the guardian's lock and ignored signals.
+pub(crate) fn relaunch(process: &Process) -> String {
+    let user = process.user().unwrap_or(0);
+    let mut words = Vec::from(["setsid", "--fork", "setpriv"].map(str::to_owned));
+    words.push(format!("--reuid={user}"));
+    words.extend(match Account::find(&user.to_string()) {
+        Some(account) => [
+            format!("--regid={}", account.group),
+            "--init-groups".to_owned(),
+        ],
+        None => [format!("--regid={user}"), "--clear-groups".to_owned()],
+    });
+    let mut output = fs::read_link(format!("/proc/{}/fd/1", process.pid))
+        .ok()
+        .filter(|path| path.is_file());
+    // Another account could put a link in the file's place, so it is opened only after the change of user.
+    if let Some(file) = output.take_if(|file| !paths::other_owners(&*file).is_empty()) {
+        let script = r#"[ ! -w "$0" ] || exec >>"$0" 2>&1; exec "$@""#;
+        words.extend(["sh", "-c", script, &file.to_string_lossy()].map(str::to_owned));
+    }
+    words.extend(["env", "--default-signal", "--ignore-environment"].map(str::to_owned));
+    words.extend(
+        launch::variables(process)
+            .iter()
+            .map(|(name, value)| format!("{name}={value}")),
+    );
+    words.extend(launch::command_of(process).unwrap_or_else(|| process.arguments()));
+    format!(
+        "[ \"$(cat /proc/{}/comm 2>/dev/null)\" = {} ] || (cd {} && {} </dev/null >>{} 2>&1 3>&-)",
+        process.pid,
+        quoted(process.name.as_ref()),
+        quoted(&process.directory().unwrap_or_else(|| "/".into())),
+        line(&words),
+        quoted(&output.unwrap_or_else(|| PathBuf::from("/dev/null"))),
+    )
 }
 
 fn set_aside(settings: &Settings) -> io::Result<()> {

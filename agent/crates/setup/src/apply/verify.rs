@@ -10,6 +10,7 @@ use basic_agent_wiring::primary;
 
 use crate::error::{Error, Result};
 use crate::plan::Client;
+use crate::steps::Goal;
 use crate::systemd::failure;
 use crate::{Operator, block_on, fetch, preflight};
 
@@ -20,7 +21,7 @@ const SERVER_FAILURE_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The server of topology `primary` still runs, which the usual check would refuse.
-pub(super) fn database(
+pub(crate) fn database(
     settings: &Settings,
     is_first: bool,
     output: &mut dyn Operator,
@@ -51,13 +52,19 @@ pub(super) fn database(
     })?
 }
 
-/// Waits until the agent is ready. With `front_page_works`, the app must run here too, and as well as it did.
-pub(super) fn service(
+/// Waits until the agent that was started at `began` has reached its goal.
+pub(crate) fn service(
     settings: &Settings,
     began: SystemTime,
-    front_page_works: Option<bool>,
-    needs_app: bool,
+    goal: Goal,
+    _output: &mut dyn Operator,
 ) -> Result<()> {
+    let front_page_works = match goal {
+        Goal::Responding => return standby_site(settings, began),
+        Goal::Serving { front_page_works } => Some(front_page_works),
+        Goal::Ready | Goal::ReadyWithoutApp => None,
+    };
+    let needs_app = goal != Goal::ReadyWithoutApp;
     let client = Client::new(settings)?;
     let mut fine_at = Instant::now();
     let mut server_fine_at = Instant::now();
@@ -125,7 +132,7 @@ fn server_failure(status: &Status) -> Option<&basic_sql::Error> {
 }
 
 /// Waits until the agent of a standby site responds. It never becomes ready.
-pub(super) fn standby_site(settings: &Settings, began: SystemTime) -> Result<()> {
+fn standby_site(settings: &Settings, began: SystemTime) -> Result<()> {
     let waiting = Instant::now();
     while block_on(fetch::status_of(settings))?.is_none() {
         failure::check(began)?;

@@ -9,8 +9,9 @@ use crate::inspect::process::Process;
 use basic_agent_config::Installation;
 use basic_sync::storage::RedbStorage;
 use toml_edit::{DocumentMut, Table, Value, table, value};
+use tracing::debug;
 
-use super::account::NewAccount;
+use super::account::AgentAccount;
 use super::observe::Observed;
 use super::redis::LocalRedis;
 use super::{Request, Result, about, refuse};
@@ -28,7 +29,7 @@ pub(crate) struct Plan {
     pub(crate) installation: Installation,
     /// Who owned each directory on the lost host.
     pub(crate) owners: BTreeMap<PathBuf, String>,
-    pub(crate) account: Option<NewAccount>,
+    pub(crate) account: Option<AgentAccount>,
     pub(crate) redis: Option<LocalRedis>,
     /// The units of the database server and of Redis, which the agent runs from now on.
     pub(crate) server_units: Vec<String>,
@@ -171,6 +172,7 @@ impl Plan {
     pub(crate) fn found(&mut self, topic: &'static str, what: impl Display, why: impl Display) {
         let what = what.to_string();
         let why = why.to_string();
+        debug!(topic, what, why, "decided");
         self.found.push(Found { topic, what, why });
     }
 
@@ -183,7 +185,9 @@ impl Plan {
     }
 
     pub(crate) fn note(&mut self, note: impl Into<String>) {
-        self.notes.push(note.into());
+        let note = note.into();
+        debug!(note, "noted");
+        self.notes.push(note);
     }
 
     /// Records who the app is.

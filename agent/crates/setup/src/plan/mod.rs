@@ -42,11 +42,13 @@ use basic_sql::DatabaseUrl;
 use crate::error::{Error, Result, about, refuse};
 use crate::node::{NewNode, flag};
 use crate::systemd::units;
+pub(crate) use account::AgentAccount;
 pub(crate) use client::Client;
 pub(crate) use decisions::Plan;
 use group::Group;
 use observe::Observed;
 use recipe::Recipe;
+pub(crate) use redis::LocalRedis;
 
 /// The value of `--database` for an app without one.
 const NO_DATABASE: &str = "none";

@@ -17,8 +17,7 @@ use super::decisions::Plan;
 use super::observe::Observed;
 use super::{Error, Request, Result, launch, listen, refuse, units};
 use crate::block_on;
-use crate::node::{flag, quoted};
-use crate::undo::Undo;
+use crate::node::flag;
 
 /// The value of `--set redis.url` that leaves the app's Redis alone.
 pub(crate) const NO_REDIS: &str = "none";
@@ -32,7 +31,7 @@ pub(crate) struct LocalRedis {
     server: Server,
     unit: String,
     command: Vec<String>,
-    data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
 }
 
 /// Why a running server cannot be taken over.
@@ -267,13 +266,7 @@ impl LocalRedis {
     }
 
     /// Writes its data to disk, which a server without persistence does not do when it stops.
-    pub(crate) fn save(&self, undo: &mut Undo) -> Result<()> {
-        // With these records, a later attempt would load the agent's outdated append-only file and settings.
-        for name in ["basic-agent.json", "basic-agent-settings.json"] {
-            let record = self.data_dir.join(name);
-            undo.push(format!("rm -f {}", quoted(&record)))?;
-            paths::if_present(paths::remove_file(&record)).map_err(crate::error::about(&record))?;
-        }
+    pub(crate) fn save(&self) -> Result<()> {
         let failed = |cause| Error::Failed(format!("cannot save the data in Redis: {cause}"));
         call(&self.access, &["SAVE"]).map(drop).map_err(failed)
     }

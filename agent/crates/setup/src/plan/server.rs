@@ -15,7 +15,7 @@ use basic_primary::versions;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 
-use super::account::{NewAccount, run};
+use super::account::{AgentAccount, run};
 use super::configuration::Configuration;
 use super::database::Used;
 use super::decisions::Plan;
@@ -359,7 +359,7 @@ impl LocalServer {
         let password = format!("{:032x}", u128::from_ne_bytes(bytes));
         plan.set("database", "url", self.url(&name, database));
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
-        plan.account = Some(NewAccount {
+        plan.account = Some(AgentAccount {
             name,
             password,
             is_postgres: self.is_postgres(),

@@ -1,110 +1,103 @@
-//! A file of the host's that the service needs, with the command that takes it back.
+//! A file that a set-up wants the host to have.
 
-use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use basic_os::{atomic, paths};
+use basic_os::atomic::directory_of;
+use basic_os::paths;
 
-use super::service::run;
+use crate::apply::facts::Facts;
 use crate::error::{Result, about};
-use crate::node::quoted;
-use crate::undo::{Undo, line};
+use crate::host::Access;
+use crate::steps::{AppendText, Saved, Step, Task, WriteFile};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct HostFile {
-    pub(super) path: PathBuf,
-    pub(super) content: Content,
-    /// Completes "write PATH, ...".
-    pub(super) purpose: &'static str,
+    pub(crate) path: PathBuf,
+    pub(crate) content: Content,
+    /// Follows "write PATH" in the plan. A file without one is not listed.
+    pub(crate) purpose: Option<String>,
     /// The command that makes a change take effect, if it takes one.
-    pub(super) reload: Vec<String>,
+    pub(crate) reload: Vec<String>,
+    /// It belongs to the node, as its settings and secrets do, and not to the host.
+    pub(crate) is_nodes: bool,
 }
 
-#[derive(Debug)]
-pub(super) enum Content {
-    Text(String),
+#[derive(Clone, Debug)]
+pub(crate) enum Content {
+    Whole(Saved),
+    /// Lines at the end of whatever else the file has.
+    Appended(String),
     /// The running program.
     OwnBinary,
 }
 
 impl HostFile {
-    pub(super) fn new(
-        path: impl Into<PathBuf>,
-        text: impl Into<String>,
-        purpose: &'static str,
-    ) -> Self {
+    /// A file of the host's, which everybody may read.
+    pub(crate) fn new(path: impl Into<PathBuf>, text: impl Into<String>, purpose: &str) -> Self {
         Self {
             path: path.into(),
-            content: Content::Text(text.into()),
-            purpose,
+            content: Content::Whole(Saved {
+                text: text.into(),
+                access: Access::PUBLIC,
+            }),
+            purpose: Some(format!(", {purpose}")),
             reload: Vec::new(),
+            is_nodes: false,
+        }
+    }
+
+    /// A private file of the node's.
+    pub(crate) fn of_node(path: impl Into<PathBuf>, text: impl Into<String>) -> Self {
+        Self {
+            path: path.into(),
+            content: Content::Whole(Saved {
+                text: text.into(),
+                access: Access::PRIVATE,
+            }),
+            purpose: None,
+            reload: Vec::new(),
+            is_nodes: true,
         }
     }
 
     /// `None` if the host has it already.
-    pub(super) fn unless_present(self) -> Result<Option<Self>> {
+    pub(crate) fn unless_present(self) -> Result<Option<Self>> {
         let is_present = match &self.content {
-            Content::Text(text) => read(&self.path)?.as_ref() == Some(text),
-            Content::OwnBinary => false,
+            Content::Whole(wanted) => read(&self.path)?.as_ref() == Some(&wanted.text),
+            Content::Appended(_) | Content::OwnBinary => false,
         };
         Ok((!is_present).then_some(self))
     }
 
-    pub(crate) fn describe(&self) -> String {
-        format!("write {}, {}", self.path.display(), self.purpose)
-    }
-
-    pub(super) fn write(&self, undo: Option<&mut Undo>) -> Result<()> {
-        if let Some(undo) = undo {
-            undo.push(self.reversal()?)?;
+    /// The step that writes it. `facts` must cover it.
+    pub(crate) fn step(&self, facts: &Facts) -> Step {
+        let path = self.path.clone();
+        let before = facts.files.get(&path).cloned();
+        match &self.content {
+            Content::Whole(content) => Step::WriteFile(WriteFile {
+                created: facts.missing(directory_of(&path)),
+                path,
+                content: Some(content.clone()),
+                before,
+                purpose: self.purpose.clone(),
+                reload: self.reload.clone(),
+                is_nodes: self.is_nodes,
+            }),
+            Content::Appended(text) => Step::AppendText(AppendText {
+                path,
+                text: text.clone(),
+                existed: before.is_some(),
+                purpose: self.purpose.clone().unwrap_or_default(),
+                reload: self.reload.clone(),
+            }),
+            Content::OwnBinary => Step::Task(Task::InstallBinary { path }),
         }
-        self.replace().map_err(about(&self.path))?;
-        if !self.reload.is_empty() {
-            run(&Vec::from_iter(self.reload.iter().map(String::as_str)))?;
-        }
-        Ok(())
-    }
-
-    fn reversal(&self) -> Result<String> {
-        let path = quoted(&self.path);
-        let before = match self.content {
-            Content::Text(_) => read(&self.path)?,
-            Content::OwnBinary => None,
-        };
-        let restore = match before {
-            Some(text) => format!("{} >{path}", line(&["printf", "%s", &text])),
-            None => format!("rm -f {path}"),
-        };
-        Ok(format!("{restore}\n{}", line(&self.reload)))
-    }
-
-    fn replace(&self) -> io::Result<()> {
-        paths::create_dir_all(atomic::directory_of(&self.path), 0o755)?;
-        let mut draft = atomic::draft(&self.path.with_added_extension("new"))?;
-        let mode = match &self.content {
-            Content::Text(text) => {
-                draft.write_all(text.as_bytes())?;
-                0o644
-            }
-            Content::OwnBinary => {
-                io::copy(
-                    &mut fs::File::open(basic_os::process::own_binary()?)?,
-                    &mut draft,
-                )?;
-                0o755
-            }
-        };
-        draft
-            .as_file()
-            .set_permissions(Permissions::from_mode(mode))?;
-        atomic::persist(draft, &self.path)
     }
 }
 
 /// `None` if the file does not exist.
-pub(super) fn read(path: impl AsRef<Path>) -> Result<Option<String>> {
+pub(crate) fn read(path: impl AsRef<Path>) -> Result<Option<String>> {
     let path = path.as_ref();
     paths::if_present(fs::read_to_string(path)).map_err(about(path))
 }

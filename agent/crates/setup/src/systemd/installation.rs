@@ -38,11 +38,7 @@ pub(super) fn missing() -> Result<Vec<HostFile>> {
     match installed_binary() {
         None => files.push(HostFile {
             content: Content::OwnBinary,
-            ..HostFile::new(
-                OWN_BINARY,
-                "",
-                "a copy of this program, which the service runs",
-            )
+            ..HostFile::new(OWN_BINARY, "", "")
         }),
         Some(_) if !has_unit => require_own_binary()?,
         Some(_) => {}
@@ -93,7 +89,7 @@ pub(super) fn needrestart() -> Result<Option<HostFile>> {
 }
 
 /// Creates the account of an agent that needs no other's files, unless it exists.
-pub(super) fn create_default_user() -> Result<()> {
+pub(crate) fn create_default_user() -> Result<()> {
     if Account::find(USER_DEFAULT)
         .map_err(about("getent".as_ref()))?
         .is_none()
@@ -114,7 +110,10 @@ pub(super) fn create_default_user() -> Result<()> {
 
 fn own_unit() -> HostFile {
     let text = format!("{OWN_UNIT_HEADER}{UNIT_TEXT}");
-    HostFile::new(OWN_UNIT, text, "the agent's unit")
+    HostFile {
+        reload: super::service::daemon_reload(),
+        ..HostFile::new(OWN_UNIT, text, "the agent's unit")
+    }
 }
 
 fn installed_binary() -> Option<PathBuf> {

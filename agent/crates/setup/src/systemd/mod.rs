@@ -3,11 +3,11 @@
 //! - `service`: the unit's drop-in for a new node, and its start. `failure` finds out why that has failed.
 //! - `installation`, `server_package`: the other files that the service needs, each a `host_file`.
 //! - `update`: brings those files up to date on an existing node.
-//! - `units`: stops, disables and masks the units of the app and its servers.
+//! - `units`: finds the units of the app and its servers.
 
 pub(crate) mod failure;
-mod host_file;
-mod installation;
+pub(crate) mod host_file;
+pub(crate) mod installation;
 pub mod server_package;
 pub mod service;
 pub(crate) mod units;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::Settings;
 
-use super::host_file::{HostFile, read};
+use super::host_file::{Content, HostFile, read};
 use crate::error::{Result, about, refuse};
 
 const PROFILES_DIR: &str = "/etc/apparmor.d";
@@ -42,11 +42,14 @@ pub(super) fn apparmor_rules(settings: &Settings) -> Result<Vec<HostFile>> {
             continue;
         }
         let path = Path::new(PROFILES_DIR).join("local").join(name);
-        let Some(text) = with_rules(&read(&path)?.unwrap_or_default(), &data_dir)? else {
+        let Some(text) = missing_rules(&read(&path)?.unwrap_or_default(), &data_dir)? else {
             continue;
         };
         let purpose = "so that AppArmor lets the server work on copies of its data";
-        let mut file = HostFile::new(path, text, purpose);
+        let mut file = HostFile {
+            content: Content::Appended(text),
+            ..HostFile::new(path, "", purpose)
+        };
         if Path::new(APPARMOR_ACTIVE).exists() {
             let profile = profile.display().to_string();
             let words = [
@@ -103,8 +106,8 @@ fn real(path: &Path) -> PathBuf {
         .unwrap_or_else(|_| path.components().collect())
 }
 
-/// A file of local rules with the agent's at its end, or `None` if it has them.
-fn with_rules(before: &str, data_dir: &Path) -> Result<Option<String>> {
+/// The lines to add to a file of local rules, or `None` if it has the agent's.
+fn missing_rules(before: &str, data_dir: &Path) -> Result<Option<String>> {
     let is_plain = |c: char| !c.is_control() && !r#""\*?[]{}^@"#.contains(c);
     let Some(path) = data_dir.to_str().filter(|path| path.chars().all(is_plain)) else {
         let what = format!("an AppArmor rule cannot name the data directory {data_dir:?}");
@@ -112,7 +115,7 @@ fn with_rules(before: &str, data_dir: &Path) -> Result<Option<String>> {
     };
     let rules = format!("\"{path}.*/\" rw,\n\"{path}.*/**\" rwk,\n");
     let separator = if before.is_empty() { "" } else { "\n" };
-    Ok((!before.contains(&rules)).then(|| format!("{before}{separator}{RULES_COMMENT}\n{rules}")))
+    Ok((!before.contains(&rules)).then(|| format!("{separator}{RULES_COMMENT}\n{rules}")))
 }
 
 #[cfg(test)]
@@ -122,7 +125,8 @@ mod tests {
     #[test]
     fn the_rules_are_added_once_and_keep_the_operators() {
         let data_dir = Path::new("/var/lib/mysql");
-        let text = with_rules("/data/** r,", data_dir).unwrap().unwrap();
+        let added = missing_rules("/data/** r,", data_dir).unwrap().unwrap();
+        let text = format!("/data/** r,{added}");
         let lines = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));
         let expected = [
             "/data/** r,",
@@ -130,7 +134,7 @@ mod tests {
             r#""/var/lib/mysql.*/**" rwk,"#,
         ];
         assert_eq!(lines, expected);
-        assert_eq!(with_rules(&text, data_dir).unwrap(), None);
-        assert!(with_rules("", "/a\" rw, /**".as_ref()).is_err());
+        assert_eq!(missing_rules(&text, data_dir).unwrap(), None);
+        assert!(missing_rules("", "/a\" rw, /**".as_ref()).is_err());
     }
 }

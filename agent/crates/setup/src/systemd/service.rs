@@ -3,7 +3,7 @@
 //! The unit's sandbox and user cannot touch the app's files. A drop-in therefore makes those files
 //! writable, and runs the agent as their owner, so that whatever it creates is the app's too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -14,8 +14,13 @@ use std::time::{Duration, SystemTime};
 
 use super::host_file::HostFile;
 use super::{failure, installation, server_package};
+use crate::apply::facts::Facts;
+use crate::host::Work;
+use crate::host::real::RealHost;
 use crate::inspect::names;
-use crate::undo::Undo;
+use crate::journal::Transaction;
+use crate::node::NewNode;
+use crate::steps::{Stage, Step, Task};
 use basic_agent_config::{Config, Settings};
 use basic_os::account::Account;
 use basic_os::atomic::directory_of;
@@ -68,17 +73,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Service {
     /// A name or a number.
     user: String,
-    drop_in: String,
     backups: Option<PathBuf>,
-    files: Files,
+    pub(crate) files: ServiceFiles,
 }
 
-/// What the service needs on the host, besides its drop-in.
-struct Files {
-    /// These change nothing for a running app or server.
-    early: Vec<HostFile>,
+/// What the service needs on the host.
+#[derive(Clone, Debug)]
+pub(crate) struct ServiceFiles {
+    /// The service runs under an account of its own, which the package creates.
+    pub(crate) needs_account: bool,
+    /// These and the drop-in change nothing for a running app or server.
+    pub(crate) early: Vec<HostFile>,
+    pub(crate) drop_in: HostFile,
     /// This keeps the server's own unit from starting.
-    freeze: Option<HostFile>,
+    pub(crate) freeze: Option<HostFile>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -120,34 +128,28 @@ impl Service {
         Ok(())
     }
 
-    /// Refuses what [`Service::plan`] would refuse of the paths, and describes the host's files that it would write. It
-    /// works before the node's directories exist.
-    pub(crate) fn preview(settings: &Settings) -> Result<Vec<String>, Error> {
-        writable_paths(settings)?;
-        let files = Files::of(settings)?;
-        Ok(files
-            .early
-            .iter()
-            .chain(&files.freeze)
-            .map(HostFile::describe)
-            .collect())
-    }
-
     /// Decides the unit's user and drop-in, and changes nothing.
     pub fn plan(settings: &Settings) -> Result<Self, Error> {
+        Self::plan_with(settings, &BTreeMap::new())
+    }
+
+    /// Like [`Service::plan`], before the set-up has created the `future` directories. Each is given with its user, unless
+    /// that is the owner of the directory above it.
+    pub(crate) fn plan_with(
+        settings: &Settings,
+        future: &BTreeMap<PathBuf, Option<u32>>,
+    ) -> Result<Self, Error> {
         let server = settings.database.server();
-        let writable = writable_paths(settings)?;
+        let writable = writable_paths(settings, future)?;
         let mut owners = BTreeSet::new();
         let file = settings.database.sqlite_file().map(Path::to_owned);
         for path in file.iter().chain(settings.directories.paths.values()) {
-            let path = nearest(path)?;
-            owners.insert(path.metadata().map_err(about(&path))?.uid());
-        }
-        for path in settings.directories.paths.values() {
-            let above = nearest(path)?.metadata().map_err(about(path))?;
-            if !path.exists() && above.uid() == 0 {
+            let above = nearest(path)?.metadata().map_err(about(path))?.uid();
+            let planned = future_directory(path, future).map(|it| future[it]);
+            if Some(path) != file.as_ref() && !path.exists() && planned.is_none() && above == 0 {
                 return Err(ServiceError::NoOwner(path.clone()).into());
             }
+            owners.insert(planned.flatten().unwrap_or(above));
         }
         let backups = settings.backup.dir.as_deref().map(nearest).transpose()?;
         let compose = settings.compose.as_ref();
@@ -205,11 +207,21 @@ impl Service {
         if compose.is_some() {
             drop_in += COMPOSE_DROP_IN;
         }
+        let mut early = installation::missing()?;
+        early.extend(server_package::apparmor_rules(settings)?);
+        let files = ServiceFiles {
+            needs_account: user == USER_DEFAULT,
+            early,
+            drop_in: HostFile {
+                reload: daemon_reload(),
+                ..HostFile::new(DROP_IN, drop_in, "which fits the agent's unit to this host")
+            },
+            freeze: server_package::freeze(settings)?,
+        };
         Ok(Self {
             user,
-            drop_in,
             backups,
-            files: Files::of(settings)?,
+            files,
         })
     }
 
@@ -218,25 +230,27 @@ impl Service {
         self.user == "root"
     }
 
-    /// Writes the files that the service needs, and that change nothing for a running app or server.
-    pub fn provide(&self, mut undo: Option<&mut Undo>) -> Result<(), Error> {
-        for file in &self.files.early {
-            file.write(undo.as_deref_mut())?;
-        }
-        if self.user == USER_DEFAULT {
-            installation::create_default_user()?;
-        }
+    /// Installs and enables the unit for a node that was set up without `--detect`. Its files must have been written.
+    pub fn install(&self, node: &NewNode, output: &mut dyn Operator) -> Result<(), Error> {
+        let mut transaction = Transaction::open(&node.file, true)?;
+        let facts = Facts::of_files(&mut RealHost::default(), self.files.all())?;
+        let mut steps = self.files.early_steps(&facts);
+        steps.push(Step::Task(Task::HandOverFiles));
+        steps.extend(self.files.freeze.iter().map(|it| it.step(&facts)));
+        let entries = Vec::from_iter(steps.into_iter().map(|it| it.at(Stage::Preparation)));
+        let work = Work {
+            service: Some(self),
+            ..Work::new(node, output)
+        };
+        transaction.run(&entries, Some(work))?;
+        transaction.commit()?;
+        run(&["systemctl", "enable", UNIT])?;
         Ok(())
     }
 
-    /// Hands the node's files to the unit's user, and enables the unit. The configuration stays root's.
-    pub fn install(&self, output: &mut dyn Operator) -> Result<(), Error> {
-        let Self {
-            user,
-            drop_in,
-            backups,
-            files,
-        } = self;
+    /// Hands the node's files to the unit's user. The configuration stays root's.
+    pub(crate) fn hand_over_files(&self, output: &mut dyn Operator) -> Result<(), Error> {
+        let Self { user, backups, .. } = self;
         let (account, group) = find_account(user)?;
         fs::create_dir_all(STATE_DIR).map_err(about(STATE_DIR.as_ref()))?;
         // The copies of images keep their own owners, and root can use any file.
@@ -251,16 +265,6 @@ impl Service {
             fs::set_permissions(path, Permissions::from_mode(mode))
                 .map_err(about(path.as_ref()))?;
         }
-        let path = Path::new(DROP_IN);
-        (path.parent().map_or(Ok(()), fs::create_dir_all))
-            .and_then(|()| fs::write(path, drop_in))
-            .map_err(about(path))?;
-        if let Some(file) = &files.freeze {
-            // `database uninstall` takes it back.
-            file.write(None)?;
-        }
-        run(&["systemctl", "daemon-reload"])?;
-        run(&["systemctl", "enable", UNIT])?;
         output.remark(&format!("the service runs as {user}: {DROP_IN}"));
         if let Some(path) = backups.as_deref().and_then(Path::to_str)
             && Program::new("test")
@@ -294,19 +298,42 @@ impl Service {
     }
 }
 
-impl Files {
-    fn of(settings: &Settings) -> Result<Self, Error> {
-        let mut early = installation::missing()?;
-        early.extend(server_package::apparmor_rules(settings)?);
-        Ok(Self {
-            early,
-            freeze: server_package::freeze(settings)?,
-        })
+impl ServiceFiles {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &HostFile> {
+        self.early.iter().chain([&self.drop_in]).chain(&self.freeze)
+    }
+
+    /// The steps that change nothing for a running app or server.
+    pub(crate) fn early_steps(&self, facts: &Facts) -> Vec<Step> {
+        let mut steps = Vec::from_iter(self.early.iter().map(|it| it.step(facts)));
+        steps.extend(
+            self.needs_account
+                .then_some(Step::Task(Task::CreateServiceUser)),
+        );
+        steps.push(self.drop_in.step(facts));
+        steps
     }
 }
 
+/// The command that makes systemd read the units' files again.
+pub(crate) fn daemon_reload() -> Vec<String> {
+    vec!["systemctl".to_owned(), "daemon-reload".to_owned()]
+}
+
+/// The one of the `future` directories that a missing path is, or will be in.
+fn future_directory<'a>(
+    path: &'a Path,
+    future: &BTreeMap<PathBuf, Option<u32>>,
+) -> Option<&'a Path> {
+    let mut missing = path.ancestors().take_while(|it| !it.exists());
+    missing.find(|it| future.contains_key(*it))
+}
+
 /// The paths that the sandbox must let the agent write to.
-fn writable_paths(settings: &Settings) -> Result<BTreeSet<PathBuf>, ServiceError> {
+fn writable_paths(
+    settings: &Settings,
+    future: &BTreeMap<PathBuf, Option<u32>>,
+) -> Result<BTreeSet<PathBuf>, ServiceError> {
     let server = settings.database.server();
     let redis = settings.redis.as_ref();
     // SQLite creates files beside the database, and a shared file is replaced by a rename in its directory.
@@ -329,7 +356,13 @@ fn writable_paths(settings: &Settings) -> Result<BTreeSet<PathBuf>, ServiceError
             return Err(ServiceError::Temporary(path.to_owned()));
         }
         quoted(&found)?;
-        writable.extend(found.ancestors().find(|it| it.is_dir()).map(Path::to_owned));
+        if let Some(directory) = future_directory(path, future) {
+            let missing = directory.ancestors().take_while(|it| !it.exists()).count();
+            let new = directory.iter().skip(directory.iter().count() - missing);
+            writable.insert(found.iter().chain(new).collect());
+        } else {
+            writable.extend(found.ancestors().find(|it| it.is_dir()).map(Path::to_owned));
+        }
     }
     if settings.compose.is_some() {
         // A volume may be created anew, which a mount point of the unit's would not follow.

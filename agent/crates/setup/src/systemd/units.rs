@@ -1,16 +1,11 @@
-//! Takes systemd units away from systemd's own start-up.
+//! Finds the units of the app and of its servers.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::names::file_name;
 use crate::inspect::process::Process;
 
-use super::service::{self, CONFIG};
-use crate::error::{Result, about};
-use crate::undo::{Undo, line};
-
-const MYSQL_UNITS: [&str; 5] = [
+pub(crate) const MYSQL_UNITS: [&str; 5] = [
     "mariadb.socket",
     "mariadb-extra.socket",
     "mariadb.service",
@@ -97,82 +92,4 @@ pub(crate) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String>
         }
     }
     found
-}
-
-/// Stops a unit, and keeps it from starting at boot.
-pub(crate) fn disable(unit: &str, undo: &mut Undo) -> Result<()> {
-    stop(unit, undo)?;
-    if service::run(&["systemctl", "is-enabled", "--", unit]).is_ok_and(|state| state == "enabled")
-    {
-        undo.push(line(&["systemctl", "enable", "--quiet", "--", unit]))?;
-        undo.run(&["systemctl", "disable", "--", unit])?;
-    }
-    Ok(())
-}
-
-/// Whether another unit requires a server's. systemd unloads units that are stopped and disabled, so ask before that.
-pub(crate) fn is_required(unit: &str, managed: &[String]) -> bool {
-    managed.iter().any(|other| depends(other, "Requires", unit))
-        || (property(unit, "RequiredBy").split_whitespace())
-            .any(|other| !MYSQL_UNITS.contains(&other))
-}
-
-/// Whether a unit has another among its dependencies of some kinds.
-pub(crate) fn depends(unit: &str, kinds: &str, other: &str) -> bool {
-    (property(unit, kinds).split_whitespace()).any(|name| property(name, "Id") == other)
-}
-
-/// Stops a unit, and keeps it from starting at all.
-pub(crate) fn mask(unit: &str, is_required: bool, undo: &mut Undo) -> Result<()> {
-    // A masked unit would be stopped without its own commands.
-    stop(unit, undo)?;
-    if !is_required && !property(unit, "FragmentPath").starts_with("/etc") {
-        // MariaDB's package stops `mysql.service` before an upgrade, and fails if that leads to a mask.
-        let names = property(unit, "Names");
-        for name in names
-            .split_whitespace()
-            .filter(|name| *name != unit)
-            // An alias that `enable` has made cannot be masked, and follows its unit.
-            .filter(|name| !Path::new("/etc/systemd/system").join(name).is_symlink())
-            .chain([unit])
-        {
-            undo.push(line(&["systemctl", "unmask", "--quiet", "--", name]))?;
-            undo.run(&["systemctl", "mask", "--", name])?;
-        }
-        return Ok(());
-    }
-    // A unit in /etc cannot be masked, and a masked one fails the units that require it. One that is skipped does not.
-    let directory = PathBuf::from(format!("/etc/systemd/system/{unit}.d"));
-    let drop_in = directory.join("basic-agent.conf");
-    undo.push(format!(
-        "{}; systemctl daemon-reload",
-        line(&["rm", "-f", &drop_in.to_string_lossy()])
-    ))?;
-    let text = format!("# The agent runs this server.\n[Unit]\nConditionPathExists=!{CONFIG}\n");
-    fs::create_dir_all(&directory)
-        .and_then(|()| fs::write(&drop_in, text))
-        .map_err(about(&drop_in))?;
-    undo.run(&["systemctl", "daemon-reload"])
-}
-
-fn stop(unit: &str, undo: &mut Undo) -> Result<()> {
-    if !matches!(&*property(unit, "ActiveState"), "inactive" | "failed") {
-        // Stopping it also stops these.
-        let dependents = property(unit, "RequiredBy,BoundBy,ConsistsOf");
-        for unit in dependents
-            .split_whitespace()
-            .filter(|it| property(it, "ActiveState") == "active")
-            .chain([unit])
-        {
-            undo.push(
-                format!(
-                    "{} 2>/dev/null",
-                    line(&["systemctl", "reset-failed", "--", unit])
-                ) + "; "
-                    + &line(&["systemctl", "start", "--", unit]),
-            )?;
-        }
-        undo.run(&["systemctl", "stop", "--", unit])?;
-    }
-    Ok(())
 }

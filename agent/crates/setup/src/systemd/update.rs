@@ -11,24 +11,39 @@ use super::host_file::{HostFile, read};
 use super::service::{AMBIENT_SETUID, CONFIG, DROP_IN, UNIT, run};
 use super::{installation, server_package};
 use crate::Operator;
+use crate::apply::facts::Facts;
 use crate::error::{Result, about};
+use crate::host::real::RealHost;
 
 /// Needs root.
 pub fn update(output: &mut dyn Operator) -> Result<()> {
-    let mut write = |files: Vec<HostFile>| {
+    let mut write = |mut files: Vec<HostFile>| {
+        // In a chroot there is no systemd to reload.
+        files
+            .iter_mut()
+            .for_each(|it| it.reload.retain(|_| is_booted()));
+        let mut host = RealHost::default();
+        let facts = Facts::of_files(&mut host, &files)?;
         files.iter().try_for_each(|file| {
-            output.remark(&format!("basic-agent: {}", file.describe()));
-            file.write(None)
+            let step = file.step(&facts);
+            for line in step.action().describe() {
+                output.remark(&format!("basic-agent: {line}"));
+            }
+            step.action().apply(&mut host)
         })
     };
     write(drop_ins()?)?;
     write(installation::needrestart()?.into_iter().collect())?;
     write(server_files()?)?;
     write(installation::refresh_unit()?.into_iter().collect())?;
-    if Path::new("/run/systemd/system").exists() {
+    if is_booted() {
         run(&["systemctl", "daemon-reload"])?;
     }
     installation::require_own_binary()
+}
+
+fn is_booted() -> bool {
+    Path::new("/run/systemd/system").exists()
 }
 
 /// The drop-ins that make the agent root, and would leave it unable to change its user under a newer systemd.

@@ -1,0 +1,156 @@
+//! The steps that need more than files and units, such as a database's client or the container engine.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Action, Reason};
+use crate::error::Result;
+use crate::host::Host;
+use crate::inspect::process::Process;
+use crate::plan::AgentAccount;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Task {
+    /// Copies the running program to where the service finds it.
+    InstallBinary {
+        path: PathBuf,
+    },
+    /// Creates the system account of an agent that needs no other's files.
+    CreateServiceUser,
+    /// Creates the containers and the volumes that a new host lacks, and starts nothing.
+    CreateContainers,
+    SetVolumeOwners,
+    CreateAccount(AgentAccount),
+    /// Checks the paths and the database, which takes the node's files and its account.
+    CheckNode {
+        is_first: bool,
+    },
+    /// Gives the node's files to the service's user.
+    HandOverFiles,
+    /// Fails if the app's main process has outlived its unit.
+    ConfirmStopped(Process),
+    /// Stops a program that was started by hand. `relaunch` is the shell command that starts it as it was.
+    StopProcess {
+        process: Process,
+        relaunch: String,
+    },
+    TakeProject(Project),
+    /// Makes Redis write its data to disk, which a server without persistence does not do when it stops.
+    SaveRedis {
+        data_dir: PathBuf,
+    },
+    /// Writes down what the agent is to do at its first start, which `lines` describe.
+    LeaveWork {
+        lines: Vec<String>,
+    },
+    /// Does nothing. After a failed recovery, its shell commands put this host's own files back.
+    Protect {
+        reversal: String,
+    },
+    /// Fills the node from a backup, or makes it a standby site.
+    Restore {
+        lines: Vec<String>,
+        /// Where this host's own database server has been set aside.
+        previous: Option<PathBuf>,
+        /// The configuration file, if the host's own server stays in use and gets the agent's tables.
+        release: Option<PathBuf>,
+    },
+    /// Does nothing. Its undo makes the data that of plain servers again.
+    ManageData(ManagedData),
+    StartAgent,
+    AwaitAgent(Goal),
+}
+
+/// A Compose project, whose containers the agent runs from now on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Project {
+    pub(crate) lines: Vec<String>,
+    /// The shell commands that put it back after a failure.
+    pub(crate) reversal: String,
+}
+
+/// The stores that a running agent changes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ManagedData {
+    /// The configuration file, if the node has a database.
+    pub(crate) database: Option<PathBuf>,
+    pub(crate) redis: Option<RedisFiles>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RedisFiles {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) socket: Option<PathBuf>,
+}
+
+/// What a started agent must reach.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Goal {
+    /// It responds. A standby site never becomes ready.
+    Responding,
+    /// It is ready, whatever the state of the app.
+    ReadyWithoutApp,
+    Ready,
+    /// It is ready, and the app works on this host as well as it did.
+    Serving {
+        front_page_works: bool,
+    },
+}
+
+impl ManagedData {
+    pub(crate) fn of(node: &crate::node::NewNode) -> Self {
+        let settings = &node.settings;
+        let redis = settings.redis.as_ref().map(|it| RedisFiles {
+            data_dir: it.data_dir.clone(),
+            socket: it.socket.clone(),
+        });
+        Self {
+            database: settings.database.url().map(|_| node.file.clone()),
+            redis,
+        }
+    }
+}
+
+impl Action for Task {
+    fn describe(&self) -> Vec<String> {
+        match self {
+            Self::InstallBinary { path } => vec![format!(
+                "write {}, a copy of this program, which the service runs",
+                path.display()
+            )],
+            Self::CreateAccount(account) => vec![format!(
+                "create the database administrator {} for the agent",
+                account.name
+            )],
+            Self::StopProcess { process, .. } => {
+                vec![format!(
+                    "stop {process}; the agent launches it from then on"
+                )]
+            }
+            Self::TakeProject(Project { lines, .. })
+            | Self::LeaveWork { lines }
+            | Self::Restore { lines, .. } => lines.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn by_hand(&self) -> Vec<String> {
+        match self {
+            Self::SaveRedis { .. } => vec![
+                "redis-cli SAVE    # with its port and password, if Redis does not save when it stops".to_owned(),
+            ],
+            _ => Vec::new(),
+        }
+    }
+
+    fn apply(&self, host: &mut dyn Host) -> Result<()> {
+        host.perform(self)
+    }
+
+    fn undo(&self, host: &mut dyn Host, reason: Reason) -> Result<Vec<String>> {
+        host.revert(self, reason)
+    }
+}

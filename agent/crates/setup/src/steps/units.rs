@@ -1,0 +1,215 @@
+//! The steps on systemd's units.
+
+use std::path::PathBuf;
+
+use basic_os::atomic::directory_of;
+use serde::{Deserialize, Serialize};
+
+use super::{Action, Reason};
+use crate::error::Result;
+use crate::host::{Access, DirectoryOwner, Host, Verb};
+use crate::node::line;
+use crate::systemd::service::{CONFIG, UNIT, daemon_reload};
+
+/// Stops the units of the app, and keeps them from starting at boot. The agent starts them where they are to run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TakeUnits {
+    /// In the order in which they stop.
+    pub(crate) units: Vec<TakenUnit>,
+    /// Other units that ran, and that systemd stops with these or with the servers.
+    pub(crate) dependents: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TakenUnit {
+    pub(crate) name: String,
+    pub(crate) was_running: bool,
+    pub(crate) was_enabled: bool,
+}
+
+/// Stops the units of the database server and of Redis, and keeps them from starting at all.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MaskUnits {
+    pub(crate) units: Vec<MaskedUnit>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MaskedUnit {
+    pub(crate) name: String,
+    pub(crate) was_running: bool,
+    pub(crate) barrier: Barrier,
+}
+
+/// What keeps a unit from starting.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Barrier {
+    /// A mask for each of these names.
+    Masks(Vec<String>),
+    /// A condition in a drop-in. A unit in /etc cannot be masked, and a masked one fails the units that require it. One
+    /// that is skipped does not.
+    DropIn,
+}
+
+/// Starts the units that have stopped with the app or with a server, but that the agent does not run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StartUnits(pub(crate) Vec<String>);
+
+/// Lets the agent's own unit start at boot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct EnableAgent;
+
+impl TakeUnits {
+    fn names(&self, is_meant: impl Fn(&TakenUnit) -> bool) -> Vec<&str> {
+        let meant = self.units.iter().filter(|it| is_meant(it));
+        meant.map(|it| it.name.as_str()).collect()
+    }
+}
+
+impl Action for TakeUnits {
+    fn describe(&self) -> Vec<String> {
+        let line = |name| format!("stop and disable {name}; the agent decides where it runs");
+        self.names(|_| true).into_iter().map(line).collect()
+    }
+
+    fn by_hand(&self) -> Vec<String> {
+        let names = line(&self.names(|_| true));
+        let command = (!self.units.is_empty()).then(|| format!("systemctl disable --now {names}"));
+        command.into_iter().collect()
+    }
+
+    fn apply(&self, host: &mut dyn Host) -> Result<()> {
+        control(host, Verb::Disable, &self.names(|it| it.was_enabled))?;
+        // A unit may have been started since the plan was made, by its socket or its timer.
+        (self.units.iter()).try_for_each(|unit| host.control(Verb::Stop, &[&unit.name]))
+    }
+
+    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        control(host, Verb::Enable, &self.names(|it| it.was_enabled))?;
+        let mut running = self.names(|it| it.was_running);
+        running.extend(self.dependents.iter().map(String::as_str));
+        control(host, Verb::Start, &running).map(|()| Vec::new())
+    }
+}
+
+impl MaskedUnit {
+    pub(crate) fn drop_in_of(unit: &str) -> PathBuf {
+        format!("/etc/systemd/system/{unit}.d/basic-agent.conf").into()
+    }
+}
+
+impl MaskUnits {
+    fn names(&self, is_meant: impl Fn(&MaskedUnit) -> bool) -> Vec<&str> {
+        let meant = self.units.iter().filter(|it| is_meant(it));
+        meant.map(|it| it.name.as_str()).collect()
+    }
+
+    fn masks(&self) -> Vec<&str> {
+        let names = self.units.iter().flat_map(|unit| match &unit.barrier {
+            Barrier::Masks(names) => names.as_slice(),
+            Barrier::DropIn => &[],
+        });
+        names.map(String::as_str).collect()
+    }
+
+    fn drop_ins(&self) -> Vec<PathBuf> {
+        let names = self.names(|it| it.barrier == Barrier::DropIn);
+        names.into_iter().map(MaskedUnit::drop_in_of).collect()
+    }
+
+    fn reload(&self, host: &mut dyn Host) -> Result<()> {
+        if self.drop_ins().is_empty() {
+            return Ok(());
+        }
+        host.reload(&daemon_reload())
+    }
+}
+
+impl Action for MaskUnits {
+    fn describe(&self) -> Vec<String> {
+        let line = |name| format!("stop and mask {name}; the agent runs the server");
+        self.names(|_| true).into_iter().map(line).collect()
+    }
+
+    fn by_hand(&self) -> Vec<String> {
+        let names = line(&self.names(|_| true));
+        vec![
+            format!("systemctl stop {names}"),
+            format!("systemctl mask {names}"),
+        ]
+    }
+
+    fn apply(&self, host: &mut dyn Host) -> Result<()> {
+        // A masked unit would be stopped without its own commands.
+        control(host, Verb::Stop, &self.names(|_| true))?;
+        control(host, Verb::Mask, &self.masks())?;
+        let text =
+            format!("# The agent runs this server.\n[Unit]\nConditionPathExists=!{CONFIG}\n");
+        for path in self.drop_ins() {
+            host.create_directory(directory_of(&path), DirectoryOwner::Public)?;
+            host.write(&path, text.as_bytes(), Access::PUBLIC)?;
+        }
+        self.reload(host)
+    }
+
+    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        control(host, Verb::Unmask, &self.masks())?;
+        for path in self.drop_ins() {
+            host.remove(&path)?;
+            host.remove(directory_of(&path))?;
+        }
+        self.reload(host)?;
+        control(host, Verb::Start, &self.names(|it| it.was_running)).map(|()| Vec::new())
+    }
+}
+
+impl Action for StartUnits {
+    fn describe(&self) -> Vec<String> {
+        let line = |unit| format!("start {unit} again, which stops with a unit that it requires");
+        self.0.iter().map(line).collect()
+    }
+
+    fn by_hand(&self) -> Vec<String> {
+        let names = line(&self.0);
+        vec![format!(
+            "# those stop {names} too. Once the agent runs, remove the requirement from each, and start it again"
+        )]
+    }
+
+    fn apply(&self, host: &mut dyn Host) -> Result<()> {
+        control(
+            host,
+            Verb::Start,
+            &Vec::from_iter(self.0.iter().map(String::as_str)),
+        )
+    }
+
+    fn undo(&self, _: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+}
+
+impl Action for EnableAgent {
+    fn describe(&self) -> Vec<String> {
+        vec![format!("enable and start {UNIT}")]
+    }
+
+    fn apply(&self, host: &mut dyn Host) -> Result<()> {
+        host.control(Verb::Enable, &[UNIT])
+    }
+
+    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        if host.unit(UNIT)?.is_loaded {
+            host.control(Verb::Disable, &[UNIT])?;
+            host.control(Verb::Stop, &[UNIT])?;
+        }
+        Ok(Vec::new())
+    }
+}
+
+fn control(host: &mut dyn Host, verb: Verb, units: &[&str]) -> Result<()> {
+    if units.is_empty() {
+        return Ok(());
+    }
+    host.control(verb, units)
+}
