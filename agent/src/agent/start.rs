@@ -122,6 +122,7 @@ impl Agent {
             traces: traffic.traces,
             series: Series::new(cluster.clone(), core.rpc.clone()),
             audit,
+            operations: &traffic.operations,
             database: database.as_ref(),
             directories: traffic.directories.as_ref(),
             transfers: &parts.transfers,

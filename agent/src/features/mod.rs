@@ -9,6 +9,7 @@ mod links;
 pub(crate) mod observe;
 mod reload;
 mod restores;
+mod setup;
 mod sinks;
 mod site;
 mod splits;
@@ -36,7 +37,7 @@ use crate::agent::writer::Roles;
 use crate::api::Features;
 use crate::config::{Config, Settings};
 use crate::error::RunError;
-use crate::operations::AuditLog;
+use crate::operations::{AuditLog, Operations};
 use crate::tasks::Tasks;
 use crate::wiring::budget::ProxyBudget;
 use crate::wiring::reload::Reloader;
@@ -60,6 +61,7 @@ pub(crate) struct Context<'a> {
     pub(crate) series: Series,
     pub(crate) traces: Option<Arc<Traces>>,
     pub(crate) audit: &'a AuditLog,
+    pub(crate) operations: &'a Operations,
     pub(crate) database: Option<&'a Database>,
     pub(crate) directories: Option<&'a Directories>,
     /// The permits for backups and restores.
@@ -90,6 +92,7 @@ pub(crate) async fn start(
     directories::start(context, &mut features);
     restores::start(context, tasks, &mut features)?;
     inspection::start(context, tasks, &mut features);
+    setup::start(context, tasks, &mut features)?;
     files::start(context, tasks, &mut features).await?;
     Ok((features, backups))
 }

@@ -25,7 +25,7 @@ def promote(site: Host, orders: set[str]) -> None:
 
 
 def make_standby_site(stack: Stack, replaced: Host) -> None:
-    [finding] = wait(lambda: [it for it in replaced.findings() if "has stopped" in it["fact"]])
+    finding = wait(lambda: next(it for it in replaced.findings() if "has stopped" in it["fact"]))
     [words] = re.findall(r"`basic-agent (init --recover [^`]+)`", finding["next"])
     assert replaced.request("/orders/late", "late").status == 0
     assert not [kind for kind in ("app", "worker", "database") if replaced.processes(kind)]

@@ -7,7 +7,16 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Everyday",
         &[
-            "init", "join", "run", "status", "doctor", "logs", "deploy", "backup", "restore",
+            "init",
+            "join",
+            "configure",
+            "run",
+            "status",
+            "doctor",
+            "logs",
+            "deploy",
+            "backup",
+            "restore",
         ],
     ),
     (
@@ -25,7 +34,16 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Nodes",
         &[
-            "members", "handover", "drain", "undrain", "leave", "remove", "fail", "revive", "token",
+            "members",
+            "handover",
+            "drain",
+            "undrain",
+            "leave",
+            "remove",
+            "fail",
+            "revive",
+            "token",
+            "uninstall",
         ],
     ),
     (

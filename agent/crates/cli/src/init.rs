@@ -8,6 +8,7 @@ use basic_agent_setup::apply::{self, Chores};
 use basic_agent_setup::journal::Transaction;
 use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
 use basic_agent_setup::plan::{Origin, Request};
+use basic_agent_setup::reach::Contact;
 use basic_agent_setup::systemd::service::{self, Service};
 use basic_agent_setup::{platform, preflight};
 use basic_agent_wiring::{database, primary};
@@ -126,7 +127,7 @@ impl SetupArgs {
         file: PathBuf,
         mut flags: Vec<FlagValue>,
         transaction: Option<Transaction>,
-        origin: Origin,
+        (origin, contact): (Origin, Option<Contact>),
         output: &mut Output,
     ) -> Result<Prepared, CliError> {
         flags.extend(
@@ -143,6 +144,8 @@ impl SetupArgs {
             is_confirmed: self.yes,
             checks: !self.no_check,
             origin,
+            contact,
+            kept: None,
         };
         let (node, chores) = apply::prepare(request, transaction, output)?;
         self.prepared(node, Some(chores), output)
@@ -220,7 +223,7 @@ impl Init {
             chores,
         } = self
             .setup
-            .prepare(file, flags, transaction, origin, output)?;
+            .prepare(file, flags, transaction, (origin, None), output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured = configured.transpose().map_err(SetupError::Name)?;

@@ -66,12 +66,14 @@ impl Join {
                 self.setup.service,
                 &token,
             ));
-            let origin = Origin::Cluster(choices_of(&flags, &token)?.into());
+            let (choices, contact) = choices_of(&flags, &token)?;
+            let origin = (Origin::Cluster(choices.into()), Some(contact));
             self.setup
                 .prepare(file, flags, transaction, origin, output)?
         } else {
             let flags = with_access(with_seeds(flags, &token), &token);
-            self.setup.prepare(file, flags, None, Origin::App, output)?
+            self.setup
+                .prepare(file, flags, None, (Origin::App, None), output)?
         };
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());

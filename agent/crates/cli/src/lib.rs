@@ -12,6 +12,7 @@ mod autopilot;
 mod backup;
 mod completions;
 mod config;
+mod configure;
 mod containers;
 mod credentials;
 mod data;
@@ -33,6 +34,7 @@ mod handover;
 mod help;
 mod https;
 mod init;
+mod installed;
 mod istio;
 mod jobs;
 mod join;
@@ -61,6 +63,7 @@ mod table;
 mod tenant;
 mod time;
 mod token;
+mod uninstall;
 mod user;
 mod verify;
 
@@ -124,6 +127,15 @@ enum Command {
     /// Undo the pending steps of an interrupted set-up.
     #[command(hide = true)]
     UndoSetup { journal: std::path::PathBuf },
+    /// Run a scratch database server with these settings.
+    #[command(hide = true)]
+    TryServer { config: std::path::PathBuf },
+    /// Carry out a change of the settings for this host's agent.
+    #[command(hide = true)]
+    ApplySettings {
+        data_dir: std::path::PathBuf,
+        id: String,
+    },
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
@@ -132,6 +144,20 @@ enum Command {
     Init(init::Init),
     /// Set up another node with a join token, or rejoin after removal.
     Join(join::Join),
+    /// Change the settings of every node, from this host.
+    ///
+    /// Without a flag, it opens this node's settings in $EDITOR. It shows the difference, and has each node check it. If the
+    /// agents must restart, they do so one at a time. A failure takes the change back, and a node that is down follows when
+    /// it returns. Scripts and other files that a new setting names are copied to the nodes that lack them.
+    ///
+    /// Keys that belong to one node, such as those of [node] and [peer], change only on this host. Needs root, and agents
+    /// that were set up with --service.
+    Configure(configure::Configure),
+    /// Remove the agent from this host, and give the host back.
+    ///
+    /// The writer becomes one plain server again, with the newest data, and the other nodes stop. Any other node leaves the
+    /// cluster, and starts no second site. It shows its plan, and asks before it changes anything. Needs root.
+    Uninstall(uninstall::Uninstall),
     /// Print a join token for this node's cluster.
     Token(token::Token),
     /// List, rotate and retire the keys of the cluster.
@@ -292,6 +318,12 @@ impl Cli {
             Command::UndoSetup { journal } => {
                 Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
             }
+            Command::TryServer { config } => installed::try_server(config),
+            Command::ApplySettings { data_dir, id } => Ok(
+                basic_agent_setup::configure::local::carry_out(&data_dir, &id, output)?,
+            ),
+            Command::Configure(configure) => configure.execute(&environment, output),
+            Command::Uninstall(uninstall) => uninstall.execute(&environment, output),
             Command::Deploy(deploy) => block_on(deploy.execute(&environment, output)),
             Command::Handover(handover) => block_on(handover.execute(&environment, output)),
             Command::Exec(exec) => exec.execute(&environment, output),

@@ -58,6 +58,17 @@ pub(crate) fn create(settings: &Settings) -> Result<()> {
         .map_err(failed)
 }
 
+/// Copies the servers' images out of the engine. That takes seconds, during which the project still serves.
+pub(crate) fn copy_images(settings: &Settings) -> Result<()> {
+    let Some(compose) = Compose::of(settings) else {
+        return Ok(());
+    };
+    for server in Server::all(settings) {
+        block_on(compose.update_image(&server))?.map_err(failed)?;
+    }
+    Ok(())
+}
+
 /// The user, group and mode of each replicated directory of a project.
 pub(crate) fn owners(settings: &Settings) -> BTreeMap<String, (u32, u32, u32)> {
     let directories = settings.directories.paths.iter();
@@ -96,7 +107,6 @@ impl ProjectTakeover {
         };
         let servers = Server::all(settings);
         let taking = async {
-            // The copies take seconds, during which the project still serves.
             let mut images = Vec::new();
             for server in &servers {
                 images.push(compose.update_image(server).await?);

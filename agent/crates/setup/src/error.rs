@@ -72,8 +72,50 @@ impl Error {
 }
 
 fn list(refusals: &[Refusal]) -> String {
-    let item = |Refusal { what, next }: &Refusal| format!("\n- {what}\n  next: {next}");
+    let item = |Refusal { what, next }: &Refusal| match next.as_str() {
+        "" => format!("\n- {what}"),
+        next => format!("\n- {what}\n  next: {next}"),
+    };
     refusals.iter().map(item).collect()
+}
+
+/// The errors of checks that do not depend on each other, so that the operator sees all of them at once.
+#[derive(Debug, Default)]
+pub(crate) struct Obstacles(Vec<Error>);
+
+impl Obstacles {
+    /// `None` if the check has failed.
+    pub(crate) fn note<T>(&mut self, outcome: Result<T>) -> Option<T> {
+        outcome.map_err(|error| self.0.push(error)).ok()
+    }
+
+    pub(crate) fn extend(&mut self, refusals: Vec<Refusal>) {
+        self.0.extend(
+            refusals
+                .into_iter()
+                .map(|it| Error::from_refusals(vec![it])),
+        );
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Fails if there are any. A single one keeps its exit code.
+    pub(crate) fn check(self) -> Result<()> {
+        let errors = match <[Error; 1]>::try_from(self.0) {
+            Ok([error]) => return Err(error),
+            Err(errors) if errors.is_empty() => return Ok(()),
+            Err(errors) => errors,
+        };
+        let refusals = errors.into_iter().flat_map(|error| match error {
+            Error::Refused { what, next } => vec![Refusal { what, next }],
+            Error::Refusals(refusals) => refusals,
+            // Such a message has its own advice.
+            other => vec![Refusal::new(other.with_causes(), "")],
+        });
+        Err(Error::Refusals(refusals.collect()))
+    }
 }
 
 /// Why a node was not set up.

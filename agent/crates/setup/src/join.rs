@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::error::{about, refuse};
 use crate::node::{self, NewNode};
+use crate::reach::Contact;
 use crate::{Error, SetupError, block_on};
 
 /// The timeout for each address in the token.
@@ -220,13 +221,16 @@ pub fn with_own_address(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<Fla
 
 /// Makes the API as closed as the cluster's, unless the flags say otherwise. An unreachable cluster adds nothing.
 pub fn with_access(flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
-    let access = choices_of(&flags, token).unwrap_or_default().access();
+    let access = choices_of(&flags, token)
+        .map(|(it, _)| it)
+        .unwrap_or_default()
+        .access();
     let as_flag = |(key, value)| node::flag(SET, format!("api.{key}={value}"));
     access.into_iter().map(as_flag).chain(flags).collect()
 }
 
-/// The settings of the first node of the token that gives them.
-pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, Error> {
+/// The settings of the first node of the token that gives them, and the way to that node.
+pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<(Choices, Contact), Error> {
     // The other flags may be valid only together with the cluster's settings.
     let is_for_peers = |it: &&FlagValue| {
         matches!(
@@ -251,11 +255,9 @@ pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<Choices, Err
                 let generation = generation_at(&unscoped, address).await?;
                 let connector =
                     connector(&id, &config, token, generation).map_err(io::Error::other)?;
-                choices::ask(
-                    &connector,
-                    resolve(address).await.ok_or(io::ErrorKind::NotFound)?,
-                )
-                .await
+                let address = resolve(address).await.ok_or(io::ErrorKind::NotFound)?;
+                let choices = choices::ask(&connector, address).await?;
+                io::Result::Ok((choices, Contact { connector, address }))
             };
             match asked.await {
                 Ok(choices) => return Ok(choices),

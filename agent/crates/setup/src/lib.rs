@@ -6,15 +6,18 @@
 //!
 //! - [`inspect`]: finds what belongs to a running app, and where it keeps its state.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
-//! - `node`, `preflight`, `platform`: the new configuration file, and its checks against this host.
+//! - `node`, `preflight`, `platform`, `reach`: the new configuration file, and its checks against this host and the cluster.
 //! - `apply`: turns that into `steps`, shows them, and asks. They hand the app to the agent, through `systemd` or at its
 //!   first start (`takeover`).
 //! - `journal`: applies the steps to the `host`, and undoes them if the set-up fails or is interrupted.
 //! - `containers`: does that for a Compose project.
 //! - `recover`, `loader`: fill the node from a backup. `standby` does that for a standby site, once it is promoted.
+//! - `configure`, `uninstall`: later changes to the host, as further steps in the same journal, and its reversal.
 
 #[doc(hidden)]
 pub mod apply;
+#[doc(hidden)]
+pub mod configure;
 #[doc(hidden)]
 pub mod containers;
 mod error;
@@ -37,6 +40,8 @@ pub mod plan;
 pub mod platform;
 #[doc(hidden)]
 pub mod preflight;
+#[doc(hidden)]
+pub mod reach;
 mod recover;
 #[doc(hidden)]
 pub mod replaced;
@@ -47,6 +52,8 @@ mod steps;
 pub mod systemd;
 #[doc(hidden)]
 pub mod takeover;
+#[doc(hidden)]
+pub mod uninstall;
 
 use std::net::SocketAddr;
 

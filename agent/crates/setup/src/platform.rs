@@ -9,7 +9,7 @@ use basic_os::account::Names;
 use basic_os::{paths, unit};
 
 use crate::Operator;
-use crate::error::{Error, Result, about};
+use crate::error::{Error, Obstacles, Refusal, Result, about};
 
 /// The unit names its program without a path, and uses the set of system calls `@system-service`.
 const SYSTEMD_MIN: u32 = 239;
@@ -39,15 +39,11 @@ pub fn check(settings: &Settings, is_service: bool, output: &mut dyn Operator) -
     {
         output.remark("warning: SELinux is in enforcing mode, in which the agent is untested; try the set-up on a copy of this host first");
     }
-    let refusals = Facts::of(settings, is_service)?.refusals();
-    if refusals.is_empty() {
-        return Ok(());
+    let mut obstacles = Obstacles::default();
+    for (what, next) in Facts::of(settings, is_service)?.refusals() {
+        obstacles.extend(vec![Refusal::new(what, next)]);
     }
-    let (what, next): (Vec<_>, Vec<_>) = refusals.into_iter().unzip();
-    Err(crate::error::refuse(
-        what.join(". Also, "),
-        next.join("; and "),
-    ))
+    obstacles.check()
 }
 
 /// The group of this host's administrators, if it is not the default of `[api] admin_group`.

@@ -46,7 +46,12 @@ class Stack:
     """`shop_stack` makes one. The hosts are n1, n2 and so on, and the spares follow them."""
 
     def __init__(
-        self, hosts: list[Host], spares: list[Host], heartbeats: Heartbeats, run_on: str
+        self,
+        hosts: list[Host],
+        spares: list[Host],
+        heartbeats: Heartbeats,
+        storage: Bucket,
+        run_on: str,
     ) -> None:
         self.hosts = hosts
         # Each runs the shop as one plain server, and has the agent's package.
@@ -54,12 +59,14 @@ class Stack:
         self.heartbeats = heartbeats
         self.engine = hosts[0].engine
         self.run_on = run_on
+        self._storage = storage
+        # The storage, once the cluster has a backup in it.
         self.bucket: Bucket | None = None
         self.recovery_key = ""
 
-    def form_cluster(self) -> None:
+    def form_cluster(self, values: Mapping[str, object] = DEPLOY) -> None:
         first, *others = self.hosts
-        flags = ["--closed", settings(TOLERANT | DEPLOY)]
+        flags = ["--closed", settings({**TOLERANT, **values})]
         flags += ["--run-on all"] if self.run_on == "all" else []
         first.start(init(first, order_shop.PORT, " ".join(flags))).expect()
         self.heartbeats.members.add(first.name)
@@ -72,8 +79,8 @@ class Stack:
         self.heartbeats.members.add(host.name)
         return command
 
-    def back_up_to(self, bucket: Bucket) -> None:
-        first = self.hosts[0]
+    def back_up(self) -> None:
+        first, bucket = self.hosts[0], self._storage
         write_secret(first, "/var/storage.credentials", CREDENTIALS)
         storage = f"--endpoint {bucket.url} --credentials-file /var/storage.credentials"
         self.recovery_key = first.sh(f"basic-agent backup setup {STORAGE} {storage}")
@@ -106,6 +113,8 @@ class Stack:
         found = set()
         for host in self.hosts:
             for finding in host.findings():
+                if len(self.hosts) < 3 and finding["fact"].endswith("(redundancy)"):
+                    continue
                 found.add(f"{finding['code']}: {finding['fact']} ({finding.get('cause')})")
             safety = host.api("/v1/safety")
             standbys = (host.api("/v1/database").get("failover") or {}).get("standbys", [])
@@ -136,6 +145,25 @@ class Stack:
 
 
 @contextmanager
+def plain_servers(
+    directory: Path, engine: str, hosts: int, run_on: str = "writer", spares: int = 0
+) -> Iterator[Stack]:
+    """Yields hosts that each run the shop as one plain server, for `Stack.form_cluster`."""
+    require_root()
+    with ExitStack() as cleanup:
+        switch = cleanup.enter_context(closing(Switch()))
+        outside = switch.attach("outside", OUTSIDE)
+        with outside:
+            heartbeats = cleanup.enter_context(closing(Heartbeats(outside.address)))
+            bucket = cleanup.enter_context(closing(QuietBucket(address=outside.address)))
+        cluster = cleanup.enter_context(Cluster(directory, network=switch))
+        log(f"installing {engine} in {directory}")
+        machines = [Host(node, engine) for node in cluster.add(hosts + spares)]
+        parallel(Host.install, machines)
+        yield Stack(machines[:hosts], machines[hosts:], heartbeats, bucket, run_on)
+
+
+@contextmanager
 def shop_stack(
     directory: Path,
     engine: str,
@@ -149,23 +177,12 @@ def shop_stack(
 
     `run_on="all"` needs a database server.
     """
-    require_root()
-    with ExitStack() as cleanup:
-        switch = cleanup.enter_context(closing(Switch()))
-        outside = switch.attach("outside", OUTSIDE)
-        with outside:
-            heartbeats = cleanup.enter_context(closing(Heartbeats(outside.address)))
-            bucket = cleanup.enter_context(closing(QuietBucket(address=outside.address)))
-        cluster = cleanup.enter_context(Cluster(directory, network=switch))
-        log(f"installing {engine} in {directory}")
-        machines = [Host(node, engine) for node in cluster.add(hosts + spares)]
-        parallel(Host.install, machines)
-        stack = Stack(machines[:hosts], machines[hosts:], heartbeats, run_on)
+    with plain_servers(directory, engine, hosts, run_on, spares) as stack:
         log("forming the cluster")
         stack.form_cluster()
         if backup:
             log("setting up the backup")
-            stack.back_up_to(bucket)
+            stack.back_up()
         if deploy:
             log("deploying v0")
             stack.hosts[0].agent("deploy v0").expect()

@@ -185,7 +185,11 @@ impl Database {
         let node = loaded.settings();
         let compose = Compose::of(&node).filter(|_| matches!(self.action, Action::Uninstall));
         let Some(compose) = compose else {
-            return self.offline(&loaded.config, online, output);
+            self.offline(&loaded.config, online, output)?;
+            if matches!(self.action, Action::Uninstall) {
+                crate::uninstall::name_what_is_left(&loaded, output);
+            }
+            return Ok(());
         };
         let servers = Server::all(&node);
         let refused = |error: std::io::Error| basic_agent_setup::Error::Failed(error.to_string());

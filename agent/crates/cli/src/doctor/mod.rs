@@ -203,6 +203,11 @@ pub(crate) async fn examine_setup(config: Config, http_listen: Option<SocketAddr
     Report::of(checks)
 }
 
+/// Whether an operator has removed the node with this data directory from its cluster.
+pub(crate) fn is_removed(data_dir: &std::path::Path) -> bool {
+    removal::examine(data_dir).is_some()
+}
+
 /// The process that listens at a TCP address, if it is visible from here.
 pub(crate) fn listener_at(address: SocketAddr) -> Option<u32> {
     holder::Holder::of_port(address, holder::Half::Tcp).map(|holder| holder.pid)

@@ -13,7 +13,7 @@ use crate::inspect::roots::Account;
 use crate::node::NewNode;
 use crate::plan::{AgentAccount, Origin, Plan, Request};
 use crate::steps::{CommentOut, Goal, ManagedData, Project, Step};
-use crate::systemd::host_file::HostFile;
+use crate::systemd::host_file::{Content, HostFile};
 use crate::systemd::service::{Service, ServiceFiles};
 use crate::systemd::units;
 use crate::takeover::{self, Takeover};
@@ -42,6 +42,8 @@ pub(crate) struct Intent {
     pub(crate) has_project: bool,
     /// The Compose project, if it is taken over now.
     pub(crate) project: Option<Project>,
+    /// The version of the cluster's database server, if the host joins one that has said it.
+    pub(crate) version: Option<String>,
     /// The directory of a running Redis.
     pub(crate) redis_dir: Option<PathBuf>,
     /// The plan's lines about what the agent does at its first start.
@@ -63,6 +65,8 @@ pub(crate) struct NewDirectory {
 pub(crate) struct ServiceIntent {
     pub(crate) files: ServiceFiles,
     pub(crate) data: ManagedData,
+    /// The agent is to run a database server that is installed on the host, which is tried first.
+    pub(crate) tries_server: bool,
     pub(crate) goal: Goal,
 }
 
@@ -93,7 +97,7 @@ impl Intent {
             is_first,
             checks: request.checks,
             data_dir: plan.data_dir.clone(),
-            node_files: node_files(plan, node, is_first)?,
+            node_files: node_files(request, plan, node)?,
             directories: new_directories(request, plan, node),
             account: plan.account.clone(),
             crontab: crontab.collect(),
@@ -105,13 +109,21 @@ impl Intent {
             project: project.map(|it| Project {
                 lines: project_lines(node, ""),
                 reversal: it.reversal(settings),
+                ..Project::default()
             }),
+            version: None,
             redis_dir: plan.redis.as_ref().map(|it| it.data_dir.clone()),
             first_start: first_start_lines(request, node, later),
             recovery: recovery.transpose()?.unwrap_or_default(),
             service: service.map(|it| ServiceIntent {
                 files: it.files.clone(),
                 data: ManagedData::of(node),
+                tries_server: request.checks
+                    && settings.database.server().is_some()
+                    && settings
+                        .compose
+                        .as_ref()
+                        .is_none_or(|it| it.database.is_none()),
                 goal: goal(request, plan, node),
             }),
         })
@@ -148,9 +160,9 @@ pub(crate) fn future_owners(directories: &[NewDirectory]) -> BTreeMap<PathBuf, O
     directories.iter().map(owned).collect()
 }
 
-fn node_files(plan: &Plan, node: &NewNode, is_first: bool) -> Result<Vec<HostFile>> {
+fn node_files(request: &Request, plan: &Plan, node: &NewNode) -> Result<Vec<HostFile>> {
     let mut installation = plan.installation.clone();
-    if is_first {
+    if matches!(request.origin, Origin::App) {
         installation.volumes = containers::owners(&node.settings);
     }
     let installation =
@@ -175,6 +187,11 @@ fn node_files(plan: &Plan, node: &NewNode, is_first: bool) -> Result<Vec<HostFil
             .iter()
             .map(|(path, text)| HostFile::of_node(path, text)),
     );
+    // The settings that `uninstall` has kept are the node's again.
+    files.extend(request.kept.as_ref().map(|_| HostFile {
+        content: Content::Nothing,
+        ..HostFile::of_node(crate::uninstall::KEPT_SETTINGS, "")
+    }));
     Ok(files)
 }
 

@@ -6,11 +6,13 @@
 //!          achieve    host has   refusal at once
 //! ```
 
+pub(crate) mod checks;
 pub(crate) mod facts;
 pub(crate) mod intent;
 pub(crate) mod sequence;
 mod units;
 pub(crate) mod verify;
+mod waiting;
 
 use std::io::{IsTerminal as _, stdin};
 
@@ -46,7 +48,7 @@ pub struct Chores {
 
 /// Plans the node, asks, and makes the changes that leave the app running.
 pub fn prepare(
-    request: Request,
+    mut request: Request,
     mut transaction: Transaction,
     output: &mut dyn Operator,
 ) -> Result<(NewNode, Chores)> {
@@ -56,24 +58,37 @@ pub fn prepare(
             .unwrap_or(crate::node::DATA_DIR_DEFAULT);
         crate::replaced::set_aside(data_dir.as_ref(), &mut transaction, output)?;
     }
+    crate::uninstall::Kept::resume(&mut request)?;
     let (mut plan, node) = plan::decide(&request)?;
-    add_notes(&request, &mut plan, &node);
-    plan.show(output);
+    let mut obstacles = std::mem::take(&mut plan.obstacles);
+    if obstacles.is_empty() {
+        add_notes(&request, &mut plan, &node);
+        plan.show(output);
+    }
 
-    crate::platform::check(&node.settings, request.is_service, output)?;
+    let settings = &node.settings;
+    obstacles.note(crate::platform::check(settings, request.is_service, output));
     let owners = intent::future_owners(&intent::new_directories(&request, &plan, &node));
     let service = request
         .is_service
-        .then(|| Service::plan_with(&node.settings, &owners));
-    let service = service.transpose()?;
+        .then(|| Service::plan_with(settings, &owners));
+    let service = service.and_then(|it| obstacles.note(it));
+    obstacles.note(recover::check(&request, &plan, &node));
     let later = left_for_first_start(&request, &plan, &node);
-    let intent = Intent::of(&request, &plan, &node, service.as_ref(), &later)?;
-    let facts = Facts::gather(&mut RealHost::default(), &intent)?;
-    let sequence = sequence::plan(&facts, &intent).map_err(Error::from_refusals)?;
-    recover::check(&request, &plan, &node)?;
+    let mut intent = Intent::of(&request, &plan, &node, service.as_ref(), &later)?;
     if request.checks {
-        preflight::check_ports(&node.settings, output)?;
+        obstacles.note(preflight::check_ports(settings, output));
+        let contact = request.contact.as_ref();
+        let survey = contact.map(|it| checks::cluster(it, settings, &mut obstacles, output));
+        let survey = survey.transpose()?.unwrap_or_default();
+        let has_trial = intent.service.as_ref().is_some_and(|it| it.tries_server);
+        obstacles.note(checks::space(settings, &survey, has_trial));
+        intent.version = survey.version;
     }
+    let facts = Facts::gather(&mut RealHost::default(), &intent)?;
+    let sequence = obstacles.note(sequence::plan(&facts, &intent).map_err(Error::from_refusals));
+    obstacles.check()?;
+    let sequence = sequence.unwrap_or_default();
 
     confirm(&sequence.describe(), request.is_confirmed, output)?;
     check_unchanged(&sequence.entries)?;

@@ -96,8 +96,13 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
             .checks
             .then_some(Step::Task(Task::CheckNode { is_first })),
     );
+    if intent.project.is_some() || is_new_project {
+        let version = intent.version.clone();
+        steps.push(Step::Task(Task::CopyImages { version }));
+    }
     if let Some(service) = &intent.service {
         steps.extend(service.files.early_steps(facts));
+        steps.extend(service.tries_server.then_some(Step::Task(Task::TryServer)));
     }
     steps
 }

@@ -58,6 +58,7 @@ pub(super) fn decide(
         app: TakeUnits {
             units: existing.map(taken).collect(),
             dependents,
+            keeps_running: false,
         },
         servers: MaskUnits {
             units: servers.iter().map(masked).collect(),

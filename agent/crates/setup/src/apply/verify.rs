@@ -8,13 +8,14 @@ use basic_agent_api_types::status::Status;
 use basic_agent_config::{ProbeMode, Settings};
 use basic_agent_wiring::primary;
 
+use super::waiting::Waiting;
 use crate::error::{Error, Result};
 use crate::plan::Client;
 use crate::steps::Goal;
 use crate::systemd::failure;
-use crate::{Operator, block_on, fetch, preflight};
+use crate::{Operator, block_on, fetch, preflight, shown};
 
-/// How long something may be wrong after the start. A copy that makes progress has no limit.
+/// How long something may be wrong after the start.
 const TROUBLE_MAX: Duration = Duration::from_secs(120);
 /// How long the first node's database server may fail to start. The site is down meanwhile.
 const SERVER_FAILURE_MAX: Duration = Duration::from_secs(10);
@@ -52,44 +53,42 @@ pub(crate) fn database(
     })?
 }
 
-/// Waits until the agent that was started at `began` has reached its goal.
+/// Waits until the agent that was started at `began` has reached its goal, and says what it waits for. The `known`
+/// errors were there before.
 pub(crate) fn service(
     settings: &Settings,
     began: SystemTime,
     goal: Goal,
-    _output: &mut dyn Operator,
+    known: &[Code],
+    output: &mut dyn Operator,
 ) -> Result<()> {
-    let front_page_works = match goal {
-        Goal::Responding => return standby_site(settings, began),
-        Goal::Serving { front_page_works } => Some(front_page_works),
-        Goal::Ready | Goal::ReadyWithoutApp => None,
-    };
-    let needs_app = goal != Goal::ReadyWithoutApp;
     let client = Client::new(settings)?;
+    let mut waiting = Waiting::new(Instant::now());
     let mut fine_at = Instant::now();
     let mut server_fine_at = Instant::now();
     loop {
-        let status = block_on(fetch::status_of(settings))?;
+        let age = began.elapsed().unwrap_or_default().as_secs_f64();
+        // The previous agent responds until it has stopped.
+        let status =
+            block_on(fetch::status_of(settings))?.filter(|it| it.uptime_seconds <= age + 0.1);
         if status.is_none() {
             failure::check(began)?;
+        } else if goal == Goal::Responding {
+            return Ok(());
         }
         match status.as_ref().and_then(server_failure) {
             Some(error)
-                if front_page_works.is_some() && server_fine_at.elapsed() > SERVER_FAILURE_MAX =>
+                if matches!(goal, Goal::Serving { .. })
+                    && server_fine_at.elapsed() > SERVER_FAILURE_MAX =>
             {
                 return Err(Error::Failed(format!("{error}\n  next: {}", error.next)));
             }
             Some(_) => {}
             None => server_fine_at = Instant::now(),
         }
-        let error = status
-            .iter()
-            .flat_map(|it| &it.findings)
-            .filter(|it| needs_app || it.code != Code::AppUnhealthy)
-            // The node serves without its backups, and `status` reports them.
-            .find(|it| it.is_error() && it.code != Code::BackupFailed);
-        let trouble = match (&status, error) {
-            (None, _) => "it does not respond".to_owned(),
+        let error = status.as_ref().and_then(|it| obstacle(it, goal, known));
+        let subject = match (&status, error, goal) {
+            (None, ..) => "it does not respond".to_owned(),
             (
                 _,
                 Some(Finding {
@@ -98,25 +97,95 @@ pub(crate) fn service(
                     evidence,
                     ..
                 }),
+                _,
             ) => format!("{fact}; {cause}; {evidence}"),
-            (Some(status), None) if !status.ready => {
+            (Some(status), None, _) if !status.ready => {
                 fine_at = Instant::now();
-                String::new()
+                activity(status)
             }
-            _ => match front_page_works.and_then(|works| app_trouble(&client, settings, works)) {
-                Some(trouble) => trouble,
-                None => return Ok(()),
-            },
+            (.., Goal::Serving { front_page_works }) => {
+                match app_trouble(&client, settings, front_page_works) {
+                    Some(trouble) => trouble,
+                    None => return Ok(()),
+                }
+            }
+            _ => return Ok(()),
         };
         let has_failed = error.is_some_and(|it| it.code == Code::AppCrashLoop);
-        if has_failed || fine_at.elapsed() > TROUBLE_MAX {
+        let is_stalled = waiting.is_stalled(used_bytes(settings), Instant::now());
+        if has_failed || is_stalled || fine_at.elapsed() > TROUBLE_MAX {
             let message = format!(
-                "the agent has not become ready: {trouble}\n  next: `journalctl -u basic-agent` has its log"
+                "the agent has not become ready: {}\n  next: `basic-agent status` and `journalctl -u basic-agent` say more",
+                shown(&subject)
             );
             return Err(Error::Failed(message));
         }
+        if waiting.is_report_due(Instant::now()) {
+            output.remark(&format!("waiting for the agent: {}", shown(&subject)));
+        }
         sleep(POLL_INTERVAL);
     }
+}
+
+/// The error that keeps the agent from its goal, if it reports one.
+fn obstacle<'a>(status: &'a Status, goal: Goal, known: &[Code]) -> Option<&'a Finding> {
+    let matters = |finding: &&Finding| match finding.code {
+        // The node serves without its backups and without a lost member, and `status` reports those.
+        Code::BackupFailed | Code::MemberFailed => false,
+        Code::AppUnhealthy if goal == Goal::ReadyWithoutApp => false,
+        // The other nodes may still have the previous settings.
+        _ if goal == Goal::Reconfigured => {
+            finding.node.as_ref() == Some(&status.own_id) && !known.contains(&finding.code)
+        }
+        _ => true,
+    };
+    status
+        .findings
+        .iter()
+        .filter(|it| it.is_error())
+        .find(matters)
+}
+
+/// What an agent that is not ready is doing.
+fn activity(status: &Status) -> String {
+    let mut nodes = status.database.iter().flat_map(|it| &it.nodes);
+    let own = nodes.find(|it| it.node == status.own_id && it.state != basic_sql::State::Ready);
+    let finding = status
+        .findings
+        .iter()
+        .find(|it| it.code == Code::CatchingUp);
+    match (own, finding) {
+        (Some(own), _) => match own.problems.first() {
+            Some(problem) => format!("its database is {}: {problem}", own.state),
+            None => format!("its database is {}", own.state),
+        },
+        (None, Some(finding)) => format!("{}; {}", finding.fact, finding.evidence),
+        (None, None) => "it is copying the cluster's data, or starting the app".to_owned(),
+    }
+}
+
+/// The space in use on the disks that a copy fills.
+fn used_bytes(settings: &Settings) -> u64 {
+    let server = settings.database.server().map(|it| it.data_dir.as_path());
+    let directories = settings.directories.paths.values().map(|it| it.as_path());
+    let places = directories
+        .chain(server)
+        .chain(settings.database.sqlite_file());
+    let used = |path: &std::path::Path| {
+        let space = path
+            .ancestors()
+            .find_map(|it| rustix::fs::statvfs(it).ok())?;
+        Some(
+            space
+                .f_blocks
+                .saturating_sub(space.f_bfree)
+                .saturating_mul(space.f_frsize),
+        )
+    };
+    places
+        .chain([settings.node.data_dir.as_path()])
+        .filter_map(used)
+        .sum()
 }
 
 /// Why this node's database server does not run, if waiting is unlikely to change that.
@@ -129,21 +198,6 @@ fn server_failure(status: &Status) -> Option<&basic_sql::Error> {
     own.problems
         .iter()
         .find(|it| matches!(it.code, Server | Invalid | Unsupported))
-}
-
-/// Waits until the agent of a standby site responds. It never becomes ready.
-fn standby_site(settings: &Settings, began: SystemTime) -> Result<()> {
-    let waiting = Instant::now();
-    while block_on(fetch::status_of(settings))?.is_none() {
-        failure::check(began)?;
-        if waiting.elapsed() > TROUBLE_MAX {
-            let message =
-                "the agent does not respond\n  next: `journalctl -u basic-agent` has its log";
-            return Err(Error::Failed(message.to_owned()));
-        }
-        sleep(POLL_INTERVAL);
-    }
-    Ok(())
 }
 
 fn app_trouble(client: &Client, settings: &Settings, front_page_works: bool) -> Option<String> {

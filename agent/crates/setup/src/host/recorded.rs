@@ -9,7 +9,7 @@ use basic_os::atomic::directory_of;
 
 use super::{Access, DirectoryOwner, Enablement, Host, Kind, Unit, Verb};
 use crate::error::{Error, Result};
-use crate::steps::{CRONTAB_PREFIX, MaskedUnit, Reason, Task};
+use crate::steps::{CRONTAB_PREFIX, MaskedUnit, Reason, Role, Task};
 use crate::systemd::service::UNIT;
 
 #[derive(Clone, Debug, Default)]
@@ -174,8 +174,12 @@ impl Host for RecordedHost {
                     Verb::Stop => host.stop(name)?,
                     Verb::Enable => host.known(name)?.enablement = Enablement::Enabled,
                     Verb::Disable => host.known(name)?.enablement = Enablement::Disabled,
-                    Verb::Mask => drop(host.state.masks.insert((*name).to_owned())),
-                    Verb::Unmask => drop(host.state.masks.remove(*name)),
+                    Verb::Mask => {
+                        host.state.masks.insert((*name).to_owned());
+                    }
+                    Verb::Unmask => {
+                        host.state.masks.remove(*name);
+                    }
                 }
             }
             Ok(())
@@ -279,7 +283,9 @@ impl Host for RecordedHost {
         self.call(|host| {
             match task {
                 Task::CreateAccount(_) | Task::SaveRedis { .. } => host.require_server()?,
-                Task::CheckNode { .. } => host.checks.push(host.has_stopped),
+                Task::CheckNode { .. } | Task::TryServer | Task::CopyImages { .. } => {
+                    host.checks.push(host.has_stopped);
+                }
                 Task::StartAgent => {
                     assert!(
                         !host.servers.iter().any(|it| host.is_running(it)),
@@ -297,14 +303,19 @@ impl Host for RecordedHost {
         })
     }
 
-    fn revert(&mut self, task: &Task, _: Reason) -> Result<Vec<String>> {
+    fn revert(&mut self, task: &Task, reason: Reason) -> Result<Vec<String>> {
         self.call(|host| {
             match task {
+                Task::CreateAccount(_) if reason == Reason::Uninstall(Role::Standby) => {
+                    return Ok(Vec::new());
+                }
                 Task::CreateAccount(_) => host.require_server()?,
                 Task::ManageData(_) => assert!(!host.is_running(UNIT), "the agent still runs"),
                 _ => {}
             }
-            effect(task).inspect(|it| drop(host.state.effects.remove(it)));
+            if let Some(effect) = effect(task) {
+                host.state.effects.remove(&effect);
+            }
             Ok(Vec::new())
         })
     }

@@ -7,19 +7,22 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
+use basic_agent_api_types::finding::Code;
 use basic_agent_backup::restore::Recovery;
+use basic_agent_compose::release::is_snapshot_outdated;
 use basic_os::program::Program;
 use basic_os::{atomic, paths};
 
 use super::Host as _;
 use super::real::RealHost;
-use crate::apply::verify;
+use crate::apply::{checks, verify};
 use crate::containers::{self, ProjectTakeover};
 use crate::error::{Error, Result, about};
 use crate::node::{NewNode, own_program};
 use crate::plan::LocalRedis;
-use crate::steps::{ManagedData, Reason, Task};
+use crate::steps::{ManagedData, Reason, Role, Task};
 use crate::systemd::service::{self, Service};
+use crate::systemd::trial;
 use crate::takeover::{self, Takeover};
 use crate::{Operator, preflight, recover};
 
@@ -40,6 +43,8 @@ pub(crate) struct Work<'a> {
     pub(crate) volumes: BTreeMap<String, (u32, u32, u32)>,
     /// When the agent was started.
     pub(crate) began: SystemTime,
+    /// The errors that the previous agent has reported.
+    pub(crate) known: Vec<Code>,
 }
 
 impl<'a> Work<'a> {
@@ -54,6 +59,7 @@ impl<'a> Work<'a> {
             recovery: None,
             volumes: BTreeMap::new(),
             began: SystemTime::now(),
+            known: Vec::new(),
         }
     }
 }
@@ -79,6 +85,16 @@ pub(super) fn perform(
                 return Ok(());
             }
             verify::database(settings, *is_first, work.output)
+        }
+        Task::CopyImages { version } => {
+            containers::copy_images(settings)?;
+            version
+                .as_ref()
+                .map_or(Ok(()), |it| checks::version(settings, Some(it)))
+        }
+        Task::TryServer => {
+            work.output.remark("trying a scratch database server");
+            trial::run(host)
         }
         Task::HandOverFiles => work
             .service
@@ -116,29 +132,110 @@ pub(super) fn perform(
             host.run(&["systemctl", "restart", "--no-block", service::UNIT])
                 .map(drop)
         }
-        Task::AwaitAgent(goal) => verify::service(settings, work.began, *goal, work.output),
-        Task::ConfirmStopped(_) | Task::Protect { .. } | Task::ManageData(_) => Ok(()),
+        Task::AwaitAgent(goal) => {
+            verify::service(settings, work.began, *goal, &work.known, work.output)
+        }
+        Task::ReloadAgent => activate(host, false),
+        Task::ConfirmStopped(_)
+        | Task::Reconfigure { .. }
+        | Task::Protect { .. }
+        | Task::ManageData(_) => Ok(()),
     }
 }
 
 pub(super) fn revert(
     host: &mut RealHost<'_, '_>,
     task: &Task,
-    _reason: Reason,
+    reason: Reason,
 ) -> Result<Vec<String>> {
-    match task {
-        Task::InstallBinary { path } => host.remove(path).map(|()| Vec::new()),
-        Task::CreateAccount(account) => account.drop_all().map(|()| Vec::new()),
-        Task::StopProcess { relaunch, .. } => run_script(relaunch),
-        Task::TakeProject(project) => run_script(&project.reversal),
-        Task::Protect { reversal } => run_script(reversal),
-        Task::Restore { release, .. } => Ok(note_failure(
-            release.as_deref().map_or(Ok(()), release_database),
-        )),
-        // The reason for the failure may keep this from working too, and the server must run again all the same.
-        Task::ManageData(data) => Ok(note_failure(release_data(host, data))),
+    let done = |()| Vec::new();
+    match (task, reason) {
+        (Task::InstallBinary { path }, _) => host.remove(path).map(done),
+        (Task::TryServer, _) => trial::clean_up(host).map(done),
+        (Task::CreateAccount(account), Reason::Failure) => account.drop_all(true).map(done),
+        // The account may own tables by now, and only the operator can say who is to get them.
+        (Task::CreateAccount(account), Reason::Uninstall(role)) => {
+            Ok(note_failure(account.drop_all(role == Role::Writer)))
+        }
+        (Task::StopProcess { .. }, Reason::Uninstall(Role::Standby)) => Ok(Vec::new()),
+        (Task::StopProcess { relaunch, .. }, _) => run_script(relaunch),
+        (Task::TakeProject(project), Reason::Failure) => run_script(&project.reversal),
+        (Task::TakeProject(project), Reason::Uninstall(Role::Writer)) => {
+            host.reload(&project.up).map(done)
+        }
+        (Task::TakeProject(project), Reason::Uninstall(Role::Standby)) => {
+            host.reload(&project.down).map(done)
+        }
+        (Task::Protect { reversal }, _) => run_script(reversal),
+        (
+            Task::Restore {
+                release: Some(file),
+                ..
+            },
+            _,
+        ) => Ok(note_failure(release_database(file))),
+        (Task::ManageData(data), Reason::Uninstall(Role::Writer)) => {
+            check_redis_snapshot(data)?;
+            release_data(host, data).map(done)
+        }
+        // The reason for a failed set-up may keep this from working too, and the server must run again all the same.
+        (Task::ManageData(data), _) => Ok(note_failure(release_data(host, data))),
+        (Task::Reconfigure { restarts }, _) => activate(host, *restarts).map(done),
         _ => Ok(Vec::new()),
     }
+}
+
+/// Makes the agent read its settings again. A stopped one has nothing to reload.
+fn activate(host: &mut RealHost<'_, '_>, restarts: bool) -> Result<()> {
+    if restarts {
+        // An agent that has just failed with the new settings may have reached the limit on starts.
+        let _ = host.run(&["systemctl", "reset-failed", service::UNIT]);
+        host.run(&["systemctl", "restart", "--no-block", service::UNIT])?;
+    } else if host.unit(service::UNIT)?.is_running {
+        host.run(&[
+            "systemctl",
+            "kill",
+            "--kill-who=main",
+            "--signal=HUP",
+            service::UNIT,
+        ])?;
+    }
+    Ok(())
+}
+
+/// The agent keeps Redis's append-only file on. A plain server without that setting loads only the snapshot.
+fn check_redis_snapshot(data: &ManagedData) -> Result<()> {
+    let Some((redis, command)) = data
+        .redis
+        .as_ref()
+        .and_then(|it| Some((it, it.command.as_ref()?)))
+    else {
+        return Ok(());
+    };
+    let file = command.get(1).filter(|it| !it.starts_with('-'));
+    let text = file
+        .map(|it| paths::read_to_string(it).map_err(about(it.as_ref())))
+        .transpose()?;
+    let lines = text
+        .iter()
+        .flat_map(|it| it.lines())
+        .filter(|it| !it.trim_start().starts_with('#'));
+    let words = lines
+        .chain(command.iter().map(String::as_str))
+        .flat_map(str::split_whitespace);
+    let words = Vec::from_iter(words.map(|it| it.trim_matches(['-', '"', '\''])));
+    let last = |name: &str| words.windows(2).rfind(|it| it[0] == name).map(|it| it[1]);
+    let has_usual_name = last("dbfilename").is_none_or(|it| it == "dump.rdb");
+    if last("appendonly") == Some("yes")
+        || !has_usual_name
+        || !is_snapshot_outdated(&redis.data_dir)
+    {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "Redis has not saved its last writes in {}/dump.rdb, as after a crash; start the agent before you repeat this, or set `appendonly yes` in Redis's settings",
+        redis.data_dir.display()
+    )))
 }
 
 fn note_failure(outcome: Result<()>) -> Vec<String> {

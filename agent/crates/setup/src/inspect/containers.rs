@@ -17,6 +17,7 @@ use super::neighbors::MEMCACHED;
 use super::process::Process;
 use super::service::Service;
 use super::sockets::{self, Address};
+use super::unmanaged::{advice_for_directory, configure};
 use super::{names, unmanaged, volumes};
 
 /// The trees of a container that hold no data, besides the system's.
@@ -112,7 +113,10 @@ pub(super) async fn findings(
                 &compose.engine.changes(&container.id).await?,
             ));
         } else if !servers.iter().any(|it| it.service == *name) && !project.is_one_shot(name) {
-            let next = format!("add [services.NAME] container = {name:?} on every node");
+            let next = format!(
+                "add [services.NAME] with {}",
+                configure("--set", &format!("services.{name}.container={name}"))
+            );
             let finding = unmanaged::outside(format!("the container {name}")).subject(name);
             findings.push(
                 finding
@@ -184,10 +188,7 @@ async fn uncovered_volumes(compose: &Compose, settings: &Settings) -> io::Result
                 ))
                 .subject(format!("{name}:{}", volume.target.display()))
                 .evidence("the Compose project lets that service write to it")
-                .next(format!(
-                    "add {} to [app] directories on every node",
-                    path.display()
-                )),
+                .next(advice_for_directory(&path)),
             );
         }
     }
@@ -267,8 +268,8 @@ fn in_mounts(
                 file.display()
             ))
             .next(match path.is_dir() {
-                true => "add it to [app] directories on every node",
-                false => "move it into a directory for data, and add that to [app] directories on every node",
+                true => advice_for_directory(&path),
+                false => "move it into a directory for data, and add that to [app] directories with `sudo basic-agent configure`".to_owned(),
             })
     };
     directories.into_iter().map(finding).collect()

@@ -492,11 +492,7 @@ fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
         .parent()
         .filter(|_| path.ends_with("*"))
         .unwrap_or(path);
-    let (kind, it) = if path.is_dir() {
-        ("directory", "it")
-    } else {
-        ("file", "its directory")
-    };
+    let kind = if path.is_dir() { "directory" } else { "file" };
     unreplicated(format!("the app's {kind} {}", path.display()))
         .subject(path.display())
         .evidence(format!(
@@ -504,9 +500,12 @@ fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
             example.display()
         ))
         .next(if is_ignored {
-            "remove it from [app] ignore on every node".to_owned()
+            "remove it from [app] ignore with `sudo basic-agent configure`".to_owned()
+        } else if path.is_dir() {
+            super::unmanaged::advice_for_directory(path)
         } else {
-            format!("add {it} to [app] directories on every node")
+            // Its directory may be the app's own, with the code.
+            "add its directory to [app] directories with `sudo basic-agent configure --add app.directories=DIRECTORY`, unless that has the app's code".to_owned()
         })
 }
 

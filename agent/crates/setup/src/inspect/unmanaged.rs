@@ -17,14 +17,34 @@ pub(super) const CAUSE: &str =
 
 /// The setting that lets the agent run a unit.
 pub(crate) fn advice_for_unit(unit: &str) -> String {
-    format!("disable it, and add [services.NAME] unit = {unit:?} on every node")
+    let stem = unit.rsplit_once('.').map_or(unit, |(stem, _)| stem);
+    let name = stem.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
+    format!(
+        "run {}",
+        configure("--set", &format!("services.{name}.unit={unit}"))
+    )
+}
+
+/// The command that changes a setting on every node, for a hint.
+pub(crate) fn configure(flag: &str, argument: &str) -> String {
+    let argument = match argument.split_once('=') {
+        Some((key, value)) => format!("{key}={}", crate::node::quoted(value.as_ref())),
+        None => argument.to_owned(),
+    };
+    format!("`sudo basic-agent configure {flag} {argument}`")
+}
+
+/// The command that replicates a directory.
+pub(super) fn advice_for_directory(path: &std::path::Path) -> String {
+    let command = configure("--add", &format!("app.directories={}", path.display()));
+    format!("add it to [app] directories with {command}")
 }
 
 /// The setting that replaces a crontab line. cron's search path lacks the directory of an agent without a package.
-pub(crate) const ADVICE_FOR_LINE: &str = "replace it with [jobs.NAME] command and schedule on every node, or begin its command with `PATH=$PATH:/usr/local/bin basic-agent database writer --check &&`";
+pub(crate) const ADVICE_FOR_LINE: &str = "replace it with [jobs.NAME], by `sudo basic-agent configure --set jobs.NAME.command=PROGRAM --set jobs.NAME.schedule=SCHEDULE`, or begin its command with `PATH=$PATH:/usr/local/bin basic-agent database writer --check &&`";
 
 /// The setting that lets the agent run a program that was started by hand.
-pub(crate) const ADVICE_FOR_PROCESS: &str = "stop it, and add [services.NAME] command, or a systemd unit and [services.NAME] unit, on every node";
+pub(crate) const ADVICE_FOR_PROCESS: &str = "stop it, and add [services.NAME] with `sudo basic-agent configure --set services.NAME.command=PROGRAM`, or with a systemd unit as services.NAME.unit";
 
 /// Only certain evidence counts, because nobody confirms this list.
 pub(super) fn findings(

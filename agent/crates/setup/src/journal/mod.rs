@@ -15,7 +15,7 @@ use tracing::debug;
 
 use crate::error::{Error, Result};
 use crate::host::{Access, Host};
-use crate::steps::{Entry, Reason, Stage, Step};
+use crate::steps::{Entry, Reason, Stage};
 
 pub use transaction::{Transaction, undo_interrupted};
 
@@ -30,6 +30,9 @@ pub(crate) struct Journal {
     format: u32,
     pub(crate) pending: Option<Pending>,
     pub(crate) entries: Vec<Entry>,
+    /// The id and the first entry of the last command, if that was a change of the settings. It can be taken back.
+    #[serde(default)]
+    pub(crate) change: Option<(String, usize)>,
     #[serde(skip)]
     path: PathBuf,
 }
@@ -59,6 +62,7 @@ impl Journal {
             format: FORMAT,
             pending: None,
             entries: Vec::new(),
+            change: None,
             path: path.to_owned(),
         };
         let Some((content, _)) = host.read(path)? else {
@@ -78,6 +82,24 @@ impl Journal {
             path: empty.path,
             ..read
         })
+    }
+
+    /// Forgets what only an earlier command's failure would have undone. Call it before a new command's first step.
+    pub(crate) fn prune(&mut self) {
+        self.entries.retain(|it| it.step.is_lasting());
+        self.change = None;
+    }
+
+    /// Makes the entries from `since` on pending, so that this process or the next undoes them.
+    pub(crate) fn reopen(
+        &mut self,
+        host: &mut dyn Host,
+        since: usize,
+        reason: Reason,
+    ) -> Result<()> {
+        self.pending = Some(Pending { since, reason });
+        self.change = None;
+        self.save(host).inspect_err(|_| self.pending = None)
     }
 
     /// Applies the steps in order. After an error, call [`Journal::undo`].
@@ -127,21 +149,29 @@ impl Journal {
             match outcome {
                 Ok(notes) => {
                     undone.notes.extend(notes);
-                    self.entries.remove(index);
+                    if !step.stays(reason) {
+                        self.entries.remove(index);
+                    }
                     // A full disk must not keep the site down. If this fails, the step is undone twice at worst.
                     let _ = self.save(host);
                 }
                 Err(error) => {
                     undone.failures.push(error);
-                    // The host's own servers must not start beside the agent's.
-                    if matches!(step, Step::EnableAgent(_)) {
-                        return undone;
+                    if !step.is_barrier(reason) {
+                        continue;
                     }
+                    // The host is still the agent's, so another `uninstall` begins anew, with its checks.
+                    if reason != Reason::Failure {
+                        self.pending = None;
+                        undone.failures.extend(self.save(host).err());
+                    }
+                    return undone;
                 }
             }
         }
         if undone.failures.is_empty() {
             self.pending = None;
+            self.change = None;
             let saved = self.save(host).or_else(|_| self.save(host));
             undone.failures.extend(saved.err());
         }

@@ -62,10 +62,12 @@ fn plain_site() -> Site {
             password: "hunter2".to_owned(),
             is_postgres: true,
             client: names("psql"),
+            port: 5432,
         }),
         service: Some(ServiceIntent {
             files,
             data: ManagedData::default(),
+            tries_server: true,
             goal: Goal::Ready,
         }),
         ..Intent::default()
@@ -140,7 +142,7 @@ pub(crate) fn compose_site() -> Site {
     site.intent.has_project = true;
     site.intent.project = Some(Project {
         lines: names("take"),
-        reversal: String::new(),
+        ..Project::default()
     });
     site
 }

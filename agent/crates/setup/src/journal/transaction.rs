@@ -18,7 +18,7 @@ use crate::error::{Error, Result, about, refuse};
 use crate::host::Work;
 use crate::host::real::RealHost;
 use crate::node::quoted;
-use crate::steps::Entry;
+use crate::steps::{Entry, Reason};
 
 /// The guardian's standard output is the lock, which it holds as descriptor 3 until it is done.
 const GUARDIAN: &str = r#"trap '' HUP INT TERM PIPE
@@ -43,15 +43,38 @@ struct Guardian {
 impl Transaction {
     /// Waits for another set-up to end. Refuses after one that a power cut has interrupted, whose node may be in use.
     pub fn open(configuration: &Path, is_service: bool) -> Result<Self> {
-        let this = Self::open_any(configuration, is_service)?;
-        if this.journal.pending.is_some() {
-            let journal = quoted(&this.journal.path);
-            let next = format!(
-                "if that node works, delete {journal}. Otherwise undo it with `basic-agent undo-setup {journal}`, which deletes the agent's data"
-            );
-            return Err(refuse("an earlier set-up was interrupted", next));
-        }
+        let mut this = Self::open_any(configuration, is_service)?;
+        this.require_complete()?;
+        this.journal.prune();
         Ok(this)
+    }
+
+    /// Fails if a command has not ended.
+    pub(crate) fn require_complete(&mut self) -> Result<()> {
+        let journal = quoted(&self.journal.path);
+        match self.journal.pending.map(|it| it.reason) {
+            None => Ok(()),
+            // Each file of a change of the settings is whole, and the agent has started with them since.
+            Some(_) if self.journal.change.is_some() => self.commit(),
+            Some(Reason::Failure) => Err(refuse(
+                "an earlier set-up was interrupted",
+                format!(
+                    "if that node works, delete {journal}. Otherwise undo it with `basic-agent undo-setup {journal}`, which deletes the agent's data"
+                ),
+            )),
+            Some(Reason::Uninstall(_)) => Err(refuse(
+                "an earlier `uninstall` has not finished",
+                format!("repeat it. If you have finished it by hand, delete {journal}"),
+            )),
+        }
+    }
+
+    /// Undoes the entries from `since` on. If this process dies meanwhile, the guardian goes on.
+    pub(crate) fn undo_from(&mut self, since: usize, reason: Reason) -> Result<Undone> {
+        self.guard()?;
+        self.journal
+            .reopen(&mut RealHost::default(), since, reason)?;
+        Ok(self.undo())
     }
 
     /// Like [`Transaction::open`], whatever is pending.
@@ -113,7 +136,7 @@ impl Transaction {
     }
 
     /// Starts the guardian, unless it runs.
-    pub(crate) fn guard(&mut self) -> Result<()> {
+    fn guard(&mut self) -> Result<()> {
         let start = || {
             let (reader, pipe) = io::pipe()?;
             let mut shell = Program::new("sh").command();
@@ -133,7 +156,8 @@ impl Drop for Transaction {
     fn drop(&mut self) {
         if self.guardian.is_some() && self.journal.pending.is_some() {
             // It is reported on standard error.
-            let _ = report(|| self.undo());
+            let path = self.journal.path.clone();
+            let _ = report(&path, || self.undo());
         } else if self.guardian.is_some() {
             self.undo();
         }
@@ -147,11 +171,11 @@ pub fn undo_interrupted(path: &Path) -> Result<()> {
     if journal.pending.is_none() {
         return Ok(());
     }
-    report(|| journal.undo(&mut host))
+    report(path, || journal.undo(&mut host))
 }
 
 /// The terminal may be gone, which must not end the work.
-fn report(undo: impl FnOnce() -> Undone) -> Result<()> {
+fn report(journal: &Path, undo: impl FnOnce() -> Undone) -> Result<()> {
     let say = |line: &str| drop(writeln!(io::stderr(), "{line}"));
     say("undoing the set-up");
     let Undone { notes, failures } = undo();
@@ -163,6 +187,9 @@ fn report(undo: impl FnOnce() -> Undone) -> Result<()> {
     for failure in &failures {
         say(&format!("not undone: {}", failure.with_causes()));
     }
-    say("correct the cause, and run `sudo basic-agent uninstall` to undo the rest");
+    say(&format!(
+        "correct the cause, and undo the rest with `basic-agent undo-setup {}`",
+        quoted(journal)
+    ));
     Err(Error::Failed("the set-up is not undone".to_owned()))
 }

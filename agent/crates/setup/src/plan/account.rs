@@ -6,8 +6,11 @@ use std::time::{Duration, Instant};
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
+use super::server::LocalServer;
 use super::{Error, Result};
 
+/// The agent creates it for its standbys.
+const STANDBY_ACCOUNT: &str = "basic_agent_standby";
 /// The server may just have been started again.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -15,13 +18,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The agent's account on a database server, which is an administrator's.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct AgentAccount {
-    /// It needs no quotes.
+    /// It needs no quotes. It is empty if the operator has given an account, which is not the agent's to drop.
     pub(crate) name: String,
     #[serde(skip)]
     pub(crate) password: String,
     pub(crate) is_postgres: bool,
-    /// A command that runs statements as another administrator.
+    /// A command that runs statements as another administrator. It is empty if none is known.
     pub(crate) client: Vec<String>,
+    /// The server's port on this host.
+    pub(crate) port: u16,
 }
 
 impl std::fmt::Debug for AgentAccount {
@@ -51,20 +56,61 @@ impl AgentAccount {
         Ok(())
     }
 
-    pub(crate) fn drop_all(&self) -> Result<()> {
-        let name = &self.name;
-        let statements = if self.is_postgres {
-            format!("DROP ROLE IF EXISTS {name}")
-        } else {
-            format!("DROP USER IF EXISTS {name}@'127.0.0.1'")
+    /// Its own name and that of the standbys' account, for messages.
+    pub(crate) fn names(&self) -> String {
+        Vec::from_iter(self.all()).join(" and ")
+    }
+
+    /// Drops it and the standbys' account. With `waits`, the server may still be starting.
+    pub(crate) fn drop_all(&self, waits: bool) -> Result<()> {
+        let failed = |cause: String| {
+            Error::Failed(format!(
+                "cannot drop the database accounts {}: {cause}",
+                self.names()
+            ))
         };
         let began = Instant::now();
-        while run(&self.client, "SELECT 1").is_err() && began.elapsed() < START_TIMEOUT {
-            sleep(POLL_INTERVAL);
+        let client = loop {
+            let known =
+                Some(&self.client).filter(|it| !it.is_empty() && run(it, "SELECT 1").is_ok());
+            match known
+                .cloned()
+                .or_else(|| LocalServer::administrator_at(self.port))
+            {
+                Some(client) => break client,
+                None if waits && began.elapsed() < START_TIMEOUT => sleep(POLL_INTERVAL),
+                None => {
+                    return Err(failed(
+                        "the server does not run, or no administrator's login to it is known"
+                            .to_owned(),
+                    ));
+                }
+            }
+        };
+        run(&client, &self.drop_statements())
+            .map(drop)
+            .map_err(failed)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &str> {
+        [self.name.as_str(), STANDBY_ACCOUNT]
+            .into_iter()
+            .filter(|it| !it.is_empty())
+    }
+
+    fn drop_statements(&self) -> String {
+        if !self.is_postgres {
+            let accounts = Vec::from_iter(self.all().map(|name| format!("{name}@'127.0.0.1'")));
+            return format!("DROP USER IF EXISTS {}", accounts.join(", "));
         }
-        let failed =
-            |error| Error::Failed(format!("cannot drop the database account {name}: {error}"));
-        run(&self.client, &statements).map(drop).map_err(failed)
+        // The standbys' role owns nothing, but has privileges in one of these two databases.
+        let revoke = format!(
+            "SELECT 'DROP OWNED BY ' || rolname FROM pg_roles WHERE rolname = '{STANDBY_ACCOUNT}' \\gexec\n"
+        );
+        let mut roles =
+            Vec::from_iter(self.all().map(|name| format!("DROP ROLE IF EXISTS {name}")));
+        roles.reverse();
+        format!("{revoke}\\connect template1\n{revoke}{}", roles.join("; "))
     }
 }
 

@@ -236,11 +236,19 @@ fn decide_server(
     );
     plan.set("database", "topology", topology);
     if topology == "primary" {
-        if matches!(used.address, Address::Unix(_)) {
+        // Only root can connect under another account.
+        let passes_accounts = match request.value("database.peer_authentication") {
+            Some(given) => given == "true",
+            None => rustix::process::geteuid().is_root(),
+        };
+        if matches!(used.address, Address::Unix(_)) && !passes_accounts {
             server.check_socket_login(observed.and_then(|it| it.account.as_ref()))?;
         }
         server.take_over(plan)?;
-        server.note_changed_logins(plan)?;
+        if passes_accounts && plan.get("database", "socket").is_some() {
+            plan.set("database", "peer_authentication", true);
+        }
+        server.note_changed_logins(plan, passes_accounts)?;
     } else if topology == "per-node" {
         // Scripts and drivers assume consecutive ids, and the fenced writer makes the stride needless.
         plan.set("database", "id_stride", false);

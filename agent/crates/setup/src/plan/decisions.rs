@@ -16,6 +16,7 @@ use super::observe::Observed;
 use super::redis::LocalRedis;
 use super::{Request, Result, about, refuse};
 use crate::containers::ProjectTakeover;
+use crate::error::Obstacles;
 use crate::node::DATA_DIR_DEFAULT;
 use crate::{Operator, shown};
 
@@ -45,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) in_unit: Option<Process>,
     /// The front page works now, so it must still work after the takeover.
     pub(crate) front_page_works: bool,
+    /// The decisions that have failed. The others are still made, so that all refusals are shown at once.
+    pub(crate) obstacles: Obstacles,
     found: Vec<Found>,
     notes: Vec<String>,
 }
@@ -58,7 +61,7 @@ struct Found {
 impl Plan {
     pub(crate) fn new(request: &Request) -> Result<Self> {
         let data_dir = Path::new(request.value("node.data_dir").unwrap_or(DATA_DIR_DEFAULT));
-        if RedbStorage::file_in(data_dir).exists() {
+        if request.kept.is_none() && RedbStorage::file_in(data_dir).exists() {
             let what = format!(
                 "an agent has already run with {}, so this host's data may be a cluster's",
                 data_dir.display()
@@ -83,9 +86,16 @@ impl Plan {
             project: None,
             in_unit: None,
             front_page_works: false,
+            obstacles: Obstacles::default(),
             found: Vec::new(),
             notes: Vec::new(),
         })
+    }
+
+    /// Makes a decision on which the others do not depend. `None` if it has failed.
+    pub(super) fn attempt<T>(&mut self, decide: impl FnOnce(&mut Self) -> Result<T>) -> Option<T> {
+        let outcome = decide(self);
+        self.obstacles.note(outcome)
     }
 
     /// The user who gets a directory that is missing here.

@@ -32,7 +32,6 @@ use super::{Error, Request, Result, compose, not_inspected, redis, refuse, units
 /// A joining node takes every other table.
 const OWN_TABLES: [&str; 3] = ["node", "peer", "api"];
 const OWN_KEYS: [(&str, &str); 2] = [("app", "advertise"), ("app", "weight")];
-const LAUNCH_KEYS: [&str; 4] = ["unit", "command", "working_dir", "environment_file"];
 const AS_CLUSTER: &str = "as in the cluster";
 
 /// Translates the member's paths into this host's.
@@ -70,7 +69,7 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
         Some(_) => follow_project(&mut plan, request, choices)?,
         None => follow_app(&mut plan, request, choices)?,
     };
-    check_data_is_own(&plan, request, choices)?;
+    plan.attempt(|plan| check_data_is_own(plan, request, choices));
     plan.found_placement(AS_CLUSTER);
     // The units and the crontab lines are known by now, so they are still disabled.
     if is_rehearsal {
@@ -115,15 +114,15 @@ fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<P
     observed.iter().for_each(|observed| plan.describe(observed));
     let code = choices.installation.code.iter();
     plan.installation.code = code.map(|path| paths.translate(path)).collect();
-    follow_launch(plan, request, observed.as_ref(), unit)?;
+    plan.attempt(|plan| follow_launch(plan, request, observed.as_ref(), unit));
     let group = match &observed {
         Some(observed) => Group::around(plan, observed, &client),
         None => Group::recorded(plan),
     };
-    group.follow(plan, request)?;
+    plan.attempt(|plan| group.follow(plan, request));
     follow_directories(plan, &paths)?;
-    follow_database(plan, request, observed.as_ref(), &paths)?;
-    redis::follow(plan, request, AS_CLUSTER)?;
+    plan.attempt(|plan| follow_database(plan, request, observed.as_ref(), &paths));
+    plan.attempt(|plan| redis::follow(plan, request, AS_CLUSTER));
     Ok(paths)
 }
 
@@ -247,6 +246,13 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
     }
     if let Some(variables) = &choices.environment {
+        // A shared file may be delivered to that place, so a host that has the same file goes on using it.
+        let named = plan.get("app", "environment_file");
+        let is_here =
+            named.is_some_and(|it| paths::read_to_string(it).is_ok_and(|own| own == *variables));
+        if is_here && purpose.is_none() {
+            return Ok(());
+        }
         plan.keep_secret(
             "app",
             "environment_file",
@@ -302,10 +308,10 @@ fn follow_launch(
         return Ok(());
     }
     if let Some(observed) = observed {
+        // The cluster's directory and variables stay, because the jobs need them. Those of an app that the agent launches
+        // by its command are replaced by what this host's app has.
         plan.table("app")
-            .retain(|key, _| !LAUNCH_KEYS.contains(&key));
-        plan.secrets
-            .retain(|(path, _)| !path.ends_with(ENVIRONMENT_FILE));
+            .retain(|key, _| !matches!(key, "unit" | "command"));
         if let Some(unit) = unit.filter(|_| !request.has("app.command")) {
             plan.found("unit", &unit, "the app runs in it");
             plan.set("app", "unit", unit);
@@ -366,24 +372,10 @@ fn follow_directories(plan: &mut Plan, paths: &Paths) -> Result<()> {
     Ok(())
 }
 
-/// The setting is a list of paths, or a table of them by name.
 fn directories(plan: &Plan) -> Vec<(String, PathBuf)> {
-    let setting = plan
-        .settings
-        .get("app")
-        .and_then(|app| app.get("directories"));
-    let listed = setting
-        .and_then(Item::as_array)
-        .into_iter()
-        .flatten()
-        .filter_map(|it| it.as_str());
-    let listed = listed.map(|path| (file_name(path.as_ref()), path));
-    let named = setting
-        .and_then(Item::as_inline_table)
-        .into_iter()
-        .flatten();
-    let all = listed.chain(named.filter_map(|(name, path)| Some((name, path.as_str()?))));
-    all.map(|(name, path)| (name.to_owned(), path.into()))
+    let all = crate::configure::edits::directories(&plan.settings);
+    all.into_iter()
+        .map(|(name, path)| (name, path.into()))
         .collect()
 }
 

@@ -44,6 +44,7 @@ use crate::node::{NewNode, flag};
 use crate::systemd::units;
 pub(crate) use account::AgentAccount;
 pub(crate) use client::Client;
+pub(crate) use compose::servers::administrator_in;
 pub(crate) use decisions::Plan;
 use group::Group;
 use observe::Observed;
@@ -61,6 +62,10 @@ pub struct Request {
     pub is_confirmed: bool,
     pub checks: bool,
     pub origin: Origin,
+    /// For `join`, a node that has responded.
+    pub contact: Option<crate::reach::Contact>,
+    /// For `init`, the settings that `uninstall` has kept.
+    pub kept: Option<crate::uninstall::Kept>,
 }
 
 /// Where the settings come from.
@@ -74,12 +79,17 @@ pub enum Origin {
 }
 
 /// Decides the settings of the node. Changes nothing.
+///
+/// The plan may have obstacles, and then lacks some settings.
 pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
-    let plan = match &request.origin {
+    let mut plan = match &request.origin {
         Origin::App => first_node(request)?,
         Origin::Cluster(choices) => follow::plan(request, choices)?,
         Origin::Backup(recovery) => follow::plan(request, &recovery.choices)?,
     };
+    if let Some(kept) = &request.kept {
+        kept.merge_into(&mut plan)?;
+    }
     let mut flags = request.flags.clone();
     // A URL without a user only says which database is meant. The plan has it with the agent's account.
     let is_completed = |value: &str| {
@@ -97,9 +107,14 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
         request.file.clone(),
         Some(&plan.settings.to_string()),
         flags,
-    )?;
+    );
+    if node.is_err() {
+        // A setting that is missing because of them is no news.
+        std::mem::take(&mut plan.obstacles).check()?;
+    }
+    let node = node?;
     if node.settings.compose.is_some() && matches!(request.origin, Origin::App) {
-        check_project(&node)?;
+        plan.attempt(|_| check_project(&node));
     }
     Ok((plan, node))
 }
@@ -163,13 +178,13 @@ fn first_node(request: &Request) -> Result<Plan> {
     let recipe = Recipe::of(observed.as_ref(), &client);
     if let Some(observed) = &observed {
         plan.describe(observed);
-        launch::decide(&mut plan, request, observed)?;
+        plan.attempt(|plan| launch::decide(plan, request, observed));
     } else if !request.has("app.unit") && !request.has("app.command") {
         plan.note(
             "the agent cannot stop the app on the standbys without --app-unit or `-- COMMAND`",
         );
     }
-    health::decide(&mut plan, request, &client, &recipe)?;
+    plan.attempt(|plan| health::decide(plan, request, &client, &recipe));
     let group = observed
         .as_ref()
         .map(|it| Group::around(&plan, it, &client));
@@ -177,14 +192,17 @@ fn first_node(request: &Request) -> Result<Plan> {
         observed = observed.map(|it| it.with(group.workers(request)));
     }
     let has_redis = match &observed {
-        Some(observed) => redis::decide(&mut plan, request, observed)?,
+        Some(observed) => {
+            plan.attempt(|plan| redis::decide(plan, request, observed)) != Some(false)
+        }
         None => false,
     };
     decide_placement(&mut plan, request, &recipe, observed.as_ref(), has_redis);
-    database::decide(&mut plan, request, observed.as_ref())?;
+    plan.attempt(|plan| database::decide(plan, request, observed.as_ref()));
     if let Some((observed, group)) = observed.as_ref().zip(group) {
-        let siblings = group.decide(&mut plan, request, observed)?;
-        directories::decide(&mut plan, request, observed, &siblings, &recipe)?;
+        let siblings = plan.attempt(|plan| group.decide(plan, request, observed));
+        let siblings = siblings.unwrap_or_default();
+        plan.attempt(|plan| directories::decide(plan, request, observed, &siblings, &recipe));
         if observed.app.front.is_none() && !request.has("proxy.buffer_request_bodies") {
             plan.set("proxy", "buffer_request_bodies", true);
             plan.found(

@@ -3,7 +3,7 @@
 //! The server overwrites its command line, so only one that a systemd unit starts can be taken over.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
@@ -180,14 +180,8 @@ pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()
         format!("{at}, in {}", access.data_dir.display()),
         why,
     );
-    let name = access
-        .data_dir
-        .strip_prefix("/var/lib")
-        .unwrap_or(Path::new(""));
-    let unit = format!("{}-server.service", name.display());
-    if matches!(name.to_str(), Some("redis" | "valkey")) && units::exists(&unit) {
-        plan.server_units.push(unit);
-    }
+    plan.server_units
+        .extend(units::of_server(&access.data_dir, None));
     Ok(())
 }
 

@@ -80,6 +80,23 @@ impl LocalServer {
         }
     }
 
+    /// A command that runs statements as an administrator of the server at this port, if one runs and admits that.
+    pub(super) fn administrator_at(port: u16) -> Option<Vec<String>> {
+        let used = Address::Ip(([127, 0, 0, 1], port).into());
+        let servers = Server::all(&crate::inspect::sockets::streams());
+        let server = servers
+            .into_iter()
+            .find(|it| it.service.is_sql() && it.is_at(&used))?;
+        let client = None;
+        Self {
+            server,
+            used,
+            client,
+        }
+        .client()
+        .ok()
+    }
+
     /// Whether it is the host's usual server, and is not known to be empty.
     pub(super) fn may_be_used(server: &Server) -> bool {
         let usual = Address::Ip(([127, 0, 0, 1], server.service.usual_port()).into());
@@ -216,12 +233,16 @@ impl LocalServer {
     }
 
     /// Names the logins that do not work through the relay as they do now.
-    pub(super) fn note_changed_logins(&mut self, plan: &mut Plan) -> Result<()> {
+    pub(super) fn note_changed_logins(
+        &mut self,
+        plan: &mut Plan,
+        passes_accounts: bool,
+    ) -> Result<()> {
         // Without a login, the running agent reports them.
         if self.client().is_err() {
             return Ok(());
         }
-        if self.socket().is_some() {
+        if self.socket().is_some() && !passes_accounts {
             let mut accounts = self.query(&logins::socket_only(self.is_postgres()))?;
             if self.is_postgres() {
                 let peers = self.query(&logins::postgres_peers())?;
@@ -364,6 +385,7 @@ impl LocalServer {
             password,
             is_postgres: self.is_postgres(),
             client: self.client()?,
+            port: self.relay().port(),
         });
         Ok(())
     }

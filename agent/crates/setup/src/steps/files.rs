@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Reason};
+use super::{Action, Reason, Role};
 use crate::error::{Result, refuse};
 use crate::host::{Access, DirectoryOwner, Host};
 
@@ -72,6 +72,13 @@ pub(crate) struct SetAside {
     pub(crate) failed: Option<PathBuf>,
 }
 
+/// Does nothing. Its undo moves the node's settings and data out of the way of a later set-up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Retire {
+    pub(crate) path: PathBuf,
+    pub(crate) kept: PathBuf,
+}
+
 /// Comments out a crontab line that has become a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CommentOut {
@@ -120,6 +127,15 @@ impl Action for WriteFile {
         self.purpose.iter().map(line).collect()
     }
 
+    fn describe_undo(&self, _: Role) -> Vec<String> {
+        let verb = if self.before.is_some() {
+            "restore"
+        } else {
+            "delete"
+        };
+        vec![format!("{verb} {}", self.path.display())]
+    }
+
     fn check(&self, host: &mut dyn Host) -> Result<()> {
         if Saved::read(host, &self.path)? == self.before {
             return Ok(());
@@ -154,6 +170,13 @@ impl Action for WriteFile {
 impl Action for AppendText {
     fn describe(&self) -> Vec<String> {
         vec![format!("write {}{}", self.path.display(), self.purpose)]
+    }
+
+    fn describe_undo(&self, _: Role) -> Vec<String> {
+        vec![format!(
+            "remove the agent's lines from {}",
+            self.path.display()
+        )]
     }
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
@@ -253,6 +276,27 @@ impl Action for SetAside {
     }
 }
 
+impl Action for Retire {
+    fn describe_undo(&self, _: Role) -> Vec<String> {
+        vec![format!(
+            "move {} to {}",
+            self.path.display(),
+            self.kept.display()
+        )]
+    }
+
+    fn apply(&self, _: &mut dyn Host) -> Result<()> {
+        Ok(())
+    }
+
+    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        if host.look(&self.path)?.is_some() {
+            host.rename(&self.path, &self.kept)?;
+        }
+        Ok(Vec::new())
+    }
+}
+
 impl CommentOut {
     fn place(&self) -> String {
         format!("{}:{}", self.file.display(), self.number)
@@ -274,6 +318,13 @@ impl Action for CommentOut {
         vec![format!("comment out {}; a job replaces it", self.place())]
     }
 
+    fn describe_undo(&self, role: Role) -> Vec<String> {
+        vec![match role {
+            Role::Writer => format!("make the crontab line {} run again", self.place()),
+            Role::Standby => format!("leave the crontab line {} commented out", self.place()),
+        }]
+    }
+
     fn by_hand(&self) -> Vec<String> {
         vec![format!("# comment out {}", self.place())]
     }
@@ -292,7 +343,10 @@ impl Action for CommentOut {
     }
 
     /// Lines may have been added above it since.
-    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+    fn undo(&self, host: &mut dyn Host, reason: Reason) -> Result<Vec<String>> {
+        if reason == Reason::STANDBY {
+            return Ok(Vec::new());
+        }
         let commented = format!("{CRONTAB_PREFIX}{}", self.text);
         let lines = Self::lines_of(host, &self.file)?;
         if let Some(index) = lines.iter().position(|it| *it == commented) {

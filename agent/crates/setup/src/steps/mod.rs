@@ -17,8 +17,8 @@ use crate::error::Result;
 use crate::host::Host;
 
 pub(crate) use files::{
-    AppendText, CRONTAB_PREFIX, ClaimDirectory, CommentOut, CreateDirectory, Saved, SetAside,
-    WriteFile,
+    AppendText, CRONTAB_PREFIX, ClaimDirectory, CommentOut, CreateDirectory, Retire, Saved,
+    SetAside, WriteFile,
 };
 pub(crate) use task::{Goal, ManagedData, Project, Task};
 pub(crate) use units::{
@@ -34,6 +34,7 @@ pub(crate) enum Step {
     CreateDirectory(CreateDirectory),
     ClaimDirectory(ClaimDirectory),
     SetAside(SetAside),
+    Retire(Retire),
     CommentOut(CommentOut),
     TakeUnits(TakeUnits),
     MaskUnits(MaskUnits),
@@ -73,6 +74,22 @@ pub(crate) struct Entry {
 pub(crate) enum Reason {
     /// The command has failed or was interrupted, and the host is to be as it was.
     Failure,
+    /// The agent leaves the host, which keeps its newest data.
+    Uninstall(Role),
+}
+
+/// What a host is when the agent leaves it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// It becomes the one plain server.
+    Writer,
+    /// Its data is only a copy, so nothing may start that would serve or change that.
+    Standby,
+}
+
+impl Reason {
+    const STANDBY: Self = Self::Uninstall(Role::Standby);
 }
 
 /// What every step can do.
@@ -84,6 +101,11 @@ pub(crate) trait Action {
 
     /// The commands with which an operator does it, if the set-up has no `--service`.
     fn by_hand(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Its lines in the plan of `uninstall`.
+    fn describe_undo(&self, _role: Role) -> Vec<String> {
         Vec::new()
     }
 
@@ -106,12 +128,42 @@ impl Step {
             Self::CreateDirectory(step) => step,
             Self::ClaimDirectory(step) => step,
             Self::SetAside(step) => step,
+            Self::Retire(step) => step,
             Self::CommentOut(step) => step,
             Self::TakeUnits(step) => step,
             Self::MaskUnits(step) => step,
             Self::StartUnits(step) => step,
             Self::EnableAgent(step) => step,
             Self::Task(step) => step,
+        }
+    }
+
+    /// Whether `uninstall` has a use for it. The others are undone only if their own command fails.
+    pub(crate) fn is_lasting(&self) -> bool {
+        match self {
+            Self::WriteFile(step) => !step.is_nodes,
+            Self::AppendText(_) | Self::CommentOut(_) | Self::TakeUnits(_) | Self::MaskUnits(_) => {
+                true
+            }
+            Self::Task(task) => matches!(task, Task::CreateAccount(_) | Task::StopProcess { .. }),
+            _ => false,
+        }
+    }
+
+    /// Whether its undo leaves something out, which a later `uninstall --as writer` can still do.
+    pub(crate) fn stays(&self, reason: Reason) -> bool {
+        reason == Reason::STANDBY
+            && self.is_lasting()
+            && !matches!(self, Self::WriteFile(_) | Self::AppendText(_))
+    }
+
+    /// Whether a failure of its undo ends the whole undo. The host's own servers must neither start beside the agent's,
+    /// nor be trusted with data that is not ready for them. After a failed set-up, starting them is the better risk.
+    pub(crate) fn is_barrier(&self, reason: Reason) -> bool {
+        match self {
+            Self::EnableAgent(_) => true,
+            Self::Task(Task::ManageData(_)) => reason == Reason::Uninstall(Role::Writer),
+            _ => false,
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Reason};
+use super::{Action, Reason, Role};
 use crate::error::Result;
 use crate::host::Host;
 use crate::inspect::process::Process;
@@ -27,6 +27,12 @@ pub(crate) enum Task {
     CheckNode {
         is_first: bool,
     },
+    /// Copies the images of a project's servers, and checks that the database's has the cluster's `version`.
+    CopyImages {
+        version: Option<String>,
+    },
+    /// Runs a scratch database server in the agent's unit.
+    TryServer,
     /// Gives the node's files to the service's user.
     HandOverFiles,
     /// Fails if the app's main process has outlived its unit.
@@ -61,14 +67,22 @@ pub(crate) enum Task {
     ManageData(ManagedData),
     StartAgent,
     AwaitAgent(Goal),
+    ReloadAgent,
+    /// Does nothing. Its undo makes the agent use its previous settings again.
+    Reconfigure {
+        restarts: bool,
+    },
 }
 
 /// A Compose project, whose containers the agent runs from now on.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Project {
     pub(crate) lines: Vec<String>,
     /// The shell commands that put it back after a failure.
     pub(crate) reversal: String,
+    /// For `uninstall`, the command that starts it as a plain project, and the one that removes its containers.
+    pub(crate) up: Vec<String>,
+    pub(crate) down: Vec<String>,
 }
 
 /// The stores that a running agent changes.
@@ -83,6 +97,8 @@ pub(crate) struct ManagedData {
 pub(crate) struct RedisFiles {
     pub(crate) data_dir: PathBuf,
     pub(crate) socket: Option<PathBuf>,
+    /// The server and its options, unless it runs from an image.
+    pub(crate) command: Option<Vec<String>>,
 }
 
 /// What a started agent must reach.
@@ -94,6 +110,8 @@ pub(crate) enum Goal {
     /// It is ready, whatever the state of the app.
     ReadyWithoutApp,
     Ready,
+    /// It is ready, and reports no new error about its own node.
+    Reconfigured,
     /// It is ready, and the app works on this host as well as it did.
     Serving {
         front_page_works: bool,
@@ -106,6 +124,11 @@ impl ManagedData {
         let redis = settings.redis.as_ref().map(|it| RedisFiles {
             data_dir: it.data_dir.clone(),
             socket: it.socket.clone(),
+            command: (settings
+                .compose
+                .as_ref()
+                .is_none_or(|it| it.redis.is_none()))
+            .then(|| it.command.words().to_vec()),
         });
         Self {
             database: settings.database.url().map(|_| node.file.clone()),
@@ -125,6 +148,11 @@ impl Action for Task {
                 "create the database administrator {} for the agent",
                 account.name
             )],
+            Self::TryServer => {
+                vec!["run a scratch database server as a trial, before anything stops".to_owned()]
+            }
+            Self::ReloadAgent => vec!["reload the agent".to_owned()],
+            Self::Reconfigure { restarts: true } => vec!["restart the agent".to_owned()],
             Self::StopProcess { process, .. } => {
                 vec![format!(
                     "stop {process}; the agent launches it from then on"
@@ -135,6 +163,29 @@ impl Action for Task {
             | Self::Restore { lines, .. } => lines.clone(),
             _ => Vec::new(),
         }
+    }
+
+    fn describe_undo(&self, role: Role) -> Vec<String> {
+        let line = match (self, role) {
+            (Self::ManageData(data), _) if data.database.is_some() || data.redis.is_some() => {
+                "make the data that of plain servers again".to_owned()
+            }
+            (Self::CreateAccount(account), Role::Writer) => {
+                format!("drop the database accounts {}", account.names())
+            }
+            (Self::StopProcess { process, .. }, Role::Writer) => {
+                format!("start {} again, as it was started by hand", process.name)
+            }
+            (Self::TakeProject(_), Role::Writer) => {
+                "remove the agent's override file, and start the project".to_owned()
+            }
+            (Self::TakeProject(_), Role::Standby) => {
+                "remove the agent's override file and the project's containers; the volumes stay"
+                    .to_owned()
+            }
+            _ => return Vec::new(),
+        };
+        vec![line]
     }
 
     fn by_hand(&self) -> Vec<String> {

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Reason};
+use super::{Action, Reason, Role};
 use crate::error::Result;
-use crate::host::{Access, DirectoryOwner, Host, Verb};
+use crate::host::{Access, DirectoryOwner, Enablement, Host, Verb};
 use crate::node::line;
 use crate::systemd::service::{CONFIG, UNIT, daemon_reload};
 
@@ -18,6 +18,9 @@ pub(crate) struct TakeUnits {
     pub(crate) units: Vec<TakenUnit>,
     /// Other units that ran, and that systemd stops with these or with the servers.
     pub(crate) dependents: Vec<String>,
+    /// They are only disabled, and go on running until a restarted agent decides about them.
+    #[serde(default)]
+    pub(crate) keeps_running: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,8 +71,28 @@ impl TakeUnits {
 
 impl Action for TakeUnits {
     fn describe(&self) -> Vec<String> {
-        let line = |name| format!("stop and disable {name}; the agent decides where it runs");
+        let verbs = if self.keeps_running {
+            "disable"
+        } else {
+            "stop and disable"
+        };
+        let line = |name| format!("{verbs} {name}; the agent decides where it runs");
         self.names(|_| true).into_iter().map(line).collect()
+    }
+
+    fn describe_undo(&self, role: Role) -> Vec<String> {
+        let line = |TakenUnit {
+                        name,
+                        was_running,
+                        was_enabled,
+                    }: &TakenUnit| match (was_running, was_enabled) {
+            (false, false) => None,
+            _ if role == Role::Standby => Some(format!("leave {name} stopped and disabled")),
+            (true, true) => Some(format!("enable and start {name}")),
+            (true, false) => Some(format!("start {name}")),
+            (false, true) => Some(format!("enable {name}")),
+        };
+        self.units.iter().filter_map(line).collect()
     }
 
     fn by_hand(&self) -> Vec<String> {
@@ -80,15 +103,36 @@ impl Action for TakeUnits {
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
         control(host, Verb::Disable, &self.names(|it| it.was_enabled))?;
+        if self.keeps_running {
+            return Ok(());
+        }
         // A unit may have been started since the plan was made, by its socket or its timer.
         (self.units.iter()).try_for_each(|unit| host.control(Verb::Stop, &[&unit.name]))
     }
 
-    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
-        control(host, Verb::Enable, &self.names(|it| it.was_enabled))?;
+    fn undo(&self, host: &mut dyn Host, reason: Reason) -> Result<Vec<String>> {
+        if reason == Reason::STANDBY {
+            return Ok(Vec::new());
+        }
+        // A unit may have been deleted in the months since the set-up, which must not keep the others from starting.
+        let mut gone = Vec::new();
+        for name in self.units.iter().map(|it| &it.name).chain(&self.dependents) {
+            if reason != Reason::Failure && !host.unit(name)?.is_loaded {
+                gone.push(name.as_str());
+            }
+        }
+        let mut enabled = self.names(|it| it.was_enabled);
         let mut running = self.names(|it| it.was_running);
         running.extend(self.dependents.iter().map(String::as_str));
-        control(host, Verb::Start, &running).map(|()| Vec::new())
+        for names in [&mut enabled, &mut running] {
+            names.retain(|it| !gone.contains(it));
+        }
+        control(host, Verb::Enable, &enabled)?;
+        control(host, Verb::Start, &running)?;
+        Ok(gone
+            .iter()
+            .map(|name| format!("{name} no longer exists"))
+            .collect())
     }
 }
 
@@ -131,6 +175,22 @@ impl Action for MaskUnits {
         self.names(|_| true).into_iter().map(line).collect()
     }
 
+    fn describe_undo(&self, role: Role) -> Vec<String> {
+        let line = |unit: &MaskedUnit| {
+            let name = &unit.name;
+            let release = match &unit.barrier {
+                Barrier::Masks(names) if names.is_empty() => None,
+                Barrier::Masks(names) => Some(format!("unmask {}", names.join(", "))),
+                Barrier::DropIn => {
+                    Some(format!("delete {}", MaskedUnit::drop_in_of(name).display()))
+                }
+            };
+            let start = (unit.was_running && role == Role::Writer).then(|| format!("start {name}"));
+            release.into_iter().chain(start)
+        };
+        self.units.iter().flat_map(line).collect()
+    }
+
     fn by_hand(&self) -> Vec<String> {
         let names = line(&self.names(|_| true));
         vec![
@@ -152,14 +212,25 @@ impl Action for MaskUnits {
         self.reload(host)
     }
 
-    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+    fn undo(&self, host: &mut dyn Host, reason: Reason) -> Result<Vec<String>> {
         control(host, Verb::Unmask, &self.masks())?;
         for path in self.drop_ins() {
             host.remove(&path)?;
             host.remove(directory_of(&path))?;
         }
         self.reload(host)?;
-        control(host, Verb::Start, &self.names(|it| it.was_running)).map(|()| Vec::new())
+        if reason == Reason::STANDBY {
+            return Ok(Vec::new());
+        }
+        let running = self.names(|it| it.was_running);
+        control(host, Verb::Start, &running)?;
+        let mut notes = Vec::new();
+        for name in running.into_iter().filter(|_| reason != Reason::Failure) {
+            if host.unit(name)?.enablement == Enablement::Disabled {
+                notes.push(format!("{name} does not start at boot, unless another unit needs it or you run `systemctl enable {name}`"));
+            }
+        }
+        Ok(notes)
     }
 }
 
@@ -192,6 +263,10 @@ impl Action for StartUnits {
 impl Action for EnableAgent {
     fn describe(&self) -> Vec<String> {
         vec![format!("enable and start {UNIT}")]
+    }
+
+    fn describe_undo(&self, _: Role) -> Vec<String> {
+        vec![format!("stop and disable {UNIT}")]
     }
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {

@@ -30,6 +30,8 @@ pub(crate) enum Content {
     Appended(String),
     /// The running program.
     OwnBinary,
+    /// The file is to be deleted.
+    Nothing,
 }
 
 impl HostFile {
@@ -65,7 +67,7 @@ impl HostFile {
     pub(crate) fn unless_present(self) -> Result<Option<Self>> {
         let is_present = match &self.content {
             Content::Whole(wanted) => read(&self.path)?.as_ref() == Some(&wanted.text),
-            Content::Appended(_) | Content::OwnBinary => false,
+            _ => false,
         };
         Ok((!is_present).then_some(self))
     }
@@ -75,10 +77,13 @@ impl HostFile {
         let path = self.path.clone();
         let before = facts.files.get(&path).cloned();
         match &self.content {
-            Content::Whole(content) => Step::WriteFile(WriteFile {
+            Content::Whole(_) | Content::Nothing => Step::WriteFile(WriteFile {
                 created: facts.missing(directory_of(&path)),
                 path,
-                content: Some(content.clone()),
+                content: match &self.content {
+                    Content::Whole(content) => Some(content.clone()),
+                    _ => None,
+                },
                 before,
                 purpose: self.purpose.clone(),
                 reload: self.reload.clone(),

@@ -13,17 +13,17 @@ use crate::error::{Result, about, refuse};
 
 const UNIT_TEXT: &str = include_str!("../../deploy/basic-agent.service");
 /// The tarball has it there too.
-const OWN_UNIT: &str = "/usr/local/lib/systemd/system/basic-agent.service";
-const OWN_UNIT_HEADER: &str =
+pub(crate) const OWN_UNIT: &str = "/usr/local/lib/systemd/system/basic-agent.service";
+pub(crate) const OWN_UNIT_HEADER: &str =
     "# Written by basic-agent. Make changes with `systemctl edit basic-agent`.\n";
 const PACKAGED_UNITS: [&str; 2] = [
     "/usr/lib/systemd/system/basic-agent.service",
     "/lib/systemd/system/basic-agent.service",
 ];
-const OWN_BINARY: &str = "/usr/local/bin/basic-agent";
+pub(crate) const OWN_BINARY: &str = "/usr/local/bin/basic-agent";
 /// Where systemd looks for the program that the unit names, in this order.
 const SEARCH_PATH: [&str; 4] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
-const NEEDRESTART_FILE: &str = "/etc/needrestart/conf.d/basic-agent.conf";
+pub(crate) const NEEDRESTART_FILE: &str = "/etc/needrestart/conf.d/basic-agent.conf";
 const NEEDRESTART_TEXT: &str = "\
 # Written by basic-agent. Restarting an agent moves the writer, and restarting all of them at once stops the site.
 # After an upgrade, restart them yourself, one at a time.

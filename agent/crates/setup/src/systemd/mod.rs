@@ -2,6 +2,7 @@
 //!
 //! - `service`: the unit's drop-in for a new node, and its start. `failure` finds out why that has failed.
 //! - `installation`, `server_package`: the other files that the service needs, each a `host_file`.
+//! - `trial`: runs a scratch database server in the unit, before the real one stops.
 //! - `update`: brings those files up to date on an existing node.
 //! - `units`: finds the units of the app and its servers.
 
@@ -10,5 +11,6 @@ pub(crate) mod host_file;
 pub(crate) mod installation;
 pub mod server_package;
 pub mod service;
+pub(crate) mod trial;
 pub(crate) mod units;
 pub mod update;

@@ -7,6 +7,8 @@ use basic_agent_config::Settings;
 
 use super::host_file::{Content, HostFile, read};
 use crate::error::{Result, about, refuse};
+use crate::host::Host;
+use crate::steps::{AppendText, Saved};
 
 const PROFILES_DIR: &str = "/etc/apparmor.d";
 /// The AppArmor profiles of the packages. Each includes the file of the same name in `local/`.
@@ -17,7 +19,7 @@ const RULES_COMMENT: &str =
     "# Basic Agent prepares copies, replays and drills beside the data directory.";
 
 const PACKAGED_DATA_DIR: &str = "/var/lib/mysql";
-const FROZEN: &str = "/etc/mysql/FROZEN";
+pub(crate) const FROZEN: &str = "/etc/mysql/FROZEN";
 /// The start script of a package that knows [`FROZEN`] names that file.
 const START_SCRIPT: &str = "/usr/share/mysql/mysql-systemd-start";
 const FROZEN_TEXT: &str = "\
@@ -25,7 +27,7 @@ Basic Agent runs this MySQL server, and nothing is wrong with it.
 
 While this file exists, upgrades of the package install the new programs, and
 leave the running server and its data alone. Restart the agents afterwards, one
-at a time. `basic-agent database uninstall` deletes this file, so that
+at a time. `basic-agent uninstall` deletes this file, so that
 mysql.service can start again.
 ";
 
@@ -51,19 +53,49 @@ pub(super) fn apparmor_rules(settings: &Settings) -> Result<Vec<HostFile>> {
             ..HostFile::new(path, "", purpose)
         };
         if Path::new(APPARMOR_ACTIVE).exists() {
-            let profile = profile.display().to_string();
-            let words = [
-                "apparmor_parser",
-                "--replace",
-                "--skip-read-cache",
-                "--write-cache",
-                &profile,
-            ];
-            file.reload = words.map(str::to_owned).into();
+            file.reload = reload_of(&profile);
         }
         files.push(file);
     }
     Ok(files)
+}
+
+/// The steps that have added the agent's rules to the profiles, as far as those have them.
+pub(crate) fn added_rules(host: &mut dyn Host) -> Result<Vec<AppendText>> {
+    let mut steps = Vec::new();
+    for name in PROFILES {
+        let path = Path::new(PROFILES_DIR).join("local").join(name);
+        let text = Saved::read(host, &path)?
+            .map(|it| it.text)
+            .unwrap_or_default();
+        let Some(start) = text.find(RULES_COMMENT) else {
+            continue;
+        };
+        let is_active = host.look(APPARMOR_ACTIVE.as_ref())?.is_some();
+        let reload = is_active.then(|| reload_of(&Path::new(PROFILES_DIR).join(name)));
+        steps.push(AppendText {
+            path,
+            // The comment, and two rules.
+            text: text[start..].split_inclusive('\n').take(3).collect(),
+            // The profile includes the file, so it must stay.
+            existed: true,
+            purpose: String::new(),
+            reload: reload.unwrap_or_default(),
+        });
+    }
+    Ok(steps)
+}
+
+fn reload_of(profile: &Path) -> Vec<String> {
+    let profile = profile.display().to_string();
+    let words = [
+        "apparmor_parser",
+        "--replace",
+        "--skip-read-cache",
+        "--write-cache",
+        &profile,
+    ];
+    words.map(str::to_owned).into()
 }
 
 /// During an upgrade, the scripts of Debian's and Ubuntu's MySQL close the socket's directory, and start a second server

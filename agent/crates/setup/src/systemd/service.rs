@@ -34,6 +34,7 @@ pub const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
 /// The default data directory in the unit's working directory.
 pub const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
 const CONFIG_DIR: &str = "/etc/basic-agent";
+/// The unit's working directory, against which relative paths in its settings are resolved.
 const STATE_DIR: &str = "/var/lib/basic-agent";
 pub(crate) const UNIT: &str = "basic-agent.service";
 pub(super) const USER_DEFAULT: &str = "basic-agent";
@@ -126,6 +127,18 @@ impl Service {
         run(&["systemctl", "show", "--property=Version"])
             .map_err(|error| ServiceError::NoSystemd(Box::new(error)))?;
         Ok(())
+    }
+
+    /// Prepares this process for a `command` that changes an installed node.
+    pub(crate) fn enter(command: &str) -> Result<(), Error> {
+        if !rustix::process::geteuid().is_root() {
+            return Err(crate::error::refuse(
+                format!("{command} needs root"),
+                "use sudo",
+            ));
+        }
+        let entered = basic_os::paths::if_present(std::env::set_current_dir(STATE_DIR));
+        Ok(entered.map(drop).map_err(about(STATE_DIR.as_ref()))?)
     }
 
     /// Decides the unit's user and drop-in, and changes nothing.
@@ -411,7 +424,7 @@ fn nearest(path: &Path) -> Result<PathBuf, ServiceError> {
 }
 
 /// A path as one word of a unit file.
-fn quoted(path: &Path) -> Result<String, ServiceError> {
+pub(super) fn quoted(path: &Path) -> Result<String, ServiceError> {
     let text = path
         .to_str()
         .filter(|text| !text.contains(char::is_control));

@@ -68,19 +68,8 @@ pub(crate) fn with_sockets(unit: &str) -> Vec<String> {
 
 /// The units that can start a server on a data directory: the one that runs it, and the distribution's.
 pub(crate) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String> {
-    let mut units = running.as_deref().map(with_sockets).unwrap_or_default();
-    if data_dir == Path::new("/var/lib/mysql") {
-        units.splice(..0, MYSQL_UNITS.map(str::to_owned));
-    } else if let Some(version) = data_dir
-        .parent()
-        .filter(|it| it.parent() == Some("/var/lib/postgresql".as_ref()))
-    {
-        units.push(format!(
-            "postgresql@{}-{}.service",
-            file_name(version),
-            file_name(data_dir)
-        ));
-    }
+    let mut units = packaged_for(data_dir);
+    units.extend(running.as_deref().map(with_sockets).unwrap_or_default());
     let mut found = Vec::new();
     for id in units
         .iter()
@@ -92,4 +81,17 @@ pub(crate) fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String>
         }
     }
     found
+}
+
+/// The units with which the distributions run a server on this data directory. The host need not have them.
+pub(crate) fn packaged_for(data_dir: &Path) -> Vec<String> {
+    let Ok(below) = data_dir.strip_prefix("/var/lib") else {
+        return Vec::new();
+    };
+    match Vec::from_iter(below.iter().map(|it| file_name(it.as_ref())))[..] {
+        ["mysql"] => MYSQL_UNITS.map(str::to_owned).into(),
+        ["postgresql", version, name] => vec![format!("postgresql@{version}-{name}.service")],
+        [name @ ("redis" | "valkey")] => vec![format!("{name}-server.service")],
+        _ => Vec::new(),
+    }
 }

@@ -5,7 +5,7 @@
 
 mod directories;
 pub(super) mod follow;
-mod servers;
+pub(super) mod servers;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! Finds the database and Redis among a project's containers, and refuses the state that cannot be replicated.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use basic_agent_compose::Compose;
 use basic_agent_compose::engine::Container;
 use basic_agent_compose::server::{Kind, SUBDIRECTORY};
 use basic_os::paths;
@@ -94,6 +95,7 @@ pub(super) fn decide<'a>(
     }
     for server in &servers {
         check(server, request, found)?;
+        plan.attempt(|_| check_settings_files(server, found));
         match server.kind {
             Kind::Redis => decide_redis(plan, request, found, server)?,
             _ => decide_database(plan, request, found, server)?,
@@ -247,23 +249,7 @@ fn decide_database(
     if given.is_some_and(|it| !it.user.is_empty()) {
         return Ok(());
     }
-    let script = if is_postgres {
-        POSTGRES_CLIENT
-    } else {
-        MYSQL_CLIENT
-    };
-    let client = command_line(
-        &found.compose,
-        &[
-            "exec",
-            "-T",
-            name,
-            "sh",
-            "-c",
-            script,
-            &server.port.to_string(),
-        ],
-    );
+    let client = administrator_in(&found.compose, name, is_postgres, server.port);
     let mut local = LocalServer::in_container(
         service,
         server.process.clone(),
@@ -289,6 +275,59 @@ fn decide_database(
         _ => local.database_of(None)?,
     };
     local.plan_account(plan, &database)
+}
+
+/// A command that runs statements as the administrator of the database server in a service's container.
+pub(crate) fn administrator_in(
+    compose: &Compose,
+    service: &str,
+    is_postgres: bool,
+    port: u16,
+) -> Vec<String> {
+    let script = if is_postgres {
+        POSTGRES_CLIENT
+    } else {
+        MYSQL_CLIENT
+    };
+    command_line(
+        compose,
+        &["exec", "-T", service, "sh", "-c", script, &port.to_string()],
+    )
+}
+
+/// Refuses a server whose entry script has written its settings. The agent runs the server from its image without that
+/// script, so every other host would lack them.
+fn check_settings_files(server: &Running<'_>, found: &Found) -> Result<()> {
+    let Running {
+        name, container, ..
+    } = *server;
+    let image = block_on(found.compose.engine.image(&container.image))?.map_err(refusal)?;
+    let command =
+        (found.service(name).command.clone()).unwrap_or(image.unwrap_or_default().config.cmd);
+    let mut changed = block_on(found.compose.engine.changes(&container.id))?.map_err(refusal)?;
+    changed.retain(|path| container.mount_of(path).is_none() && is_settings_file(path, &command));
+    if changed.is_empty() {
+        return Ok(());
+    }
+    let files = Vec::from_iter(changed.iter().map(|it| it.display().to_string())).join(", ");
+    Err(refuse(
+        format!(
+            "the container {name} has written its server's settings since it was created, and the other hosts would lack them: {files}"
+        ),
+        "build those files into the image, or mount them from the project's directory",
+    ))
+}
+
+/// The engine lists a changed file together with the directories above it.
+fn is_settings_file(path: &Path, command: &[String]) -> bool {
+    let mut named = command.iter().flat_map(|word| word.split([' ', '=']));
+    match path.extension().and_then(|it| it.to_str()) {
+        Some("conf" | "cnf" | "acl") if path.starts_with("/etc") => {
+            path != Path::new("/etc/resolv.conf")
+        }
+        None | Some("pid" | "sock" | "log" | "lock") => false,
+        Some(_) => named.any(|word| Path::new(word) == path),
+    }
 }
 
 fn decide_redis(
@@ -404,4 +443,32 @@ fn redis_passwords(found: &Found, server: &Running<'_>) -> Vec<String> {
     passwords.sort();
     passwords.dedup();
     passwords
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_written_file_matters_if_the_server_reads_its_settings_from_it() {
+        let command = [
+            "postgres",
+            "-c",
+            "hba_file=/opt/rules.txt",
+            "-k",
+            "/run/postgresql",
+        ]
+        .map(str::to_owned);
+        let matters = |path: &str| is_settings_file(path.as_ref(), &command);
+        assert!(matters("/opt/rules.txt") && matters("/etc/mysql/conf.d/tuned.cnf"));
+        for other in [
+            "/etc",
+            "/etc/resolv.conf",
+            "/run/postgresql",
+            "/run/mysqld/mysqld.pid",
+            "/tmp/a.conf",
+        ] {
+            assert!(!matters(other), "{other}");
+        }
+    }
 }

@@ -1,0 +1,161 @@
+//! `configure`: reads a change from the flags or from an editor, and has `rollout` bring it to the nodes.
+
+mod rollout;
+
+use std::io::{IsTerminal as _, stdin};
+
+use basic_agent_config::Environment;
+use basic_agent_setup::configure::change::Change;
+use basic_agent_setup::configure::edits::{self, Edit, Operation};
+use basic_agent_setup::configure::local;
+use basic_os::program::Program;
+use clap::Args;
+
+use self::rollout::Rollout;
+use crate::CliError;
+use crate::credentials::CredentialArgs;
+use crate::installed::{Installed, failure};
+use crate::output::{Output, shown};
+
+/// Flags of `configure`.
+#[derive(Debug, Args)]
+pub(super) struct Configure {
+    /// Set a key, such as deploy.update=/usr/local/bin/update or jobs.report.schedule=@daily. May be repeated.
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Add to a list, such as app.directories=/srv/app/uploads. For any other key, it is the same as --set.
+    #[arg(long, value_name = "KEY=VALUE")]
+    add: Vec<String>,
+    /// Remove a key or a table, such as jobs.report or app.directories.uploads.
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    /// Give all nodes this node's value of a key or a table, with this host's version of the files that it names.
+    #[arg(long, value_name = "KEY")]
+    copy: Vec<String>,
+    /// Change only this node.
+    #[arg(long)]
+    local: bool,
+    /// Do not ask. Without a terminal, it never does.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+}
+
+impl Configure {
+    pub(super) fn execute(
+        self,
+        environment: &Environment,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        crate::init::log_decisions()?;
+        let text = local::read()?;
+        let edits = self.edits(&text)?;
+        if edits.is_empty() {
+            output.remark("the settings are unchanged");
+            return Ok(());
+        }
+        for edit in &edits {
+            let only = if edit.is_own() {
+                "    # only on this node"
+            } else {
+                ""
+            };
+            output.remark(format_args!("{}{only}", shown(&edit.describe())));
+        }
+        let agent = Installed::open(&self.credentials, environment)?;
+        let moved = move_of(&agent, &edits);
+        let shared = Vec::from_iter(
+            edits
+                .iter()
+                .filter(|it| !it.is_own() && !self.local)
+                .cloned(),
+        );
+        let replaces_files = !self.copy.is_empty();
+        let shared = (!shared.is_empty())
+            .then(|| Change::new(shared, replaces_files))
+            .transpose()?;
+        let mut own = Change::new(edits, replaces_files)?;
+        if let Some(shared) = &shared {
+            own.id.clone_from(&shared.id);
+        }
+        let rollout = Rollout::plan(&agent, Some(own), shared, output)?;
+        if !self.yes && stdin().is_terminal() && !output.confirms() {
+            return Err(failure(
+                "that was not confirmed. Nothing was changed".to_owned(),
+            ));
+        }
+        rollout.run(output)?;
+        if moved.is_none() || self.local {
+            return Ok(());
+        }
+        // The other nodes can be reached only now.
+        let mut seeds = Change::new(Vec::new(), false)?;
+        seeds.moved = moved;
+        Rollout::plan(&agent, None, Some(seeds), output)?.run(output)
+    }
+
+    fn edits(&self, text: &str) -> Result<Vec<Edit>, CliError> {
+        let mut settings = edits::parse(text)?;
+        let flags = [
+            (Operation::Unset, &self.unset),
+            (Operation::Copy, &self.copy),
+            (Operation::Set, &self.set),
+            (Operation::Add, &self.add),
+        ];
+        if flags.iter().all(|(_, arguments)| arguments.is_empty()) {
+            return Ok(edits::difference(&settings, &edits::parse(&edited(text)?)?));
+        }
+        let mut all = Vec::new();
+        for (operation, arguments) in flags {
+            for argument in arguments {
+                let edits = edits::of_argument(&settings, operation, argument)?;
+                edits::apply(&mut settings, &edits)?;
+                all.extend(edits);
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// This node's peer address and its new one, if the edits change it.
+fn move_of(agent: &Installed, edits: &[Edit]) -> Option<(String, String)> {
+    let peer = &agent.loaded.config.peer;
+    let edit = edits.iter().rfind(|it| it.name() == "peer.advertise")?;
+    let new = edit.value.as_ref()?.trim_matches(['"', '\'']).to_owned();
+    Some((peer.advertised(peer.listen).to_string(), new)).filter(|(old, new)| old != new)
+}
+
+/// Lets the operator edit a copy of the settings.
+fn edited(text: &str) -> Result<String, CliError> {
+    let named = ["VISUAL", "EDITOR"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
+    if named.is_none() && !stdin().is_terminal() {
+        return Err(failure(
+            "there is no terminal for an editor; give the change with --set or --add".to_owned(),
+        ));
+    }
+    // Debian's `editor` is the one that the host's administrator has chosen.
+    let editor = named.unwrap_or(r#""$(command -v editor || echo vi)""#.to_owned());
+    let edit = || {
+        let directory = tempfile::tempdir()?;
+        let file = directory.path().join("basic-agent.toml");
+        basic_os::atomic::replace(&file, text.as_bytes())?;
+        // The variable may have options, as in `code --wait`.
+        let mut shell = Program::new("sh").command();
+        let status = shell
+            .args(["-c", &format!(r#"{editor} "$0""#)])
+            .arg(&file)
+            .status()?;
+        if !status.success() {
+            return Err(std::io::Error::other(format!("it has ended with {status}")));
+        }
+        basic_os::text::read(&file)
+    };
+    edit().map_err(|error| {
+        failure(format!(
+            "the editor has failed: {error}. Nothing was changed"
+        ))
+    })
+}

@@ -1,0 +1,495 @@
+//! Checks a change against this host, applies it as steps, and takes it back.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{LiveConfig, Loaded};
+use basic_os::account::Account;
+use basic_os::process::is_executable;
+use toml_edit::{DocumentMut, Value};
+
+use super::change::{Change, NamedFile, Phase, Records};
+use super::edits::{self, Edit};
+use crate::apply::check_unchanged;
+use crate::apply::facts::Facts;
+use crate::apply::intent::{NewDirectory, future_owners};
+use crate::error::{Error, Obstacles, Result, about, refuse};
+use crate::host::real::RealHost;
+use crate::host::{Access, Enablement, Host, Work};
+use crate::journal::Transaction;
+use crate::node::{self, NewNode};
+use crate::steps::{
+    CreateDirectory, Entry, Goal, Reason, Saved, Stage, Step, TakeUnits, TakenUnit, Task,
+};
+use crate::systemd::host_file::{self, Content, HostFile};
+use crate::systemd::service::{CONFIG, DROP_IN, Service};
+use crate::{Operator, block_on, fetch};
+
+/// `backup setup` keeps these in a file of its own, which overrides the configuration file.
+const STORAGE_KEYS: [&str; 7] = [
+    "dir",
+    "url",
+    "endpoint",
+    "region",
+    "key_file",
+    "credentials_file",
+    "continuous",
+];
+
+/// What a change does on this host.
+struct Planned {
+    node: NewNode,
+    service: Service,
+    entries: Vec<Entry>,
+}
+
+/// The text of this host's configuration file. Needs root.
+pub fn read() -> Result<String> {
+    Service::enter("configure")?;
+    host_file::read(CONFIG)?.ok_or_else(|| {
+        refuse(
+            format!("no agent is set up as a service on this host, which has no {CONFIG}"),
+            "for an agent that you run by hand, edit its file, and run `basic-agent reload`",
+        )
+    })
+}
+
+/// Returns the lines of this host's plan, which has none if the host has the change already. It only reads.
+pub fn check(change: &Change) -> Result<Vec<String>> {
+    let entries = plan(change)?.entries;
+    // The first step is there only for its undo, and describes the last.
+    let (marker, rest) = entries.split_at(entries.len().min(1));
+    Ok(rest
+        .iter()
+        .chain(marker)
+        .flat_map(|it| it.step.action().describe())
+        .collect())
+}
+
+/// Applies a change, and waits until the agent runs with it. After an error, the host has its previous settings.
+pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
+    let mut transaction = Transaction::open(CONFIG.as_ref(), true)?;
+    let Planned {
+        node,
+        service,
+        entries,
+    } = plan(change)?;
+    check_unchanged(&entries)?;
+    let before = block_on(fetch::status_of(&node.settings))?;
+    let findings = before.iter().flat_map(|it| &it.findings);
+    let work = Work {
+        service: Some(&service),
+        known: findings
+            .filter(|it| it.is_error())
+            .map(|it| it.code)
+            .collect(),
+        ..Work::new(&node, output)
+    };
+    transaction.journal.change = Some((change.id.clone(), transaction.journal.entries.len()));
+    transaction.run(&entries, Some(work))?;
+    transaction.commit()
+}
+
+/// Takes a change back, unless it has changed nothing here, or another has been made since.
+pub fn revert(id: &str) -> Result<()> {
+    let mut transaction = Transaction::open_any(CONFIG.as_ref(), true)?;
+    transaction.require_complete()?;
+    let Some((_, since)) = transaction
+        .journal
+        .change
+        .clone()
+        .filter(|(last, _)| last == id)
+    else {
+        return Ok(());
+    };
+    transaction
+        .undo_from(since, Reason::Failure)?
+        .failures
+        .pop()
+        .map_or(Ok(()), Err)
+}
+
+/// `apply-settings`: does what the record of a change asks for, and notes the outcome there. The agent starts this outside
+/// its own unit, which may neither write the host's files nor outlive the restart.
+pub fn carry_out(data_dir: &Path, id: &str, output: &mut dyn Operator) -> Result<()> {
+    Service::enter("apply-settings")?;
+    let records = Records::in_data_dir(data_dir);
+    let record = records.read(id).map_err(about(data_dir))?;
+    let outcome = match record.phase {
+        Phase::Requested => apply(&record.change, output).map(|()| Phase::Applied),
+        Phase::Following => apply(&record.change, output).map(|()| Phase::Committed),
+        Phase::Reverting => revert(id).map(|()| Phase::Reverted),
+        _ => return Ok(()),
+    };
+    let phase = outcome
+        .as_ref()
+        .map_or_else(|error| Phase::Failed(error.with_causes()), Clone::clone);
+    records
+        .write(&record.change, phase)
+        .map_err(about(data_dir))?;
+    outcome.map(drop)
+}
+
+fn plan(change: &Change) -> Result<Planned> {
+    let mut host = RealHost::default();
+    let missing = || Error::Failed(format!("this host has no {CONFIG}"));
+    let before = Saved::read(&mut host, CONFIG.as_ref())?.ok_or_else(missing)?;
+    let old = edits::parse(&before.text)?;
+    let mut new = old.clone();
+    edits::apply(&mut new, &change.edits)?;
+    follow_move(&mut new, change);
+    edits::refuse_fixed(&old, &new)?;
+    let (loaded, needs_restart) = load(&before.text, &new, change)?;
+    let node = NewNode::new(CONFIG.into(), loaded);
+    let changed = edits::difference(&old, &new);
+
+    let mut obstacles = Obstacles::default();
+    for edit in &changed {
+        obstacles.note(check_edit(&mut host, edit, change, &node));
+    }
+    let mut files = Vec::new();
+    for file in &change.files {
+        files.extend(
+            obstacles
+                .note(copies_of(&mut host, file, change.replaces_files))
+                .unwrap_or_default(),
+        );
+    }
+    let mut directories = Vec::new();
+    let paths = &node.settings.directories.paths;
+    for (path, owner) in change
+        .owners
+        .iter()
+        .filter(|(path, _)| !path.exists() && paths.values().any(|it| it == *path))
+    {
+        let owner = obstacles.note(owner.resolve(path));
+        directories.push(NewDirectory {
+            path: path.clone(),
+            owner,
+        });
+    }
+    obstacles.check()?;
+    let service = Service::plan_with(&node.settings, &future_owners(&directories))?;
+
+    let has_new_sandbox = lacks_lines(&service.files.drop_in)?;
+    if has_new_sandbox {
+        // `uninstall` deletes the drop-in, whatever it has been.
+        files.push(HostFile {
+            is_nodes: true,
+            ..service.files.drop_in.clone()
+        });
+    }
+    if !changed.is_empty() {
+        let text = new.to_string();
+        files.push(HostFile {
+            content: Content::Whole(Saved {
+                text,
+                access: before.access,
+            }),
+            purpose: Some(String::new()),
+            // The file may be a link to one that the operator keeps elsewhere.
+            ..HostFile::of_node(
+                Path::new(CONFIG)
+                    .canonicalize()
+                    .map_err(about(CONFIG.as_ref()))?,
+                "",
+            )
+        });
+    }
+    let mut facts = Facts::of_files(&mut host, &files)?;
+    let mut steps = Vec::new();
+    for NewDirectory { path, owner } in directories {
+        facts.find_missing(&mut host, &path)?;
+        steps.push(Step::CreateDirectory(CreateDirectory {
+            created: facts.missing(&path),
+            owner,
+        }));
+    }
+    steps.extend(files.iter().map(|it| it.step(&facts)));
+    steps.extend(has_new_sandbox.then_some(Step::Task(Task::HandOverFiles)));
+    let units = new_units(&mut host, &changed)?;
+    let entries = sequence(steps, units, needs_restart || has_new_sandbox);
+    Ok(Planned {
+        node,
+        service,
+        entries,
+    })
+}
+
+/// Puts the steps in their order. There are none if no file changes.
+fn sequence(files: Vec<Step>, units: Vec<TakenUnit>, restarts: bool) -> Vec<Entry> {
+    if files.is_empty() {
+        return Vec::new();
+    }
+    let mut entries = vec![Step::Task(Task::Reconfigure { restarts }).at(Stage::Preparation)];
+    entries.extend(files.into_iter().map(|it| it.at(Stage::Preparation)));
+    if !units.is_empty() {
+        let step = TakeUnits {
+            units,
+            dependents: Vec::new(),
+            keeps_running: true,
+        };
+        entries.push(Step::TakeUnits(step).at(Stage::App));
+    }
+    let activation = if restarts {
+        vec![Task::StartAgent, Task::AwaitAgent(Goal::Reconfigured)]
+    } else {
+        vec![Task::ReloadAgent]
+    };
+    entries.extend(
+        activation
+            .into_iter()
+            .map(|it| Step::Task(it).at(Stage::Agent)),
+    );
+    entries
+}
+
+/// Replaces the previous address of a node that has moved among the seeds.
+fn follow_move(settings: &mut DocumentMut, change: &Change) {
+    let peer = settings
+        .as_table_mut()
+        .get_mut("peer")
+        .and_then(|it| it.as_table_like_mut());
+    let seeds = peer.and_then(|it| it.get_mut("seeds")?.as_array_mut());
+    if let Some(((old, new), seeds)) = change.moved.as_ref().zip(seeds) {
+        seeds
+            .iter_mut()
+            .filter(|it| it.as_str() == Some(old))
+            .for_each(|it| *it = new.into());
+    }
+}
+
+/// Validates the new settings as the agent will. Returns them, and whether they take a restart.
+fn load(old: &str, new: &DocumentMut, change: &Change) -> Result<(Loaded, bool)> {
+    let directory = tempfile::tempdir().map_err(about(&std::env::temp_dir()))?;
+    let write = |name: &str, text: &str| {
+        let path = directory.path().join(name);
+        basic_os::atomic::replace(&path, text.as_bytes()).map_err(about(&path))?;
+        Ok::<PathBuf, Error>(path)
+    };
+    // Validation reads some files, which this host may be about to get.
+    let mut stand_ins = BTreeMap::new();
+    for (index, file) in change
+        .files
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| !it.path.exists())
+    {
+        stand_ins.insert(
+            file.path.display().to_string(),
+            write(&index.to_string(), &file.text)?,
+        );
+    }
+    let mut new = new.clone();
+    for edit in change.edits.iter().filter(|it| it.names_file()) {
+        if let Some(path) = edit.texts().first().and_then(|it| stand_ins.get(it)) {
+            let value = Value::from(path.display().to_string()).to_string();
+            edits::apply(&mut new, &[Edit::set(edit.key.clone(), value)])?;
+        }
+    }
+    let file = write("basic-agent.toml", old)?;
+    // A file that was invalid so far has no running agent.
+    let running = node::existing(&file).ok().map(LiveConfig::new);
+    write("basic-agent.toml", &new.to_string())?;
+    let loaded = node::existing(&file).map_err(|errors| {
+        let cause = errors
+            .one_line()
+            .replace(&file.display().to_string(), CONFIG);
+        refuse(
+            format!("the settings would be invalid: {cause}"),
+            "correct the change; keys that need each other go in one command",
+        )
+    })?;
+    let reloaded = running.and_then(|it| it.reread().ok());
+    Ok((
+        loaded,
+        reloaded.is_none_or(|it| !it.restart_required().is_empty()),
+    ))
+}
+
+/// Refuses a setting that names something that this host lacks, or that would have no effect.
+fn check_edit(host: &mut dyn Host, edit: &Edit, change: &Change, node: &NewNode) -> Result<()> {
+    if edit.key[0] == "backup"
+        && STORAGE_KEYS.contains(&edit.field())
+        && node.loaded.backup_setup_file().exists()
+    {
+        return Err(refuse(
+            format!("`backup setup` has set {}", edit.name()),
+            "change the storage with that command",
+        ));
+    }
+    let Some(first) = edit.texts().into_iter().next() else {
+        return Ok(());
+    };
+    let path = Path::new(&first);
+    let is_copied = change.files.iter().find(|it| it.path == path);
+    // A command of a project runs in a container, and a relative one in the app's directory.
+    let is_on_host = node.settings.compose.is_none() || edit.field() == "update";
+    let is_missing = match edit.field() {
+        "user" => is_on_host && Account::find(&first).map_err(about(path))?.is_none(),
+        "unit" => !host.unit(&first)?.is_loaded,
+        "working_dir" => is_on_host && !path.is_dir(),
+        _ if edit.names_file() => is_copied.is_none() && !path.is_file(),
+        _ if edit.is_command() && is_on_host && (path.is_absolute() || !first.contains('/')) => {
+            is_copied.map_or_else(|| !is_executable(&first), |it| it.mode & 0o111 == 0)
+        }
+        _ => false,
+    };
+    if is_missing {
+        let what = format!(
+            "{} names {}, which is missing or cannot be used",
+            edit.name(),
+            crate::shown(&first)
+        );
+        return Err(refuse(
+            what,
+            "correct the name, or install it as on the other hosts",
+        ));
+    }
+    Ok(())
+}
+
+/// The files to write so that this host has one that the change names. They stay after `uninstall`, like the original.
+fn copies_of(host: &mut dyn Host, file: &NamedFile, replaces: bool) -> Result<Vec<HostFile>> {
+    let copy = |path: PathBuf, content, purpose| HostFile {
+        content: Content::Whole(content),
+        is_nodes: true,
+        ..HostFile::new(path, "", purpose)
+    };
+    let mut files = Vec::new();
+    match Saved::read(host, &file.path)? {
+        Some(own) if own.text == file.text || file.is_argument => return Ok(files),
+        Some(_) if !replaces => {
+            let what = format!("{} has other content here", file.path.display());
+            return Err(refuse(
+                what,
+                "delete it there, or replace it on all nodes with --copy KEY in place of --set",
+            ));
+        }
+        Some(own) => files.push(copy(
+            file.path.with_added_extension("old"),
+            own,
+            "with what this host had there",
+        )),
+        None => {}
+    }
+    let access = Access {
+        mode: file.mode,
+        owner: Some(file.owner.resolve(&file.path)?),
+    };
+    files.push(copy(
+        file.path.clone(),
+        Saved {
+            text: file.text.clone(),
+            access,
+        },
+        "a copy",
+    ));
+    Ok(files)
+}
+
+/// Whether the installed drop-in lacks a setting that this one has. Settings that are no longer needed do no harm.
+fn lacks_lines(drop_in: &HostFile) -> Result<bool> {
+    let Content::Whole(wanted) = &drop_in.content else {
+        return Ok(false);
+    };
+    let installed = host_file::read(DROP_IN)?.unwrap_or_default();
+    let mut settings = wanted
+        .text
+        .lines()
+        .filter(|it| !it.starts_with('#') && it.contains('='));
+    Ok(settings.any(|wanted| !installed.lines().any(|it| it == wanted)))
+}
+
+/// The units that the agent runs from now on, each after its sockets.
+fn new_units(host: &mut dyn Host, changed: &[Edit]) -> Result<Vec<TakenUnit>> {
+    let mut units = Vec::new();
+    for name in changed
+        .iter()
+        .filter(|it| it.field() == "unit")
+        .flat_map(Edit::texts)
+    {
+        let name = if name.ends_with(".timer") {
+            name
+        } else {
+            crate::systemd::units::full_name(&name)
+        };
+        for name in host.unit(&name)?.sockets.into_iter().chain([name]) {
+            let unit = host.unit(&name)?;
+            let was_enabled = unit.enablement == Enablement::Enabled;
+            units.push(TakenUnit {
+                name,
+                was_running: unit.is_running,
+                was_enabled,
+            });
+        }
+    }
+    Ok(units)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::tests::{Site, faults, guard, nginx_site, set_up, visible};
+    use crate::journal::{Journal, SERVICE_JOURNAL};
+
+    #[test]
+    fn a_change_is_whole_or_taken_back_whichever_call_fails() {
+        let Site {
+            host: mut before,
+            intent,
+        } = nginx_site();
+        set_up(&mut before, &intent).unwrap();
+        before.add_unit("mailer.service", false);
+        let files = [
+            HostFile::of_node("/usr/local/bin/update", "#!/bin/sh"),
+            HostFile::of_node(CONFIG, "[deploy]"),
+        ];
+        let facts = Facts::of_files(&mut before, &files).unwrap();
+        let unit = TakenUnit {
+            name: "mailer.service".to_owned(),
+            was_running: true,
+            was_enabled: true,
+        };
+        let entries = sequence(
+            files.iter().map(|it| it.step(&facts)).collect(),
+            vec![unit],
+            true,
+        );
+        let apply = |host: &mut dyn Host| {
+            let mut journal = Journal::load(host, SERVICE_JOURNAL.as_ref())?;
+            journal.prune();
+            let outcome = journal
+                .run(host, &entries)
+                .and_then(|()| journal.commit(host));
+            journal.undo(host);
+            outcome
+        };
+        before.calls = 0;
+        let mut whole = before.clone();
+        apply(&mut whole).unwrap();
+        assert!(whole.is_running("mailer.service") && visible(&whole) != visible(&before));
+        for fault in faults(whole.calls) {
+            let mut host = before.clone();
+            host.fault = Some(fault);
+            assert!(apply(&mut host).is_err());
+            guard(&mut host);
+            assert!(
+                [visible(&before), visible(&whole)].contains(&visible(&host)),
+                "{fault:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_moved_node_is_replaced_among_the_seeds() {
+        let mut settings = edits::parse("[peer]\nseeds = ['a:1', 'b:1']").unwrap();
+        let change = Change {
+            moved: Some(("a:1".to_owned(), "c:1".to_owned())),
+            ..Change::default()
+        };
+        follow_move(&mut settings, &change);
+        assert_eq!(settings["peer"]["seeds"][0].as_str(), Some("c:1"));
+        assert_eq!(settings["peer"]["seeds"][1].as_str(), Some("b:1"));
+    }
+}

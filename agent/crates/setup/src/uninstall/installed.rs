@@ -1,0 +1,185 @@
+//! What a node's settings say about the things that its agent has taken over.
+
+use std::path::PathBuf;
+
+use basic_agent_compose::Compose;
+use basic_agent_compose::server::{Kind, Server};
+use basic_agent_config::{ServiceLaunch, Settings};
+use basic_os::saved;
+
+use super::KEPT_SETTINGS;
+use crate::block_on;
+use crate::containers::command_line;
+use crate::error::{Result, about, refuse};
+use crate::node::{NewNode, line};
+use crate::plan::{AgentAccount, administrator_in};
+use crate::steps::{ManagedData, Project, Retire, Role};
+use crate::systemd::units;
+
+const STANDBY_SETTINGS: &str = "/etc/basic-agent/uninstalled-standby.toml";
+
+#[derive(Debug, Default)]
+pub(super) struct Installed {
+    /// The units of the app and its services.
+    pub(super) units: Vec<String>,
+    /// For each server that the agent runs on the host, its data directory and the units that the distributions have for it.
+    pub(super) servers: Vec<(PathBuf, Vec<String>)>,
+    pub(super) data: ManagedData,
+    pub(super) account: Option<AgentAccount>,
+    pub(super) project: Option<Project>,
+    /// The programs that the agent launches by their commands: a name for each, and the command.
+    pub(super) programs: Vec<(String, String)>,
+    /// The scheduled jobs: a name for each, and the last word of its command, which is a crontab line's script.
+    pub(super) jobs: Vec<(String, String)>,
+    pub(super) retired: Vec<Retire>,
+    /// What the operator should know in any case.
+    pub(super) notes: Vec<String>,
+}
+
+impl Installed {
+    pub(super) fn of(node: &NewNode, role: Role) -> Result<Self> {
+        let settings = &node.settings;
+        let compose = Compose::of(settings);
+        let in_images = Server::all(settings);
+        let database_dir = settings.database.server().map(|it| &it.data_dir);
+        let servers = database_dir
+            .into_iter()
+            .chain(settings.redis.as_ref().map(|it| &it.data_dir));
+        let servers = servers.filter(|path| !in_images.iter().any(|it| it.data_dir == **path));
+        let mut data = ManagedData::of(node);
+        if let Some(compose) = &compose {
+            // `database uninstall` also gives a project back.
+            data.database = Some(node.file.clone());
+            if role == Role::Writer {
+                let refused =
+                    |error: std::io::Error| refuse(error.to_string(), "then repeat the command");
+                block_on(compose.check_release(&[]))?.map_err(refused)?;
+            }
+        }
+        let scheduled = settings
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.schedule.is_some());
+        let script = |words: &[String]| words.last().cloned().unwrap_or_default();
+        let data_dir =
+            std::path::absolute(&settings.node.data_dir).map_err(about(&settings.node.data_dir))?;
+        let retired = retired(node, data_dir.clone(), role);
+        Ok(Self {
+            units: settings.units().into_iter().map(str::to_owned).collect(),
+            servers: servers
+                .map(|it| (it.clone(), units::packaged_for(it)))
+                .collect(),
+            data,
+            account: account(settings, compose.as_ref())?,
+            project: compose.as_ref().map(|it| project(settings, it)),
+            programs: programs(settings),
+            jobs: scheduled
+                .map(|(name, job)| (name.clone(), script(job.command.words())))
+                .collect(),
+            notes: notes(settings, &data_dir, role),
+            retired,
+        })
+    }
+}
+
+/// A writer keeps its data directory, with the documents, the shared files, the tokens and the certificates. A standby's
+/// must go, or it would count as that of a member when the host joins again.
+fn retired(node: &NewNode, data_dir: PathBuf, role: Role) -> Vec<Retire> {
+    let settings = |kept: &str| Retire {
+        path: node.file.clone(),
+        kept: kept.into(),
+    };
+    match role {
+        Role::Writer => vec![settings(KEPT_SETTINGS)],
+        Role::Standby => {
+            let kept = data_dir.with_added_extension(format!("uninstalled-{}", saved::timestamp()));
+            vec![
+                settings(STANDBY_SETTINGS),
+                Retire {
+                    path: data_dir,
+                    kept,
+                },
+            ]
+        }
+    }
+}
+
+fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<String> {
+    let mut notes = vec![format!(
+        "the proxy at {} closes, and so do its ports for HTTPS. Send visitors to the app of the one remaining server, which on this host is at {}",
+        settings.proxy.listen, settings.app.url
+    )];
+    match role {
+        Role::Writer => {
+            notes.push("the agent's backups and alerts end".to_owned());
+            notes.push(format!(
+                "{KEPT_SETTINGS} and {} stay, with the cluster's secret, its documents and the keys of its backups. A later `init --detect --service` takes them up again; delete both to forget the cluster",
+                data_dir.display()
+            ));
+        }
+        Role::Standby => notes.push(
+            "this host keeps an outdated copy of the data, and its database server and Redis may start with that at the next boot. If it is to be the one plain server after all, run `basic-agent uninstall --as writer`".to_owned(),
+        ),
+    }
+    notes
+}
+
+/// The set-up names its account `basic_agent`, with a number if that is taken.
+fn account(settings: &Settings, compose: Option<&Compose>) -> Result<Option<AgentAccount>> {
+    let database = &settings.database;
+    let is_local = database.server().is_some() || database.is_per_node();
+    let Some(endpoint) = database
+        .url()
+        .and_then(|it| it.endpoint())
+        .filter(|_| is_local)
+    else {
+        return Ok(None);
+    };
+    let suffix = endpoint.user.strip_prefix("basic_agent");
+    let is_ours = suffix.is_some_and(|it| it.chars().all(|c| c == '_' || c.is_ascii_digit()));
+    if !is_ours && database.server().is_none() {
+        return Ok(None);
+    }
+    let in_image = Server::all(settings)
+        .into_iter()
+        .find(|it| it.kind != Kind::Redis);
+    let mut client = Vec::new();
+    if let Some((compose, server)) = compose.zip(in_image) {
+        let port = block_on(async {
+            let project = compose.project().await?;
+            std::io::Result::Ok(server.kind.port(project.service(&server.service)?))
+        })?;
+        let port = port.map_err(|error| crate::Error::Failed(error.to_string()))?;
+        client = administrator_in(compose, &server.service, endpoint.is_postgres, port);
+    }
+    Ok(Some(AgentAccount {
+        name: if is_ours { endpoint.user } else { "" }.to_owned(),
+        password: String::new(),
+        is_postgres: endpoint.is_postgres,
+        client,
+        port: endpoint.port,
+    }))
+}
+
+fn project(settings: &Settings, compose: &Compose) -> Project {
+    let servers = Server::all(settings);
+    let mut up = vec!["up", "--detach", "--no-deps", "--no-build"];
+    up.extend(servers.iter().map(|it| it.service.as_str()));
+    up.extend(settings.containers().into_keys());
+    Project {
+        up: command_line(compose, &up),
+        down: command_line(compose, &["down"]),
+        ..Project::default()
+    }
+}
+
+fn programs(settings: &Settings) -> Vec<(String, String)> {
+    let app = Some(settings.launch.command.words()).filter(|it| !it.is_empty());
+    let mut programs = Vec::from_iter(app.map(|words| ("the app".to_owned(), line(words))));
+    for (name, service) in &settings.services {
+        if let ServiceLaunch::Command(command) = &service.launch {
+            programs.push((format!("the service {name}"), line(command.words())));
+        }
+    }
+    programs
+}

@@ -1,0 +1,111 @@
+//! The settings that `uninstall` keeps on the writer, and that `init --detect --service` takes up again.
+//!
+//! That is how a database server gets its major upgrade. So the servers are inspected anew, and all else stays.
+
+use std::path::Path;
+
+use basic_agent_config::SET;
+use basic_sync::storage::RedbStorage;
+use toml_edit::DocumentMut;
+
+use super::KEPT_SETTINGS;
+use crate::configure::edits::{self, Edit};
+use crate::error::{Result, about};
+use crate::node::flag;
+use crate::plan::{Origin, Plan, Request};
+use crate::systemd::{host_file, service};
+
+/// The keys of `[database]` and `[redis]` that describe the server as it was.
+const SERVER_KEYS: [&str; 9] = [
+    "url",
+    "password_file",
+    "data_dir",
+    "command",
+    "container",
+    "socket",
+    "peer_authentication",
+    "listen",
+    "auto_adopt",
+];
+/// The inspection depends on these.
+const GUIDING_KEYS: [(&str, &str, &str); 4] = [
+    ("app", "url", "--app-url"),
+    ("app", "run_on", "--run-on"),
+    ("database", "topology", "--topology"),
+    ("peer", "advertise", "--advertise"),
+];
+
+pub struct Kept(DocumentMut);
+
+impl Kept {
+    /// Adds the kept settings to a request, if this host has them and the data that they name.
+    pub(crate) fn resume(request: &mut Request) -> Result<()> {
+        let store = RedbStorage::file_in(Path::new(service::DATA_DIR));
+        if !request.is_service
+            || !matches!(request.origin, Origin::App)
+            || !store.try_exists().map_err(about(&store))?
+        {
+            return Ok(());
+        }
+        let Some(text) = host_file::read(KEPT_SETTINGS)? else {
+            return Ok(());
+        };
+        let kept = Self(edits::parse(&text)?);
+        // Later flags win.
+        request.flags.splice(..0, kept.flags());
+        request.kept = Some(kept);
+        Ok(())
+    }
+
+    pub(crate) fn merge_into(&self, plan: &mut Plan) -> Result<()> {
+        let mut kept = edits::flatten(&self.0);
+        kept.retain(
+            |key, _| match (key[0].as_str(), key.get(1).map(String::as_str)) {
+                ("database" | "redis", Some(name)) => !SERVER_KEYS.contains(&name),
+                // The app may be started in another way by now, and the other nodes are gone.
+                ("app", Some("unit" | "command")) | ("peer", Some("seeds")) | ("compose", _) => {
+                    false
+                }
+                _ => true,
+            },
+        );
+        let edits = Vec::from_iter(kept.into_iter().map(|(key, value)| Edit::set(key, value)));
+        edits::apply(&mut plan.settings, &edits)?;
+        plan.found(
+            "settings",
+            KEPT_SETTINGS,
+            "`uninstall` has kept them; all but those of the servers apply again",
+        );
+        Ok(())
+    }
+
+    fn flags(&self) -> Vec<basic_agent_config::FlagValue> {
+        let item = |table: &str, key: &str| self.0.get(table)?.get(key);
+        let guiding = GUIDING_KEYS.iter();
+        let mut flags = Vec::from_iter(
+            guiding.filter_map(|(table, key, name)| Some(flag(name, item(table, key)?.as_str()?))),
+        );
+        let dismissed = item("app", "dismiss")
+            .and_then(|it| it.as_array())
+            .into_iter()
+            .flatten();
+        let dismissed = Vec::from_iter(dismissed.filter_map(|it| it.as_str())).join(",");
+        flags
+            .extend((!dismissed.is_empty()).then(|| flag(SET, format!("app.dismiss={dismissed}"))));
+        let directories = edits::directories(&self.0)
+            .into_iter()
+            .map(|(name, path)| format!("{name}={path}"));
+        flags.push(flag("--directory", Vec::from_iter(directories).join(",")));
+        flags.extend(
+            item("database", "url")
+                .is_none()
+                .then(|| flag("--database", "none")),
+        );
+        flags.extend(
+            item("redis", "url")
+                .is_none()
+                .then(|| flag(SET, "redis.url=none")),
+        );
+        flags
+    }
+}

@@ -1,0 +1,58 @@
+//! Decides whether a host becomes the one plain server. No IO.
+//!
+//! A wrong guess either starts a second site or leaves none, so whatever is not certain is left to the operator.
+
+use super::Role;
+use crate::error::{Result, refuse};
+
+/// What is known about a node's place in its cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Standing {
+    /// It was removed, or is a standby site, a replaced site or a rehearsal.
+    Retired,
+    /// The cluster has no other node.
+    Alone,
+    Writer,
+    /// The named node is the writer, or no node is and each serves by itself.
+    Follower(Option<String>),
+    /// The text says why.
+    Unknown(String),
+}
+
+/// `wanted` is what the operator has said with `--as`.
+pub fn decide(standing: &Standing, wanted: Option<Role>) -> Result<Role> {
+    match (standing, wanted) {
+        (Standing::Follower(Some(writer)), Some(Role::Writer)) => Err(refuse(
+            format!("{writer} is the writer, so this host would be a second site"),
+            "first make this node the writer with `basic-agent handover`",
+        )),
+        (_, Some(role)) => Ok(role),
+        (Standing::Alone | Standing::Writer, None) => Ok(Role::Writer),
+        (Standing::Retired | Standing::Follower(_), None) => Ok(Role::Standby),
+        (Standing::Unknown(cause), None) => Err(refuse(
+            format!("it is unknown whether this host has the newest data, because {cause}"),
+            "start the agents, and repeat the command. Or give --as standby, which starts no site here. Or stop the agents of all other hosts for good and give --as writer, which loses what only they have",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_certain_writer_or_the_operator_starts_the_site() {
+        let follower = Standing::Follower(Some("n2".to_owned()));
+        let unknown = Standing::Unknown(String::new());
+        let role = |standing: &Standing, wanted| decide(standing, wanted).ok();
+        for standing in [Standing::Alone, Standing::Writer] {
+            assert_eq!(role(&standing, None), Some(Role::Writer));
+        }
+        for standing in [&Standing::Retired, &Standing::Follower(None), &follower] {
+            assert_eq!(role(standing, None), Some(Role::Standby));
+        }
+        assert_eq!(role(&unknown, None), None);
+        assert_eq!(role(&unknown, Some(Role::Writer)), Some(Role::Writer));
+        assert_eq!(role(&follower, Some(Role::Writer)), None);
+    }
+}

@@ -1,0 +1,301 @@
+//! Finds the steps that the journal lacks, by their traces on the host.
+//!
+//! Earlier versions kept no journal, an operator may have set the node up by hand, and a host whose app had never run
+//! may be the writer by now. So whatever the settings name must run afterwards, and whatever bears the agent's mark goes.
+
+use std::path::{Path, PathBuf};
+
+use basic_os::atomic::directory_of;
+
+use super::installed::Installed;
+use crate::error::Result;
+use crate::host::{Enablement, Host, Kind};
+use crate::steps::{
+    Barrier, CRONTAB_PREFIX, CommentOut, EnableAgent, Entry, MaskUnits, MaskedUnit, Role, Saved,
+    Stage, Step, TakeUnits, TakenUnit, Task, WriteFile,
+};
+use crate::systemd::installation::{NEEDRESTART_FILE, OWN_BINARY, OWN_UNIT, OWN_UNIT_HEADER};
+use crate::systemd::server_package::{self, FROZEN};
+use crate::systemd::service::{DROP_IN, daemon_reload};
+
+const UNITS_DIR: &str = "/etc/systemd/system";
+const CRONTAB_DIRS: [&str; 3] = ["/etc/cron.d", "/var/spool/cron/crontabs", "/var/spool/cron"];
+/// The agent's own files: where each is, how it begins, and when a set-up writes it.
+const OWN_FILES: [(&str, &str, Stage); 4] = [
+    (OWN_UNIT, OWN_UNIT_HEADER, Stage::Preparation),
+    (
+        NEEDRESTART_FILE,
+        "# Written by basic-agent",
+        Stage::Preparation,
+    ),
+    (DROP_IN, "", Stage::Preparation),
+    (FROZEN, "Basic Agent", Stage::Agent),
+];
+
+struct Search<'a> {
+    host: &'a mut dyn Host,
+    recorded: Vec<&'a Step>,
+    role: Role,
+    entries: Vec<Entry>,
+    notes: Vec<String>,
+}
+
+/// Returns the steps as a set-up would have recorded them, and the notes for the operator.
+pub(super) fn find(
+    host: &mut dyn Host,
+    installed: &Installed,
+    recorded: &[Entry],
+    role: Role,
+) -> Result<(Vec<Entry>, Vec<String>)> {
+    let mut search = Search {
+        host,
+        recorded: recorded.iter().map(|it| &it.step).collect(),
+        role,
+        entries: Vec::new(),
+        notes: installed.notes.clone(),
+    };
+    for step in &installed.retired {
+        search.add(Stage::Preparation, Step::Retire(step.clone()));
+    }
+    let has_account = search.has(|it| matches!(it, Step::Task(Task::CreateAccount(_))));
+    if let Some(account) = installed.account.clone().filter(|_| !has_account) {
+        search.add(Stage::Preparation, Step::Task(Task::CreateAccount(account)));
+    }
+    search.files()?;
+    search.crontabs(installed)?;
+    search.units(installed)?;
+    search.programs(installed);
+    if let Some(project) = &installed.project {
+        search.add(Stage::App, Step::Task(Task::TakeProject(project.clone())));
+    }
+    search.servers(installed)?;
+    // The last stage is undone first.
+    search.add(
+        Stage::Member,
+        Step::Task(Task::ManageData(installed.data.clone())),
+    );
+    search.add(Stage::Member, Step::EnableAgent(EnableAgent));
+    Ok((search.entries, search.notes))
+}
+
+impl Search<'_> {
+    fn add(&mut self, stage: Stage, step: Step) {
+        self.entries.push(step.at(stage));
+    }
+
+    fn has(&self, is_meant: impl Fn(&Step) -> bool) -> bool {
+        self.recorded.iter().any(|it| is_meant(it))
+    }
+
+    /// A standby starts nothing, so it lacks nothing.
+    fn note_for_writer(&mut self, note: String) {
+        self.notes
+            .extend((self.role == Role::Writer).then_some(note));
+    }
+
+    fn files(&mut self) -> Result<()> {
+        for (path, header, stage) in OWN_FILES {
+            let path = Path::new(path);
+            let is_ours =
+                Saved::read(self.host, path)?.is_some_and(|it| it.text.starts_with(header));
+            let is_recorded = self.has(
+                |it| matches!(it, Step::WriteFile(it) if it.path == path && it.before.is_none()),
+            );
+            if is_ours && !is_recorded {
+                let is_drop_in = path == Path::new(DROP_IN);
+                let is_unit = is_drop_in || path == Path::new(OWN_UNIT);
+                let step = WriteFile {
+                    path: path.to_owned(),
+                    content: None,
+                    before: None,
+                    created: Vec::from_iter(is_drop_in.then(|| directory_of(path).to_owned())),
+                    purpose: None,
+                    reload: if is_unit { daemon_reload() } else { Vec::new() },
+                    is_nodes: false,
+                };
+                self.add(stage, Step::WriteFile(step));
+            }
+        }
+        for step in server_package::added_rules(self.host)? {
+            if !self.has(|it| matches!(it, Step::AppendText(it) if it.path == step.path)) {
+                self.add(Stage::Preparation, Step::AppendText(step));
+            }
+        }
+        let drop_ins = directory_of(DROP_IN.as_ref());
+        let names = self
+            .host
+            .list(drop_ins)?
+            .into_iter()
+            .map(|it| drop_ins.join(it));
+        for path in names.filter(|it| it != Path::new(DROP_IN)) {
+            self.notes
+                .push(format!("{} is your own, and stays", path.display()));
+        }
+        if self.host.look(OWN_BINARY.as_ref())?.is_some() {
+            self.notes.push(format!("the program {OWN_BINARY} stays"));
+        }
+        Ok(())
+    }
+
+    fn crontabs(&mut self, installed: &Installed) -> Result<()> {
+        let mut files = vec![PathBuf::from("/etc/crontab")];
+        for directory in CRONTAB_DIRS.map(Path::new) {
+            files.extend(
+                self.host
+                    .list(directory)?
+                    .into_iter()
+                    .map(|it| directory.join(it)),
+            );
+        }
+        let mut commented = Vec::new();
+        for file in files {
+            if matches!(self.host.look(&file)?, None | Some(Kind::Directory)) {
+                continue;
+            }
+            for (index, line) in CommentOut::lines_of(self.host, &file)?.iter().enumerate() {
+                commented.extend(line.strip_prefix(CRONTAB_PREFIX).map(|text| CommentOut {
+                    file: file.clone(),
+                    number: index + 1,
+                    text: text.to_owned(),
+                }));
+            }
+        }
+        for (name, script) in &installed.jobs {
+            // A job has its line's command after `umask 022; `, without cron's escapes.
+            let command = script.strip_prefix("umask 022; ").unwrap_or(script);
+            if !commented
+                .iter()
+                .any(|it| it.text.replace("\\%", "%").contains(command))
+            {
+                self.note_for_writer(format!("the job {name} no longer runs, because it comes from no crontab line of this host"));
+            }
+        }
+        for step in commented {
+            if !self.has(|it| matches!(it, Step::CommentOut(it) if it.file == step.file && it.text == step.text)) {
+                self.add(Stage::App, Step::CommentOut(step));
+            }
+        }
+        Ok(())
+    }
+
+    fn units(&mut self, installed: &Installed) -> Result<()> {
+        let mut units = Vec::new();
+        for name in &installed.units {
+            let has_run = |unit: &TakenUnit| unit.name == *name && unit.was_running;
+            if self.has(|it| matches!(it, Step::TakeUnits(it) if it.units.iter().any(has_run))) {
+                continue;
+            }
+            for name in self
+                .host
+                .unit(name)?
+                .sockets
+                .into_iter()
+                .chain([name.clone()])
+            {
+                let was_enabled = self.host.unit(&name)?.enablement == Enablement::Disabled;
+                units.push(TakenUnit {
+                    name,
+                    was_running: true,
+                    was_enabled,
+                });
+            }
+        }
+        if !units.is_empty() {
+            let names = Vec::from_iter(units.iter().map(|it| it.name.as_str())).join(", ");
+            self.note_for_writer(format!(
+                "this host has no record of how {names} ran before the set-up, so they are enabled and started. If a target of your own started them, enable that again yourself"
+            ));
+            let step = TakeUnits {
+                units,
+                dependents: Vec::new(),
+                keeps_running: false,
+            };
+            self.add(Stage::App, Step::TakeUnits(step));
+        }
+        Ok(())
+    }
+
+    /// Only the app is ever stopped as a process, and with it perhaps its database server.
+    fn programs(&mut self, installed: &Installed) {
+        let relaunches = self.has(|it| matches!(it, Step::Task(Task::StopProcess { .. })));
+        for (name, command) in &installed.programs {
+            if !(relaunches && name == "the app") {
+                self.note_for_writer(format!(
+                    "{name} has no unit, so start it yourself: {command}"
+                ));
+            }
+        }
+    }
+
+    fn servers(&mut self, installed: &Installed) -> Result<()> {
+        let mut names = Vec::from_iter(installed.servers.iter().flat_map(|(_, it)| it.clone()));
+        let mut skipped = Vec::new();
+        for directory in self.host.list(UNITS_DIR.as_ref())? {
+            if let Some(name) = directory.strip_suffix(".d")
+                && self.host.look(&MaskedUnit::drop_in_of(name))?.is_some()
+            {
+                skipped.push(name.to_owned());
+            }
+        }
+        names.retain(|it| !skipped.contains(it));
+        names.extend(skipped.iter().cloned());
+        let recorded = self.recorded.iter().flat_map(|step| match step {
+            Step::MaskUnits(step) => step.units.as_slice(),
+            _ => &[],
+        });
+        let started = Vec::from_iter(recorded.filter(|it| it.was_running).cloned());
+        let is_started = |name: &String| {
+            started.iter().any(|it| {
+                it.name == *name || matches!(&it.barrier, Barrier::Masks(all) if all.contains(name))
+            })
+        };
+        let mut units = Vec::new();
+        for name in names.into_iter().filter(|it| !is_started(it)) {
+            let unit = self.host.unit(&name)?;
+            let (barrier, exists) = match unit.enablement {
+                Enablement::Masked => {
+                    (Barrier::Masks(vec![name.clone()]), self.is_packaged(&name)?)
+                }
+                _ if skipped.contains(&name) => (Barrier::DropIn, unit.is_loaded),
+                _ => (Barrier::Masks(Vec::new()), unit.is_loaded),
+            };
+            let was_running = exists && name.ends_with(".service");
+            units.push(MaskedUnit {
+                name,
+                was_running,
+                barrier,
+            });
+        }
+        let starting = Vec::from_iter(units.iter().chain(&started).filter(|it| it.was_running));
+        if starting.len() < installed.servers.len() {
+            let places = Vec::from_iter(
+                installed
+                    .servers
+                    .iter()
+                    .map(|(it, _)| it.display().to_string()),
+            );
+            self.note_for_writer(format!(
+                "a unit is not known for each of the servers in {}. Check that they run afterwards, and unmask and start them if not",
+                places.join(" and ")
+            ));
+        }
+        if !units.is_empty() {
+            self.add(Stage::Servers, Step::MaskUnits(MaskUnits { units }));
+        }
+        Ok(())
+    }
+
+    /// A mask hides whether there is a unit behind it.
+    fn is_packaged(&mut self, unit: &str) -> Result<bool> {
+        let file = match unit.split_once('@') {
+            Some((template, _)) => format!("{template}@.service"),
+            None => unit.to_owned(),
+        };
+        for directory in ["/usr/lib/systemd/system", "/lib/systemd/system"] {
+            if self.host.look(&Path::new(directory).join(&file))?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

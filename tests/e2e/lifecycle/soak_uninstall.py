@@ -1,0 +1,126 @@
+"""`uninstall` in every role, and under faults. Run by `scripts/soak lifecycle`.
+
+RELEASED_AGENT names the binary of the release 542483ad.
+"""
+
+import os
+import shutil
+
+import pytest
+
+from apps import order_shop
+from harness.steps.systemd import detect
+from harness.support import wait
+from harness.together.snapshots import files, snapshot, unnamed
+from lifecycle.steps import (
+    CONFIG,
+    assert_no_site,
+    assert_plain_server_has,
+    configure,
+    place_orders,
+    servers,
+    uninstall_writer,
+)
+
+
+def reboot(host):
+    host.shut_down()
+    host.boot()
+
+
+def test_a_joined_host_that_is_the_writer_becomes_the_plain_server(engine, directory):
+    with servers(directory, engine, 3) as stack:
+        first, second, third = stack.hosts
+        before = snapshot(second)
+        stack.form_cluster()
+        place_orders(first, "a")
+        assert "is the writer" in second.agent("uninstall --yes --as writer").expect(1)
+        first.agent(f"handover {second.name}").expect()
+        place_orders(third, "b")
+        stack.wait_well()
+        uninstall_writer(second, before)
+        assert_plain_server_has(second, {"a", "b"})
+
+        for host in first, third:
+            print(host.agent("uninstall --yes").expect())
+            assert_no_site(host)
+        for host in first, second:
+            reboot(host)
+        assert_plain_server_has(second, {"a", "b"})
+        assert_no_site(first)
+
+
+def test_init_takes_up_the_kept_settings(engine, directory):
+    with servers(directory, engine, 2) as stack:
+        first, second = stack.hosts
+        stack.form_cluster()
+        stack.back_up()
+        configure(first, "--set jobs.tidy.schedule=@daily --set jobs.tidy.command=/bin/true")
+        place_orders(first, "a")
+        for host in second, first:
+            print(host.agent("uninstall --yes").expect())
+        place_orders(first, "b", port=order_shop.PORT)
+
+        print(first.start(detect(first, "init")).expect())
+        print(stack.join(second, first).expect())
+        stack.wait_well()
+        for host in stack.hosts:
+            assert "[jobs.tidy]" in host.sh(f"cat {CONFIG}")
+        first.agent("backup now").expect()
+        first.agent(f"handover {second.name}").expect()
+        place_orders(second, "c")
+        assert_plain_server_has(second, {"a", "b", "c"})
+
+
+def test_a_cluster_that_a_release_has_set_up(engine, directory):
+    with servers(directory, engine, 2) as stack:
+        first, second = stack.hosts
+        before = snapshot(first)
+        for host in stack.hosts:
+            shutil.copy(os.environ["RELEASED_AGENT"], host.disk / "released")
+            host.sh("mount --bind /released /usr/bin/basic-agent")
+        stack.form_cluster()
+        place_orders(second, "a")
+        for host in second, first:
+            host.sh("umount --lazy /usr/bin/basic-agent; systemctl restart basic-agent")
+            stack.wait_well()
+        if stack.roles()[0] is not first:
+            first.agent(f"handover {first.name}").expect()
+        print(second.agent("uninstall --yes").expect())
+        assert_no_site(second)
+        uninstall_writer(first, before)
+        assert_plain_server_has(first, {"a"})
+
+
+def test_a_stopped_agent_leaves_the_role_to_the_operator(engine, directory):
+    with servers(directory, engine, 2) as stack:
+        first, second = stack.hosts
+        before = snapshot(first)
+        stack.form_cluster()
+        place_orders(first, "a")
+        second.destroy()
+        first.sh("systemctl stop basic-agent")
+        unchanged = files(first)
+        assert "--as standby" in first.agent("uninstall --yes").expect(1)
+        assert files(first) == unchanged
+        uninstall_writer(first, before, "--as writer")
+        assert_plain_server_has(first, {"a"})
+
+
+@pytest.mark.parametrize("fault", ["kill", "power"])
+def test_an_interrupted_uninstall_is_finished(engine, directory, fault):
+    with servers(directory, engine, 1) as stack:
+        [host] = stack.hosts
+        before = snapshot(host)
+        stack.form_cluster()
+        place_orders(host, "a")
+        command = host.start("basic-agent uninstall --yes")
+        wait(lambda: not host.processes("agent"))
+        if fault == "kill":
+            assert command.kill()
+        else:
+            host.destroy()
+            host.boot()
+            print(host.agent("uninstall --yes").expect())
+        assert_plain_server_has(host, {"a"})
+        wait(lambda: unnamed(before, snapshot(host), command.text) == {})

@@ -1,0 +1,56 @@
+"""A plain server becomes a cluster, is changed, and becomes a plain server again."""
+
+import pytest
+
+from apps import order_shop
+from harness.support import wait
+from harness.together.snapshots import snapshot
+from harness.together.visitor import visitor
+from lifecycle.steps import (
+    COUNT,
+    assert_no_site,
+    assert_plain_server_has,
+    configure,
+    place_orders,
+    servers,
+    uninstall_writer,
+)
+
+INVOICES = "/srv/invoices"
+
+
+@pytest.mark.ci_engine("postgres")
+def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
+    with servers(directory, engine, 2) as stack:
+        first, second = stack.hosts
+        place_orders(first, "a", port=order_shop.PORT)
+        before = snapshot(first)
+        with visitor(first, order_shop.PORT) as visits:
+            stack.form_cluster()
+        print(f"init: the site was down for {visits.longest_gap():.1f} s")
+        place_orders(second, "b")
+
+        if engine in COUNT:
+            assert [host.sh(COUNT[engine]) for host in stack.hosts] == ["2\n", "2\n"]
+            stranger = COUNT[engine].replace("postgres -- psql", "nobody -- psql -U postgres")
+            stranger = stranger.replace("mariadb", "runuser -u nobody -- mariadb -u root")
+            for host in stack.hosts:
+                assert host.sh(f"{stranger} >&2 || echo refused") == "refused\n"
+
+        with visitor(second) as visits:
+            second.sh("systemctl restart basic-agent")
+            stack.wait_well()
+        assert visits.failures == []
+
+        first.sh(f"install -d -o shop {INVOICES}; echo 1 >{INVOICES}/first")
+        with visitor(first) as at_first, visitor(second) as at_second:
+            configure(first, f"--add app.directories={INVOICES}")
+        assert at_first.failures + at_second.failures == []
+        wait(second.sh, f"grep 1 {INVOICES}/first")
+        stack.wait_well()
+
+        print(second.agent("uninstall --yes").expect())
+        assert_no_site(second)
+        place_orders(first, "c")
+        uninstall_writer(first, before)
+        assert_plain_server_has(first, {"a", "b", "c"})
