@@ -381,6 +381,7 @@ export const messages = {
 export const terms: Record<string, string> = {
   aborted: "已中止",
   active: "正常",
+  "address-lost": "主机已失去通告地址",
   "address-taken": "通告地址冲突",
   admin: "管理员",
   "alert-receiver-fails": "告警通知失败",
@@ -413,6 +414,7 @@ export const terms: Record<string, string> = {
   "certificate-missing": "证书申请失败",
   "certificate-pending": "证书申请中",
   "certificate-renewal-failed": "证书续期失败",
+  "change-not-followed": "未能应用错过的设置变更",
   "circuit-open": "已熔断",
   "clock-ahead": "时钟超前",
   "clock-off": "时钟偏差",
@@ -608,6 +610,7 @@ export const terms: Record<string, string> = {
   "server-unresolved": "服务器地址不可用",
   "service-failing": "服务反复退出",
   "service-unhealthy": "服务不健康",
+  "settings-differ": "节点间设置不一致",
   "settings-invalid": "设置无效",
   "settings-not-applied": "设置未生效",
   shared: "共享",
