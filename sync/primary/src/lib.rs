@@ -206,6 +206,7 @@ struct Shared {
     confirmations: cancellation::Confirmations,
     remote_clients: Semaphore,
     queued_writes: Semaphore,
+    started: basic_sql::StartGrace,
 }
 
 impl Primary {
@@ -226,6 +227,7 @@ impl Primary {
         let view = View::new(config.clone(), quorum, Instant::now());
         Self(Arc::new(Shared {
             mesh: Mesh::new(view, Box::new(Instant::now), on_update),
+            started: basic_sql::StartGrace::begin(),
             store: Arc::new(pages::Store::new(config.clone())),
             capture_wanted: Notify::new(),
             config,

@@ -22,6 +22,7 @@ mod error;
 mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod grace;
 mod history;
 mod multiset;
 mod object;
@@ -51,6 +52,8 @@ pub use cluster::{Backup, Restore, Restored, extract_dump};
 pub use cluster::{Barrier, Consent, Override};
 pub use dump::{copy_sqlite, replace_sqlite};
 pub use error::{Code, Error};
+#[doc(hidden)]
+pub use grace::StartGrace;
 #[doc(hidden)]
 pub use omission::{Omission, OmissionKind};
 pub use ownership::share_sqlite_files;

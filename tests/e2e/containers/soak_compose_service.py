@@ -121,3 +121,13 @@ def run_under_the_service(machines, compose, engine_units):
     writer.sh(f"systemctl restart {engine_units} basic-agent")
     wait_writer(machines).sh("basic-agent exec -- ls /uploads/c")
     assert_stored(first, PROXY, ["a", "b", "c"])
+
+    writer = wait_writer(machines)
+    for machine in machines:
+        if machine is not writer:
+            print(machine.sh("basic-agent uninstall --yes 2>&1"))
+            assert not runs_worker(machine)
+    print(writer.sh("basic-agent uninstall --yes 2>&1"))
+    assert_stored(writer, APP, ["a", "b", "c"])
+    assert runs_worker(writer)
+    assert writer.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]

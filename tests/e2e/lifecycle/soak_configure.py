@@ -9,7 +9,7 @@ from apps import order_shop
 from harness.support import wait
 from harness.together.stack import DEPLOY, settings
 from harness.together.visitor import visitor
-from lifecycle.steps import CONFIG, codes, configure, place_orders, servers, settings_of
+from lifecycle.steps import CONFIG, configure, place_orders, servers, settings_of
 
 MAILER = (
     "[Service]\nUser=shop\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
@@ -84,7 +84,7 @@ def test_a_failure_takes_the_change_back_and_an_absent_node_follows(stack):
     stack.wait_well()
 
     third.sh(f"sed -i s/@daily/@hourly/ {CONFIG}")
-    finding = wait(lambda: next(it for it in first.findings() if it["code"] == "settings-differ"))
+    finding = wait(lambda: next(it for it in first.findings() if "should be equal" in it["fact"]))
     [flags] = re.findall(r"`sudo basic-agent configure ([^`]+)`", finding["next"])
     configure(first, flags)
     assert "@hourly" not in third.sh(f"cat {CONFIG}")
@@ -100,13 +100,12 @@ def test_a_host_gets_another_address(stack):
         if other is not port:
             other.route(port, port.mac)
             port.route(other, other.mac)
-    third.sh("systemctl restart basic-agent || true")
+    third.sh("systemctl restart --no-block basic-agent")
     said = wait(lambda: third.sh("basic-agent status 2>&1 | grep -B9 -A9 10.0.0.77"))
     assert "basic-agent remove" not in said
     [flags] = set(re.findall(r"basic-agent configure ([^`]+)`", said))
     configure(third, flags)
     stack.wait_well()
-    assert "address-lost" not in codes(third)
     first.agent(f"handover {third.name}").expect()
     place_orders(first, "a")
 

@@ -11,9 +11,10 @@ import pytest
 from apps import order_shop
 from harness.steps.systemd import detect
 from harness.support import wait
-from harness.together.snapshots import files, snapshot, unnamed
+from harness.together.snapshots import files, snapshot
 from lifecycle.steps import (
     CONFIG,
+    assert_as_before,
     assert_no_site,
     assert_plain_server_has,
     configure,
@@ -66,7 +67,7 @@ def test_init_takes_up_the_kept_settings(engine, directory):
         stack.wait_well()
         for host in stack.hosts:
             assert "[jobs.tidy]" in host.sh(f"cat {CONFIG}")
-        first.agent("backup now").expect()
+        first.agent("backup drill").expect()
         first.agent(f"handover {second.name}").expect()
         place_orders(second, "c")
         assert_plain_server_has(second, {"a", "b", "c"})
@@ -77,8 +78,8 @@ def test_a_cluster_that_a_release_has_set_up(engine, directory):
         first, second = stack.hosts
         before = snapshot(first)
         for host in stack.hosts:
-            shutil.copy(os.environ["RELEASED_AGENT"], host.disk / "released")
-            host.sh("mount --bind /released /usr/bin/basic-agent")
+            shutil.copy(os.environ["RELEASED_AGENT"], host.path("/var/released"))
+            host.sh("mount --bind /var/released /usr/bin/basic-agent")
         stack.form_cluster()
         place_orders(second, "a")
         for host in second, first:
@@ -123,4 +124,4 @@ def test_an_interrupted_uninstall_is_finished(engine, directory, fault):
             host.boot()
             print(host.agent("uninstall --yes").expect())
         assert_plain_server_has(host, {"a"})
-        wait(lambda: unnamed(before, snapshot(host), command.text) == {})
+        wait(assert_as_before, host, before, command.text)

@@ -52,8 +52,13 @@ def uninstall_writer(host: Host, before: dict[str, str], flags: str = "") -> str
         said = host.agent(f"uninstall --yes {flags}").expect()
         wait(lambda: host.request("/everything", port=order_shop.PORT).expect(200))
     print(f"{said}uninstall: the site was down for {visits.longest_gap():.1f} s")
-    assert unnamed(before, snapshot(host), said) == {}
+    assert_as_before(host, before, said)
     return said
+
+
+def assert_as_before(host: Host, before: dict[str, str], said: str) -> None:
+    differences = unnamed(before, snapshot(host), said)
+    assert not differences, str(differences)
 
 
 def assert_no_site(host: Host) -> None:
@@ -69,7 +74,3 @@ def configure(host: Host, flags: str, code: int = 0) -> str:
 
 def settings_of(stack: Stack) -> list[str]:
     return [host.sh(f"cat {CONFIG}") for host in stack.hosts]
-
-
-def codes(host: Host) -> set[str]:
-    return {finding["code"] for finding in host.findings()}

@@ -198,7 +198,7 @@ impl Cluster {
                 .collect());
         }
         // Their triggers would go on filling a table that nobody empties.
-        let sinks: SinkList = self.agent.get("/v1/sinks")?;
+        let sinks: SinkList = self.agent.get("/v1/sync/targets")?;
         if let Some(sink) = sinks
             .items
             .iter()

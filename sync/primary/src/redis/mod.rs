@@ -114,6 +114,7 @@ struct Shared {
     threads: Threads,
     remote_clients: Semaphore,
     admission: outside::Admission,
+    started: basic_sql::StartGrace,
 }
 
 impl Redis {
@@ -140,6 +141,7 @@ impl Redis {
         let view = View::new(quorum, Instant::now());
         Self(Arc::new(Shared {
             mesh: Mesh::new(view, Box::new(Instant::now), on_update),
+            started: basic_sql::StartGrace::begin(),
             config,
             connect,
             connect_client: OnceLock::new(),

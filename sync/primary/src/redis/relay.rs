@@ -66,6 +66,8 @@ impl Relay for Redis {
     }
 
     async fn connect(&self) -> Result<Option<Upstream<UnixStream>>> {
+        let opened = self.until_access(|access| access.is_open);
+        self.0.started.allow(opened).await;
         (self.until_access(|access| access.is_open || access.is_cut_off)).await;
         let access = self.0.access.borrow().clone();
         let term = access.term;

@@ -235,6 +235,8 @@ impl Primary {
     /// The open writer, and its term.
     async fn route(&self, of: fn(&Access) -> &Route) -> Result<(String, Option<Version>)> {
         let mut access = self.0.access.subscribe();
+        let opened = access.wait_for(|access| matches!(of(access), Route::Open(_)));
+        self.0.started.allow(async { drop(opened.await) }).await;
         let decided = access
             .wait_for(|access| *of(access) != Route::Pending)
             .await;

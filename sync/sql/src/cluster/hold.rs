@@ -73,6 +73,8 @@ impl Database {
     /// If no node accepts writes.
     pub async fn admit(&self) -> Result<Permit> {
         let began = Instant::now();
+        let is_routed = |view: &View| view.route_write().is_some_and(|it| it.is_ok());
+        self.0.started.allow(self.until(is_routed)).await;
         loop {
             let (route, term) = self.update(|view| {
                 let route = view.route_write();

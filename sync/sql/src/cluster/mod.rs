@@ -103,6 +103,7 @@ struct Shared {
     capture_requests: AtomicU64,
     pending_responses: AtomicU64,
     queued_writes: Semaphore,
+    started: crate::StartGrace,
     clients: Mutex<BTreeMap<String, Arc<peers::Client>>>,
     recent: Arc<Mutex<Recent>>,
     readers: Mutex<Vec<Box<dyn Engine>>>,
@@ -155,6 +156,7 @@ impl Database {
         let view = View::new(config.clone(), Membership::default());
         let database = Self(Arc::new(Shared {
             mesh: Mesh::new(view, clock, on_update),
+            started: crate::StartGrace::begin(),
             config,
             connect,
             primary: primary.map(OnceLock::from).unwrap_or_default(),

@@ -2,9 +2,7 @@
 
 from harness.together.hosts import Host
 
-FILES = r"""find /etc /var/spool/cron /usr/local/bin -xdev \
-    -type f -printf '%p\t%m %u:%g ' -exec sh -c 'md5sum <"$0"' {} \; \
-    -o -printf '%p\t%y %m %u:%g %l\n'"""
+FIND = "find /etc /var/spool/cron /usr/local/bin -xdev"
 UNITS = "systemctl list-units --plain --no-legend --state=active --type=service,timer,socket"
 # These run only now and then.
 SHORT_LIVED = ("shop-report.service", "systemd-")
@@ -18,7 +16,12 @@ ACCOUNTS = {
 
 def files(host: Host) -> dict[str, str]:
     """The settings, the unit files and the crontabs, by path."""
-    return dict(line.split("\t") for line in host.sh(FILES).splitlines())
+    lines = host.sh(rf"{FIND} -printf '%p\t%y %m %u:%g %l\n'").splitlines()
+    state = dict(line.split("\t") for line in lines)
+    for line in host.sh(f"{FIND} -type f -exec md5sum --zero {{}} +").split("\0")[:-1]:
+        digest, path = line.split(maxsplit=1)
+        state[path] += digest
+    return state
 
 
 def snapshot(host: Host) -> dict[str, str]:
@@ -31,7 +34,8 @@ def snapshot(host: Host) -> dict[str, str]:
 
 
 def unnamed(before: dict[str, str], after: dict[str, str], said: str) -> dict[str, object]:
-    """The differences that a command's notes do not name."""
+    """The differences that neither a command's notes name, nor its plan as a deletion."""
     notes = "".join(line for line in said.splitlines() if line.startswith("note: "))
-    differing = {key for key, _ in before.items() ^ after.items()}
+    deleted = {key for key in before.keys() - after.keys() if f"- delete {key}\n" in said}
+    differing = {key for key, _ in before.items() ^ after.items()} - deleted
     return {key: (before.get(key), after.get(key)) for key in differing if key not in notes}

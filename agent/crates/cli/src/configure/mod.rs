@@ -10,12 +10,15 @@ use basic_agent_setup::configure::edits::{self, Edit, Operation};
 use basic_agent_setup::configure::local;
 use basic_os::program::Program;
 use clap::Args;
+use tempfile::TempDir;
 
 use self::rollout::Rollout;
 use crate::CliError;
 use crate::credentials::CredentialArgs;
 use crate::installed::{Installed, failure};
 use crate::output::{Output, shown};
+
+const DRAFT: &str = "basic-agent.toml";
 
 /// Flags of `configure`.
 #[derive(Debug, Args)]
@@ -50,7 +53,31 @@ impl Configure {
     ) -> Result<(), CliError> {
         crate::init::log_decisions()?;
         let text = local::read()?;
-        let edits = self.edits(&text)?;
+        if self
+            .flags()
+            .iter()
+            .any(|(_, arguments)| !arguments.is_empty())
+        {
+            return self.change(self.edits(&text)?, environment, output);
+        }
+        let (draft, new) = edited(&text)?;
+        let outcome = edits::parse(&text)
+            .and_then(|old| Ok(edits::difference(&old, &edits::parse(&new)?)))
+            .map_err(CliError::from)
+            .and_then(|edits| self.change(edits, environment, output));
+        if outcome.is_err() {
+            let kept = draft.keep().join(DRAFT);
+            output.remark(format_args!("your version is kept in {}", kept.display()));
+        }
+        outcome
+    }
+
+    fn change(
+        &self,
+        edits: Vec<Edit>,
+        environment: &Environment,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
         if edits.is_empty() {
             output.remark("the settings are unchanged");
             return Ok(());
@@ -95,19 +122,20 @@ impl Configure {
         Rollout::plan(&agent, None, Some(seeds), output)?.run(output)
     }
 
-    fn edits(&self, text: &str) -> Result<Vec<Edit>, CliError> {
-        let mut settings = edits::parse(text)?;
-        let flags = [
+    /// In the order in which they apply.
+    fn flags(&self) -> [(Operation, &[String]); 4] {
+        [
             (Operation::Unset, &self.unset),
             (Operation::Copy, &self.copy),
             (Operation::Set, &self.set),
             (Operation::Add, &self.add),
-        ];
-        if flags.iter().all(|(_, arguments)| arguments.is_empty()) {
-            return Ok(edits::difference(&settings, &edits::parse(&edited(text)?)?));
-        }
+        ]
+    }
+
+    fn edits(&self, text: &str) -> Result<Vec<Edit>, CliError> {
+        let mut settings = edits::parse(text)?;
         let mut all = Vec::new();
-        for (operation, arguments) in flags {
+        for (operation, arguments) in self.flags() {
             for argument in arguments {
                 let edits = edits::of_argument(&settings, operation, argument)?;
                 edits::apply(&mut settings, &edits)?;
@@ -126,8 +154,8 @@ fn move_of(agent: &Installed, edits: &[Edit]) -> Option<(String, String)> {
     Some((peer.advertised(peer.listen).to_string(), new)).filter(|(old, new)| old != new)
 }
 
-/// Lets the operator edit a copy of the settings.
-fn edited(text: &str) -> Result<String, CliError> {
+/// Lets the operator edit a copy of the settings. Returns the directory of that copy, and its text.
+fn edited(text: &str) -> Result<(TempDir, String), CliError> {
     let named = ["VISUAL", "EDITOR"]
         .iter()
         .find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
@@ -140,7 +168,7 @@ fn edited(text: &str) -> Result<String, CliError> {
     let editor = named.unwrap_or(r#""$(command -v editor || echo vi)""#.to_owned());
     let edit = || {
         let directory = tempfile::tempdir()?;
-        let file = directory.path().join("basic-agent.toml");
+        let file = directory.path().join(DRAFT);
         basic_os::atomic::replace(&file, text.as_bytes())?;
         // The variable may have options, as in `code --wait`.
         let mut shell = Program::new("sh").command();
@@ -151,7 +179,7 @@ fn edited(text: &str) -> Result<String, CliError> {
         if !status.success() {
             return Err(std::io::Error::other(format!("it has ended with {status}")));
         }
-        basic_os::text::read(&file)
+        Ok((directory, basic_os::text::read(&file)?))
     };
     edit().map_err(|error| {
         failure(format!(

@@ -41,6 +41,8 @@ struct Planned {
     node: NewNode,
     service: Service,
     entries: Vec<Entry>,
+    /// What follows from the steps, for the plan.
+    notes: Vec<String>,
 }
 
 /// The text of this host's configuration file. Needs root.
@@ -56,13 +58,14 @@ pub fn read() -> Result<String> {
 
 /// Returns the lines of this host's plan, which has none if the host has the change already. It only reads.
 pub fn check(change: &Change) -> Result<Vec<String>> {
-    let entries = plan(change)?.entries;
+    let Planned { entries, notes, .. } = plan(change)?;
     // The first step is there only for its undo, and describes the last.
     let (marker, rest) = entries.split_at(entries.len().min(1));
     Ok(rest
         .iter()
         .chain(marker)
         .flat_map(|it| it.step.action().describe())
+        .chain(notes)
         .collect())
 }
 
@@ -73,6 +76,7 @@ pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
         node,
         service,
         entries,
+        ..
     } = plan(change)?;
     check_unchanged(&entries)?;
     let before = block_on(fetch::status_of(&node.settings))?;
@@ -155,6 +159,13 @@ fn plan(change: &Change) -> Result<Planned> {
                 .unwrap_or_default(),
         );
     }
+    // The agent reads a key or a file of variables when it starts, and a script whenever it runs that.
+    let has_new_input = change
+        .edits
+        .iter()
+        .filter(|it| it.names_file())
+        .flat_map(Edit::texts)
+        .any(|named| files.iter().any(|it| it.path == Path::new(&named)));
     let mut directories = Vec::new();
     let paths = &node.settings.directories.paths;
     for (path, owner) in change
@@ -208,12 +219,31 @@ fn plan(change: &Change) -> Result<Planned> {
     steps.extend(files.iter().map(|it| it.step(&facts)));
     steps.extend(has_new_sandbox.then_some(Step::Task(Task::HandOverFiles)));
     let units = new_units(&mut host, &changed)?;
-    let entries = sequence(steps, units, needs_restart || has_new_sandbox);
+    let entries = sequence(
+        steps,
+        units,
+        needs_restart || has_new_sandbox || has_new_input,
+    );
     Ok(Planned {
         node,
         service,
         entries,
+        notes: merged_directories(&mut host, &changed)?,
     })
+}
+
+/// A host may have files of its own in a new directory: uploads from its time as the writer, or an outdated copy.
+fn merged_directories(host: &mut dyn Host, changed: &[Edit]) -> Result<Vec<String>> {
+    let mut notes = Vec::new();
+    let directories = changed.iter().filter(|it| it.field() == "directories");
+    for path in directories.flat_map(Edit::texts) {
+        if !host.list(path.as_ref())?.is_empty() {
+            notes.push(format!(
+                "the files in {path} are merged with those of the other nodes"
+            ));
+        }
+    }
+    Ok(notes)
 }
 
 /// Puts the steps in their order. There are none if no file changes.

@@ -5,7 +5,8 @@ use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::time::SystemTime;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::finding::Code;
 use basic_agent_backup::restore::Recovery;
@@ -25,6 +26,10 @@ use crate::systemd::service::{self, Service};
 use crate::systemd::trial;
 use crate::takeover::{self, Takeover};
 use crate::{Operator, preflight, recover};
+
+/// A little more than the unit's `TimeoutStopSec=`.
+const STOP_MAX: Duration = Duration::from_secs(130);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// With these records, a later set-up would load the agent's outdated append-only file and settings.
 const REDIS_RECORDS: [&str; 2] = ["basic-agent.json", "basic-agent-settings.json"];
@@ -154,8 +159,18 @@ pub(super) fn revert(
         (Task::TryServer, _) => trial::clean_up(host).map(done),
         (Task::CreateAccount(account), Reason::Failure) => account.drop_all(true).map(done),
         // The account may own tables by now, and only the operator can say who is to get them.
-        (Task::CreateAccount(account), Reason::Uninstall(role)) => {
-            Ok(note_failure(account.drop_all(role == Role::Writer)))
+        (Task::CreateAccount(account), Reason::Uninstall(Role::Writer)) => {
+            Ok(note_failure(account.drop_all(true)))
+        }
+        // A server that the agent has run is stopped now.
+        (Task::CreateAccount(account), Reason::Uninstall(Role::Standby)) => {
+            let note = format!(
+                "note: this host's outdated copy of the database still has the accounts {}",
+                account.names()
+            );
+            Ok(Vec::from_iter(
+                account.drop_all(false).is_err().then_some(note),
+            ))
         }
         (Task::StopProcess { .. }, Reason::Uninstall(Role::Standby)) => Ok(Vec::new()),
         (Task::StopProcess { relaunch, .. }, _) => run_script(relaunch),
@@ -190,7 +205,14 @@ fn activate(host: &mut RealHost<'_, '_>, restarts: bool) -> Result<()> {
     if restarts {
         // An agent that has just failed with the new settings may have reached the limit on starts.
         let _ = host.run(&["systemctl", "reset-failed", service::UNIT]);
+        // The start ends only when the node is ready, which may be never. The stop must be over when this returns, or the
+        // node would still count as well while the next one restarts.
+        let invocation = || basic_os::unit::property(service::UNIT, "InvocationID");
+        let (previous, began) = (invocation().ok(), Instant::now());
         host.run(&["systemctl", "restart", "--no-block", service::UNIT])?;
+        while invocation().ok() == previous && began.elapsed() < STOP_MAX {
+            sleep(POLL_INTERVAL);
+        }
     } else if host.unit(service::UNIT)?.is_running {
         host.run(&[
             "systemctl",

@@ -175,6 +175,10 @@ fn project(settings: &Settings, compose: &Compose) -> Project {
 
 fn programs(settings: &Settings) -> Vec<(String, String)> {
     let app = Some(settings.launch.command.words()).filter(|it| !it.is_empty());
+    // The command of a unit or a container only stands for that.
+    let is_plain = settings.process.unit.is_none()
+        && settings.compose.as_ref().is_none_or(|it| it.app.is_none());
+    let app = app.filter(|_| is_plain);
     let mut programs = Vec::from_iter(app.map(|words| ("the app".to_owned(), line(words))));
     for (name, service) in &settings.services {
         if let ServiceLaunch::Command(command) = &service.launch {
