@@ -12,6 +12,7 @@ from apps import order_shop
 from harness.steps.systemd import detect
 from harness.support import wait
 from harness.together.snapshots import files, snapshot
+from harness.together.stack import token
 from lifecycle.steps import (
     CONFIG,
     assert_as_before,
@@ -62,11 +63,20 @@ def test_init_takes_up_the_kept_settings(engine, directory):
             print(host.agent("uninstall --yes").expect())
         place_orders(first, "b", port=order_shop.PORT)
 
+        first.sh("sed -i 's/^[*] [*]/7 4/' /etc/cron.d/shop-mail")
+        first.sh("chmod 750 /var/lib/shop")
+        second.sh("rm -r /var/lib/shop")
         print(first.start(detect(first, "init")).expect())
+        taken = second.agent(
+            f"join - --detect --service --yes --advertise {first.address}:9400", token(first)
+        )
+        assert "Nothing was changed" in taken.expect(1)
         print(stack.join(second, first).expect())
         stack.wait_well()
         for host in stack.hosts:
-            assert "[jobs.tidy]" in host.sh(f"cat {CONFIG}")
+            text = host.sh(f"cat {CONFIG}")
+            assert "[jobs.tidy]" in text and "7 4 * * *" in text and "* * * * *" not in text
+            assert host.sh("stat -c %a /var/lib/shop") == "750\n"
         first.agent("backup drill").expect()
         first.agent(f"handover {second.name}").expect()
         place_orders(second, "c")

@@ -42,11 +42,13 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
             stack.wait_well()
         assert visits.failures == []
 
-        first.sh(f"install -d -o shop {INVOICES}; echo 1 >{INVOICES}/first")
+        first.sh(f"install -d -o shop -m 700 {INVOICES}; echo 1 >{INVOICES}/first")
         with visitor(first) as at_first, visitor(second) as at_second:
             configure(first, f"--add app.directories={INVOICES}")
         assert at_first.failures + at_second.failures == []
         wait(second.sh, f"grep 1 {INVOICES}/first")
+        assert second.sh(f"stat -c '%U %a' {INVOICES}") == "shop 700\n"
+        assert stack.roles()[0] is first
         stack.wait_well()
 
         print(second.agent("uninstall --yes").expect())

@@ -25,6 +25,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use crate::configure::change::NamedAccess;
 use crate::error::{Error, Refusal, Result};
 use crate::node::listen_for;
 
@@ -54,6 +55,7 @@ pub(crate) struct Survey {
     /// The sizes in bytes, as far as they could be measured.
     pub(crate) database_bytes: Option<u64>,
     pub(crate) directory_bytes: BTreeMap<String, u64>,
+    pub(crate) directory_access: BTreeMap<String, NamedAccess>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -146,6 +148,12 @@ impl Contact {
             rpc::call_at(&self.connector, self.address, SURVEY, &()),
         )
         .await?
+    }
+
+    /// Whether an agent of the cluster responds at this address.
+    pub(crate) async fn responds_at(&self, address: SocketAddr) -> bool {
+        let connecting = self.connector.connect(address, Protocol::Gossip);
+        matches!(timeout(PROBE_TIME, connecting).await, Ok(Ok(_)))
     }
 
     /// Tests the ways between this host and the member at `member`. An error means that they are unknown.
@@ -257,7 +265,12 @@ fn any_port(to: SocketAddr) -> SocketAddr {
 fn measure(settings: &Settings) -> Survey {
     let server = settings.database.server().map(|it| it.data_dir.as_path());
     let directories = settings.directories.paths.iter();
+    let access = |path: &Path| NamedAccess::of(&path.metadata().ok()?, path).ok();
     Survey {
+        directory_access: directories
+            .clone()
+            .filter_map(|(name, path)| Some((name.to_string(), access(path)?)))
+            .collect(),
         database_bytes: server.or(settings.database.sqlite_file()).and_then(size_of),
         directory_bytes: directories
             .filter_map(|(name, path)| Some((name.to_string(), size_of(path)?)))

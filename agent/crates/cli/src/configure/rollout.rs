@@ -22,6 +22,7 @@ use crate::{CliError, block_on};
 const APPLY_MAX: Duration = Duration::from_secs(1800);
 /// How long a restarted node may take to be an in-sync standby again.
 const SYNC_MAX: Duration = Duration::from_secs(120);
+const SETTLE_MAX: Duration = Duration::from_secs(15);
 const HANDOVER_MAX: Duration = Duration::from_secs(150);
 
 pub(super) struct Rollout<'a> {
@@ -30,17 +31,25 @@ pub(super) struct Rollout<'a> {
     own: Option<Change>,
     /// `None` if no other node is concerned.
     cluster: Option<Cluster>,
+    /// `None` unless the nodes elect a writer.
+    roles: Option<Roles>,
     /// In the order in which they get it.
     nodes: Vec<Node>,
     /// What the operator must do on the nodes that will not follow.
     left_out: Vec<String>,
+    /// Whether any running node lacks the change.
+    has_work: bool,
 }
 
 struct Cluster {
     change: Change,
     connector: Connector,
-    writer: Option<String>,
-    /// The standbys that are in sync before the change.
+}
+
+/// The roles before the change.
+struct Roles {
+    writer: String,
+    /// Those that are in sync.
     standbys: Vec<String>,
 }
 
@@ -58,29 +67,36 @@ impl<'a> Rollout<'a> {
         shared: Option<Change>,
         output: &mut Output,
     ) -> Result<Self, CliError> {
-        let (own_id, others) = match shared {
-            Some(_) => agent.others()?,
-            None => ("this node".to_owned(), Vec::new()),
+        let (own_id, mut others) = match (agent.others(), &shared) {
+            // A change of this node alone may be what lets its agent start.
+            (Err(_), None) => ("this node".to_owned(), Vec::new()),
+            (known, _) => known?,
         };
+        let roles = others
+            .iter()
+            .any(is_running)
+            .then(|| Roles::of(agent))
+            .transpose()?
+            .flatten();
+        others.retain(|_| shared.is_some());
         let cluster = shared.map(|change| {
-            let status = agent.writer()?.status;
-            Ok::<_, CliError>(Cluster {
-                change,
-                connector: agent.connector(&own_id)?,
-                writer: status.report.writer,
-                standbys: status.failover.standbys,
-            })
+            let connector = agent.connector(&own_id)?;
+            Ok::<_, CliError>(Cluster { change, connector })
         });
         let mut this = Self {
             agent,
             own,
             cluster: cluster.transpose()?,
+            roles,
             nodes: Vec::new(),
             left_out: Vec::new(),
+            has_work: false,
         };
         let mut refusals = Vec::new();
         if let Some(own) = &this.own {
-            show_plan(&own_id, &local::check(own)?, output);
+            let lines = local::check(own)?;
+            this.has_work = !lines.is_empty();
+            show_plan(&own_id, &lines, output);
         }
         this.nodes.push(Node {
             id: own_id,
@@ -102,6 +118,7 @@ impl<'a> Rollout<'a> {
             };
             match cluster.ask(address, &Request::Check(cluster.change.clone())) {
                 Ok(Response::Planned(lines)) => {
+                    this.has_work |= !lines.is_empty();
                     show_plan(&id, &lines, output);
                     this.nodes.push(Node { id, address: Some(address) });
                 }
@@ -119,14 +136,16 @@ impl<'a> Rollout<'a> {
                 refusals.concat()
             )));
         }
-        let writer = this.cluster.as_ref().and_then(|it| it.writer.clone());
+        let writer = this.roles.as_ref().map(|it| it.writer.clone());
         this.nodes.sort_by_key(|it| Some(&it.id) == writer.as_ref());
         Ok(this)
     }
 
     pub(super) fn run(self, output: &mut Output) -> Result<(), CliError> {
         for (index, node) in self.nodes.iter().enumerate() {
-            output.remark(format_args!("changing {}", shown(&node.id)));
+            if self.has_work {
+                output.remark(format_args!("changing {}", shown(&node.id)));
+            }
             let Err(error) = self.apply(node, output) else {
                 self.await_standby(node, output);
                 continue;
@@ -159,7 +178,10 @@ impl<'a> Rollout<'a> {
         if !self.left_out.is_empty() {
             return Err(CliError::Attention);
         }
-        output.remark("the change is in force");
+        output.remark(match self.has_work {
+            true => "the change is in force",
+            false => "no running node had anything to change",
+        });
         Ok(())
     }
 
@@ -228,11 +250,12 @@ impl<'a> Rollout<'a> {
 
     /// The next node must not stop before this one can stand in for it again.
     fn await_standby(&self, node: &Node, output: &mut Output) {
-        let Some(cluster) = &self.cluster else {
+        if self.cluster.is_none() && self.roles.is_none() {
             return;
-        };
-        let was_in_sync = cluster.standbys.contains(&node.id)
-            || cluster.writer.as_ref() == Some(&node.id) && !cluster.standbys.is_empty();
+        }
+        let was_in_sync = self.roles.as_ref().is_some_and(|it| {
+            it.standbys.contains(&node.id) || it.writer == node.id && !it.standbys.is_empty()
+        });
         let is_back = || {
             let is_active =
                 |(own_id, others): (String, Vec<basic_agent_api_types::members::Member>)| {
@@ -264,8 +287,8 @@ impl<'a> Rollout<'a> {
 
     /// A restart moves the writer, and the visitors may reach only its host.
     fn restore_writer(&self, output: &mut Output) {
-        let fenced = self.cluster.as_ref().filter(|it| !it.standbys.is_empty());
-        let Some(writer) = fenced.and_then(|it| it.writer.as_ref()) else {
+        let writer = self.roles.as_ref().map(|it| &it.writer);
+        let Some(writer) = writer.filter(|it| self.nodes.iter().any(|node| node.id == **it)) else {
             return;
         };
         if self
@@ -294,6 +317,23 @@ impl<'a> Rollout<'a> {
                 "warning: another node stays the writer: {error}"
             ));
         }
+    }
+}
+
+impl Roles {
+    /// Just after a handover, as at the end of the previous change, no standby is in sync for a moment.
+    fn of(agent: &Installed) -> Result<Option<Self>, CliError> {
+        wait(SETTLE_MAX, || {
+            agent.writer().is_ok_and(|it| {
+                !it.status.failover.fenced || !it.status.failover.standbys.is_empty()
+            })
+        });
+        let status = agent.writer()?.status;
+        let writer = status.report.writer.filter(|_| status.failover.fenced);
+        Ok(writer.map(|writer| Self {
+            writer,
+            standbys: status.failover.standbys,
+        }))
     }
 }
 

@@ -39,7 +39,15 @@ pub(super) fn cluster(
         }
     };
     let own = settings.peer.advertised(settings.peer.listen);
-    // A host that replaces a member may have its address.
+    // A host that replaces a member may have its address, but then nothing responds there yet.
+    if let Some((node, _)) = survey.members.iter().find(|(_, it)| **it == own)
+        && block_on(contact.responds_at(own))?
+    {
+        obstacles.extend(vec![Refusal::new(
+            format!("{own} is the address of {node}, whose agent is running"),
+            "give this host's own address with --advertise",
+        )]);
+    }
     for (node, member) in survey.members.iter().filter(|(_, it)| **it != own) {
         match block_on(contact.probe(*member, settings))? {
             Ok(ways) => obstacles.extend(ways.refusals(node, *member, own)),

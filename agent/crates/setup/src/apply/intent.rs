@@ -7,6 +7,7 @@ use basic_agent_backup::restore::Purpose;
 use basic_agent_compose::server::Server;
 use basic_agent_config::Installation;
 
+use crate::configure::change::NamedAccess;
 use crate::error::Result;
 use crate::inspect::process::Process;
 use crate::inspect::roots::Account;
@@ -58,6 +59,8 @@ pub(crate) struct NewDirectory {
     pub(crate) path: PathBuf,
     /// The user and the group. `None` means those of the directory above.
     pub(crate) owner: Option<(u32, u32)>,
+    /// `None` lets everybody read it.
+    pub(crate) mode: Option<u32>,
 }
 
 /// The part that `--service` adds.
@@ -71,6 +74,19 @@ pub(crate) struct ServiceIntent {
 }
 
 impl Intent {
+    /// Gives the new directories the group and the mode that a member's have, where they get the same owner.
+    pub(super) fn follow_access(&mut self, node: &NewNode, theirs: &BTreeMap<String, NamedAccess>) {
+        for (name, path) in &node.settings.directories.paths {
+            let own = self.directories.iter_mut().find(|it| it.path == *path);
+            if let Some((own, access)) = own.zip(theirs.get(&name.to_string()))
+                && let Ok(owner) = access.resolve(path)
+                && own.owner.is_some_and(|(user, _)| user == owner.0)
+            {
+                (own.owner, own.mode) = (Some(owner), Some(access.mode));
+            }
+        }
+    }
+
     /// `later` is what is left for the agent's first start.
     pub(super) fn of(
         request: &Request,
@@ -149,6 +165,7 @@ pub(super) fn new_directories(request: &Request, plan: &Plan, node: &NewNode) ->
         NewDirectory {
             path: path.to_owned(),
             owner: owner.map(|it| (it.user, it.group)),
+            mode: None,
         }
     };
     wanted.chain(beside_database).map(new).collect()

@@ -14,6 +14,9 @@ mod units;
 pub(crate) mod verify;
 mod waiting;
 
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+
 use std::io::{IsTerminal as _, stdin};
 
 use basic_agent_backup::restore::Recovery;
@@ -83,6 +86,7 @@ pub fn prepare(
         let survey = survey.transpose()?.unwrap_or_default();
         let has_trial = intent.service.as_ref().is_some_and(|it| it.tries_server);
         obstacles.note(checks::space(settings, &survey, has_trial));
+        intent.follow_access(&node, &survey.directory_access);
         intent.version = survey.version;
     }
     let facts = Facts::gather(&mut RealHost::default(), &intent)?;
@@ -210,6 +214,13 @@ fn add_notes(request: &Request, plan: &mut Plan, node: &NewNode) {
     if own.ip().is_loopback() {
         plan.note(format!(
             "other hosts cannot reach this node at {own}; for that, give --advertise ADDRESS:9400"
+        ));
+    } else if UdpSocket::bind((own.ip(), 0))
+        .is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
+    {
+        plan.note(format!(
+            "{} is not an address of this host. Unless NAT forwards {own} here, no other host can reach this node; `ip addr` lists the addresses for --advertise",
+            own.ip()
         ));
     }
     let proxy = settings.proxy.listen;

@@ -76,10 +76,13 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
     steps.extend(is_new_project.then_some(Step::Task(Task::CreateContainers)));
     for directory in &intent.directories {
         let created = facts.missing(&directory.path);
-        let owner = directory.owner;
+        let (owner, mode) = (directory.owner, directory.mode);
         steps.extend(
-            (!created.is_empty())
-                .then_some(Step::CreateDirectory(CreateDirectory { created, owner })),
+            (!created.is_empty()).then_some(Step::CreateDirectory(CreateDirectory {
+                created,
+                owner,
+                mode,
+            })),
         );
     }
     steps.extend(is_new_project.then_some(Step::Task(Task::SetVolumeOwners)));

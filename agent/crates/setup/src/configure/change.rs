@@ -34,8 +34,8 @@ pub struct Change {
     pub(crate) files: Vec<NamedFile>,
     /// A node's file with other content is replaced, and not refused.
     pub(crate) replaces_files: bool,
-    /// Who owns each new directory.
-    pub(crate) owners: BTreeMap<PathBuf, OwnerNames>,
+    /// Who may use each new directory.
+    pub(crate) owners: BTreeMap<PathBuf, NamedAccess>,
     /// A node's previous peer address and its new one, for the others' seeds.
     pub moved: Option<(String, String)>,
 }
@@ -44,17 +44,17 @@ pub struct Change {
 pub(crate) struct NamedFile {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
-    pub(crate) mode: u32,
-    pub(crate) owner: OwnerNames,
+    pub(crate) access: NamedAccess,
     /// It is only an argument of a command, and may be the app's code or data. A node that has one keeps it.
     pub(crate) is_argument: bool,
 }
 
-/// An account has another number on each host.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct OwnerNames {
+/// Who may use a file or a directory. An account has another number on each host, so they are named.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NamedAccess {
     user: String,
     group: Option<String>,
+    pub(crate) mode: u32,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ impl Change {
                             "correct the path, or create it for the app's user",
                         )
                     };
-                    let owner = OwnerNames::of(
+                    let owner = NamedAccess::of(
                         &found.filter(|it| it.is_dir()).ok_or_else(missing)?,
                         &path,
                     )?;
@@ -157,26 +157,27 @@ impl NamedFile {
         };
         Ok(Some(Self {
             text,
-            mode: metadata.mode() & 0o777,
-            owner: OwnerNames::of(&metadata, &path)?,
+            access: NamedAccess::of(&metadata, &path)?,
             is_argument,
             path,
         }))
     }
 }
 
-impl OwnerNames {
+impl NamedAccess {
     /// A container's users have no accounts on the host, and the same numbers on each.
-    fn of(metadata: &fs::Metadata, path: &Path) -> Result<Self> {
+    pub(crate) fn of(metadata: &fs::Metadata, path: &Path) -> Result<Self> {
         let user = account::name_of(metadata.uid()).map_err(about(path))?;
         let group = Names::groups().name(metadata.gid()).map(str::to_owned);
         Ok(Self {
             user: user.unwrap_or_else(|| metadata.uid().to_string()),
             group,
+            // New files in a directory may have to get its group.
+            mode: metadata.mode() & if metadata.is_dir() { 0o3777 } else { 0o777 },
         })
     }
 
-    /// Their numbers on this host.
+    /// The numbers of the user and the group on this host.
     pub(crate) fn resolve(&self, path: &Path) -> Result<(u32, u32)> {
         let group = self.group.as_deref().and_then(|it| Names::groups().id(it));
         match (

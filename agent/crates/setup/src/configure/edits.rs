@@ -58,7 +58,7 @@ impl Edit {
         }
     }
 
-    fn unset(key: Key) -> Self {
+    pub(crate) fn unset(key: Key) -> Self {
         Self {
             key,
             value: None,

@@ -20,6 +20,7 @@ use tracing::{debug, info, warn};
 use super::change::{Change, Phase, Records};
 use super::edits::{self, Key};
 use super::remote::{self, Ability, Request, Responder, Response};
+use crate::node::quoted;
 use crate::systemd::service::CONFIG;
 
 const METHOD: &str = "settings.state.1";
@@ -266,9 +267,9 @@ fn findings(own_id: &str, states: &BTreeMap<String, State>) -> Vec<Finding> {
         nodes.extend((!differing.is_empty()).then_some(node.as_str()));
         keys.extend(differing.into_iter().map(String::as_str));
     }
-    let Some(first) = keys.first() else {
+    if keys.is_empty() {
         return Vec::new();
-    };
+    }
     let is_committed = |id: &String| {
         states
             .values()
@@ -289,8 +290,14 @@ fn findings(own_id: &str, states: &BTreeMap<String, State>) -> Vec<Finding> {
         )
         .cause("a file was edited on one host only, or `configure` was interrupted"),
     };
+    // One command has all keys, because a job with only some of its own would run at other times.
+    let flag = |key: &&str| match own.digests.contains_key(*key) {
+        true => format!(" --copy {}", quoted(key.as_ref())),
+        false => format!(" --unset {}", quoted(key.as_ref())),
+    };
     let next = format!(
-        "on the host with the right settings, run `sudo basic-agent configure --copy {first}`, and likewise for the other keys; --unset KEY removes one everywhere"
+        "if the settings of {own_id} are the right ones, run `sudo basic-agent configure{}` there; otherwise follow this advice on another node",
+        String::from_iter(keys.iter().map(flag))
     );
     vec![
         finding
@@ -370,5 +377,12 @@ mod tests {
         );
         assert_eq!(found[0].evidence, "jobs.report.schedule");
         assert!(found[0].fact.ends_with("n1 and n3"));
+        let whole_job = format!("{with_job}\njobs.report.command = ['true']");
+        let states = cluster([&whole_job, other, other].map(|it| state(it, &[])));
+        for (node, flag) in [("n1", "--copy"), ("n2", "--unset")] {
+            let command =
+                format!("configure {flag} jobs.report.command {flag} jobs.report.schedule`");
+            assert!(findings(node, &states)[0].next.contains(&command));
+        }
     }
 }

@@ -168,15 +168,15 @@ fn plan(change: &Change) -> Result<Planned> {
         .any(|named| files.iter().any(|it| it.path == Path::new(&named)));
     let mut directories = Vec::new();
     let paths = &node.settings.directories.paths;
-    for (path, owner) in change
+    for (path, access) in change
         .owners
         .iter()
         .filter(|(path, _)| !path.exists() && paths.values().any(|it| it == *path))
     {
-        let owner = obstacles.note(owner.resolve(path));
         directories.push(NewDirectory {
             path: path.clone(),
-            owner,
+            owner: obstacles.note(access.resolve(path)),
+            mode: Some(access.mode),
         });
     }
     obstacles.check()?;
@@ -209,11 +209,12 @@ fn plan(change: &Change) -> Result<Planned> {
     }
     let mut facts = Facts::of_files(&mut host, &files)?;
     let mut steps = Vec::new();
-    for NewDirectory { path, owner } in directories {
+    for NewDirectory { path, owner, mode } in directories {
         facts.find_missing(&mut host, &path)?;
         steps.push(Step::CreateDirectory(CreateDirectory {
             created: facts.missing(&path),
             owner,
+            mode,
         }));
     }
     steps.extend(files.iter().map(|it| it.step(&facts)));
@@ -361,15 +362,20 @@ fn check_edit(host: &mut dyn Host, edit: &Edit, change: &Change, node: &NewNode)
         "working_dir" => is_on_host && !path.is_dir(),
         _ if edit.names_file() => is_copied.is_none() && !path.is_file(),
         _ if edit.is_command() && is_on_host && (path.is_absolute() || !first.contains('/')) => {
-            is_copied.map_or_else(|| !is_executable(&first), |it| it.mode & 0o111 == 0)
+            is_copied.map_or_else(|| !is_executable(&first), |it| it.access.mode & 0o111 == 0)
         }
         _ => false,
     };
     if is_missing {
         let what = format!(
-            "{} names {}, which is missing or cannot be used",
+            "{} names {}, which is missing{}",
             edit.name(),
-            crate::shown(&first)
+            crate::shown(&first),
+            if edit.is_command() {
+                " or not executable"
+            } else {
+                ""
+            }
         );
         return Err(refuse(
             what,
@@ -404,8 +410,8 @@ fn copies_of(host: &mut dyn Host, file: &NamedFile, replaces: bool) -> Result<Ve
         None => {}
     }
     let access = Access {
-        mode: file.mode,
-        owner: Some(file.owner.resolve(&file.path)?),
+        mode: file.access.mode,
+        owner: Some(file.access.resolve(&file.path)?),
     };
     files.push(copy(
         file.path.clone(),

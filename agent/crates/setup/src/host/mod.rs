@@ -117,8 +117,8 @@ pub(crate) enum DirectoryOwner {
     Private,
     /// For this process, and readable by all.
     Public,
-    /// For the app's user and group, or else for the owner of the directory above.
-    App(Option<(u32, u32)>),
+    /// For the app's user and group, or else for the owner of the directory above, and with this mode if there is one.
+    App(Option<(u32, u32)>, Option<u32>),
 }
 
 impl Access {

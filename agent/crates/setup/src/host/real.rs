@@ -134,8 +134,16 @@ impl Host for RealHost<'_, '_> {
         let created = match owner {
             DirectoryOwner::Private => paths::create_dir_all(path, 0o700),
             DirectoryOwner::Public => paths::create_dir_all(path, 0o755),
-            DirectoryOwner::App(owner) => {
+            DirectoryOwner::App(owner, mode) => {
+                let set_mode = |mode| {
+                    let directory = paths::directory(path, paths::Intent::Write)?;
+                    std::fs::set_permissions(
+                        directory.pinned(),
+                        std::os::unix::fs::PermissionsExt::from_mode(mode),
+                    )
+                };
                 paths::create_dir_all_for(path, owner.map(|(user, group)| Owner { user, group }))
+                    .and_then(|()| mode.map_or(Ok(()), set_mode))
             }
         };
         created.map_err(about(path))

@@ -163,6 +163,7 @@ pub(crate) fn joining_site() -> Site {
     intent.directories = vec![NewDirectory {
         path: "/srv/shop/uploads".into(),
         owner: None,
+        mode: None,
     }];
     Site { host, intent }
 }

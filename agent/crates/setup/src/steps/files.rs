@@ -6,6 +6,7 @@ use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason, Role};
+use crate::configure::edits::{self, Edit};
 use crate::error::{Result, refuse};
 use crate::host::{Access, DirectoryOwner, Host};
 
@@ -53,6 +54,7 @@ pub(crate) struct CreateDirectory {
     /// It and the missing ones above it, the innermost first.
     pub(crate) created: Vec<PathBuf>,
     pub(crate) owner: Option<(u32, u32)>,
+    pub(crate) mode: Option<u32>,
 }
 
 /// Makes a missing or empty directory the agent's data directory. A failure deletes all that is in it then.
@@ -77,6 +79,9 @@ pub(crate) struct SetAside {
 pub(crate) struct Retire {
     pub(crate) path: PathBuf,
     pub(crate) kept: PathBuf,
+    /// The jobs that the kept settings lose, because their crontab lines are the truth again.
+    #[serde(default)]
+    pub(crate) without_jobs: Vec<String>,
 }
 
 /// Comments out a crontab line that has become a job.
@@ -209,7 +214,8 @@ impl Action for CreateDirectory {
     }
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
-        let create = |path: &PathBuf| host.create_directory(path, DirectoryOwner::App(self.owner));
+        let owner = DirectoryOwner::App(self.owner, self.mode);
+        let create = |path: &PathBuf| host.create_directory(path, owner);
         self.created.first().map_or(Ok(()), create)
     }
 
@@ -290,8 +296,19 @@ impl Action for Retire {
     }
 
     fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
-        if host.look(&self.path)?.is_some() {
-            host.rename(&self.path, &self.kept)?;
+        if self.without_jobs.is_empty() {
+            if host.look(&self.path)?.is_some() {
+                host.rename(&self.path, &self.kept)?;
+            }
+        } else if let Some(Saved { text, access }) = Saved::read(host, &self.path)? {
+            let mut settings = edits::parse(&text)?;
+            let removals = self
+                .without_jobs
+                .iter()
+                .map(|name| Edit::unset(vec!["jobs".to_owned(), name.clone()]));
+            edits::apply(&mut settings, &Vec::from_iter(removals))?;
+            host.write(&self.kept, settings.to_string().as_bytes(), access)?;
+            host.remove(&self.path)?;
         }
         Ok(Vec::new())
     }

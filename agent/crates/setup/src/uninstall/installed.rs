@@ -88,6 +88,7 @@ fn retired(node: &NewNode, data_dir: PathBuf, role: Role) -> Vec<Retire> {
     let settings = |kept: &str| Retire {
         path: node.file.clone(),
         kept: kept.into(),
+        without_jobs: Vec::new(),
     };
     match role {
         Role::Writer => vec![settings(KEPT_SETTINGS)],
@@ -98,6 +99,7 @@ fn retired(node: &NewNode, data_dir: PathBuf, role: Role) -> Vec<Retire> {
                 Retire {
                     path: data_dir,
                     kept,
+                    without_jobs: Vec::new(),
                 },
             ]
         }
@@ -109,6 +111,17 @@ fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<Str
         "the proxy at {} closes, and so do its ports for HTTPS. Send visitors to the app of the one remaining server, which on this host is at {}",
         settings.proxy.listen, settings.app.url
     )];
+    let is_mysql = settings
+        .database
+        .url()
+        .and_then(|it| it.endpoint())
+        .is_some_and(|it| !it.is_postgres);
+    if let Some(server) = settings.database.server().filter(|_| is_mysql) {
+        notes.push(format!(
+            "the agent's binary logs stay in {}, and the plain server does not need them: you can delete basic-agent-log.* there",
+            server.data_dir.display()
+        ));
+    }
     match role {
         Role::Writer => {
             notes.push("the agent's backups and alerts end".to_owned());

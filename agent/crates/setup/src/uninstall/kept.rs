@@ -10,7 +10,7 @@ use toml_edit::DocumentMut;
 
 use super::KEPT_SETTINGS;
 use crate::configure::edits::{self, Edit};
-use crate::error::{Result, about};
+use crate::error::{Result, about, refuse};
 use crate::node::flag;
 use crate::plan::{Origin, Plan, Request};
 use crate::systemd::{host_file, service};
@@ -58,6 +58,18 @@ impl Kept {
     }
 
     pub(crate) fn merge_into(&self, plan: &mut Plan) -> Result<()> {
+        let jobs = Vec::from_iter(job_names(&self.0));
+        if let Some(name) = job_names(&plan.settings).find(|it| jobs.contains(it)) {
+            return Err(refuse(
+                format!(
+                    "a crontab line would become the job {name}, and {KEPT_SETTINGS} has another job of that name"
+                ),
+                "rename or remove the job in that file",
+            ));
+        }
+        for name in jobs {
+            plan.found("job", name, "it is among the kept settings");
+        }
         let mut kept = edits::flatten(&self.0);
         kept.retain(
             |key, _| match (key[0].as_str(), key.get(1).map(String::as_str)) {
@@ -108,4 +120,11 @@ impl Kept {
         );
         flags
     }
+}
+
+fn job_names(settings: &DocumentMut) -> impl Iterator<Item = &str> {
+    let jobs = settings.get("jobs").and_then(|it| it.as_table_like());
+    jobs.into_iter()
+        .flat_map(|it| it.iter())
+        .map(|(name, _)| name)
 }

@@ -33,6 +33,7 @@ fn installed(Site { mut host, intent }: Site) -> (RecordedHost, Installed) {
         retired: vec![Retire {
             path: CONFIG.into(),
             kept: KEPT_SETTINGS.into(),
+            without_jobs: Vec::new(),
         }],
         ..Installed::default()
     };

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use basic_os::atomic::directory_of;
 
+use super::KEPT_SETTINGS;
 use super::installed::Installed;
 use crate::error::Result;
 use crate::host::{Enablement, Host, Kind};
@@ -54,15 +55,18 @@ pub(super) fn find(
         entries: Vec::new(),
         notes: installed.notes.clone(),
     };
-    for step in &installed.retired {
-        search.add(Stage::Preparation, Step::Retire(step.clone()));
+    let returning = search.crontabs(installed)?;
+    for mut step in installed.retired.iter().cloned() {
+        if step.kept == Path::new(KEPT_SETTINGS) {
+            step.without_jobs.clone_from(&returning);
+        }
+        search.add(Stage::Preparation, Step::Retire(step));
     }
     let has_account = search.has(|it| matches!(it, Step::Task(Task::CreateAccount(_))));
     if let Some(account) = installed.account.clone().filter(|_| !has_account) {
         search.add(Stage::Preparation, Step::Task(Task::CreateAccount(account)));
     }
     search.files()?;
-    search.crontabs(installed)?;
     search.units(installed)?;
     search.programs(installed);
     if let Some(project) = &installed.project {
@@ -137,7 +141,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn crontabs(&mut self, installed: &Installed) -> Result<()> {
+    /// Returns the jobs that become crontab lines again.
+    fn crontabs(&mut self, installed: &Installed) -> Result<Vec<String>> {
         let mut files = vec![PathBuf::from("/etc/crontab")];
         for directory in CRONTAB_DIRS.map(Path::new) {
             files.extend(
@@ -160,22 +165,32 @@ impl Search<'_> {
                 }));
             }
         }
+        // A job has its line's command after `umask 022; `, without cron's escapes.
+        let runs = |line: &CommentOut, script: &str| {
+            let command = script.strip_prefix("umask 022; ");
+            command.is_some_and(|it| line.text.replace("\\%", "%").contains(it))
+        };
+        let mut returning = Vec::new();
         for (name, script) in &installed.jobs {
-            // A job has its line's command after `umask 022; `, without cron's escapes.
-            let command = script.strip_prefix("umask 022; ").unwrap_or(script);
-            if !commented
-                .iter()
-                .any(|it| it.text.replace("\\%", "%").contains(command))
-            {
+            if commented.iter().any(|line| runs(line, script)) {
+                returning.push(name.clone());
+            } else {
                 self.note_for_writer(format!("the job {name} no longer runs, because it comes from no crontab line of this host"));
             }
         }
         for step in commented {
+            if !installed.jobs.iter().any(|(_, script)| runs(&step, script)) {
+                self.note_for_writer(format!(
+                    "the crontab line {}:{} runs again, although its job has been removed or changed",
+                    step.file.display(),
+                    step.number
+                ));
+            }
             if !self.has(|it| matches!(it, Step::CommentOut(it) if it.file == step.file && it.text == step.text)) {
                 self.add(Stage::App, Step::CommentOut(step));
             }
         }
-        Ok(())
+        Ok(returning)
     }
 
     fn units(&mut self, installed: &Installed) -> Result<()> {
