@@ -253,7 +253,7 @@ def test_a_service_that_the_app_calls_is_named_and_its_files_are_covered(host, d
     wait(request, port, "/")
     host.shop.start("", "pass", f"--resumes=http://127.0.0.1:{port}/api")
     output = host.shop.detect("init", NO_DATABASE)
-    assert f"127.0.0.1:{port}" in output and "[services.NAME] command" in output
+    assert f"127.0.0.1:{port}" in output and "configure --set services.NAME.command" in output
     assert host.shop.settings()["app"]["directories"] == [str(home / "uploads")]
 
     request(port, "/drafts").expect(200)

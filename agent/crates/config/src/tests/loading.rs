@@ -71,6 +71,7 @@ auto_adopt = true
 data_dir = "/var/lib/postgresql/15/main"
 command = ["postgres"]
 socket = "/run/postgresql/.s.PGSQL.5432"
+peer_authentication = true
 listen = ["10.0.0.1:5432"]
 log_max = "2GiB"
 [api]
