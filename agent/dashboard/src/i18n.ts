@@ -22,6 +22,8 @@ export function term(code: string) {
 const pattern = (text: string) =>
   text
     .replace(/[\\^$.*+?()[\]|]/g, "\\$&")
+    // A sentence may begin with an optional one, which ends in a space of its own.
+    .replace(/^\{0\}(?=\w)/, "(?<_0>.*?)")
     .replace(/\{(\d)\}/g, "(?<_$1>.+?)")
     .replace(/(?<!\()this node/, "(?<node>this node|\\S+)");
 
