@@ -113,6 +113,12 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
     def children(pid):
         return run("pgrep", "-P", pid).split()
 
+    def next_state(manager):
+        """The other messages hand the listening sockets to the manager, and take them back."""
+        while (message := manager.recv(100)).startswith(b"FDSTORE"):
+            pass
+        return message
+
     node = agents[0]
     supervise(node)
     hook = ["sh", "-c", '(true &); touch "$0"', str(root / "hook-ran")]
@@ -124,14 +130,14 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
         container = "unshare --map-root-user --pid --kill-child --mount-proc".split()
         env = {"NOTIFY_SOCKET": manager.getsockname()}
         node.agent.start(*container, AGENT, "run", "--config", node.config, env=env)
-        assert manager.recv(100) == b"READY=1"
+        assert next_state(manager) == b"READY=1"
         request(node.app_port, "/health").expect(200)
         wait(Path(hook[-1]).exists)
         [init] = children(node.agent.child.pid)
         wait(lambda: len(children(init)) == 1)
         assert "hook-fails" not in node.get("/v1/status").text
         os.kill(int(init), signal.SIGTERM)
-        assert manager.recv(100) == b"STOPPING=1"
+        assert next_state(manager) == b"STOPPING=1"
     assert node.agent.child.wait(TIMEOUT) == 0
 
 
