@@ -113,11 +113,16 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
     def children(pid):
         return run("pgrep", "-P", pid).split()
 
+    senders = []
+
     def next_state(manager):
-        """The other messages hand the listening sockets to the manager, and take them back."""
-        while (message := manager.recv(100)).startswith(b"FDSTORE"):
-            pass
-        return message
+        """Like systemd, it hears only the agent, and not a `systemctl` that the agent runs."""
+        while True:
+            message, [(_, _, sender), *_], _, _ = manager.recvmsg(100, socket.CMSG_SPACE(12))
+            senders.append(sender)
+            # Those messages hand the listening sockets to the manager, and take them back.
+            if sender == senders[0] and not message.startswith(b"FDSTORE"):
+                return message
 
     node = agents[0]
     supervise(node)
@@ -127,6 +132,7 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(root / "notify"))
         manager.settimeout(TIMEOUT)
+        manager.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         container = "unshare --map-root-user --pid --kill-child --mount-proc".split()
         env = {"NOTIFY_SOCKET": manager.getsockname()}
         node.agent.start(*container, AGENT, "run", "--config", node.config, env=env)
