@@ -2,7 +2,8 @@
 
 from harness.together.hosts import Host
 
-FIND = "find /etc /var/spool/cron /usr/local/bin -xdev"
+# This machine's own /etc shows through, and the chaos suite keeps its namespaces' files there.
+FIND = "find /etc /var/spool/cron /usr/local/bin -xdev -path /etc/netns -prune -o"
 UNITS = "systemctl list-units --plain --no-legend --state=active --type=service,timer,socket"
 # These run only now and then.
 SHORT_LIVED = ("shop-report.service", "systemd-")
