@@ -41,6 +41,7 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
             second.sh("systemctl restart basic-agent")
             stack.wait_well()
         assert visits.failures == []
+        assert "0.0.0.0:9402 is held by this agent" in second.agent("doctor").text
 
         first.sh(f"install -d -o shop -m 700 {INVOICES}; echo 1 >{INVOICES}/first")
         with visitor(first) as at_first, visitor(second) as at_second:

@@ -44,7 +44,9 @@ impl Holder {
             found.iter().any(|socket| own.contains(&socket.inode))
         };
         found.first()?;
-        let process = Process::all().into_iter().find(holds)?;
+        // systemd has a copy of the sockets that it keeps open for a service, as for the agent.
+        let holders = Process::all().into_iter().filter(holds);
+        let process = holders.min_by_key(|it| it.pid == 1)?;
         Some(Self::of_process(process.pid))
     }
 
