@@ -103,7 +103,8 @@ impl Relay for Primary {
         mut client: &mut dyn Stream,
         mut server: &mut dyn Stream,
     ) -> io::Result<()> {
-        if self.0.config.endpoint().is_postgres {
+        // On its own socket, the server expects the password as the client sends it.
+        if self.0.config.endpoint().is_postgres || self.0.config.passes_accounts() {
             return Ok(());
         }
         socket_login::relay(&mut client, &mut server).await
