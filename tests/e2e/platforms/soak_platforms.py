@@ -52,6 +52,7 @@ class Site:
         parallel(install, self.hosts)
         first, *others = self.hosts
         start_shop(first)
+        assert self.layout.users(first) == self.users
         token = set_up(first, init(first, SHOP, settings(TOLERANT)))
         # MySQL gives one clone at a time.
         for host in others:

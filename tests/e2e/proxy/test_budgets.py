@@ -20,16 +20,18 @@ def test_idle_clients_leave_a_reserve_and_a_slow_upload_leaves_the_app_alone(age
     wait(lambda: request(node.proxy, "/health").expect(200))
     assert metric(node, "proxy_budget_memory_bytes") == 32 << 20
 
-    def files():
-        return [it.readlink().parent for it in descriptors.iterdir()].count(node.data)
+    def bodies():
+        """A buffered body is in a file without a name, unlike the files that the agent saves."""
+        files = [it.readlink() for it in descriptors.iterdir()]
+        return sum(it.parent == node.data and it.name.endswith(" (deleted)") for it in files)
 
     descriptors = Path(f"/proc/{node.agent.child.pid}/fd")
-    before = wait(files)
+    wait(lambda: bodies() == 0)
     with socket.create_connection(("127.0.0.1", node.proxy)) as slow:
         slow.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 900000\r\n\r\n")
         slow.sendall(bytes(500_000))
-        wait(lambda: files() == before + 1)
-    wait(lambda: files() == before)
+        wait(lambda: bodies() == 1)
+    wait(lambda: bodies() == 0)
 
     resource.prlimit(node.agent.child.pid, resource.RLIMIT_NOFILE, (400, 400))
     with ExitStack() as clients:
