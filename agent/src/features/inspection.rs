@@ -20,6 +20,11 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     if !context.settings.node.is_witness() && !context.settings.node.is_dormant() {
         choices::serve(&context.core.rpc, settings);
         tasks.spawn("app inspection", inspections.clone().run());
+        let (records, cluster) = (context.core.records.clone(), context.core.cluster.clone());
+        tasks.spawn(
+            "unreplicated state",
+            inspections.clone().publish(records, cluster),
+        );
         features.monitored.push(inspections.clone());
     }
     features

@@ -57,6 +57,8 @@ class Machine:
     first_boot = ""
     # Further options of systemd-nspawn.
     options = ()
+    # A real host has fanotify, with which the agent watches the app's writes. Most containers lack it.
+    has_fanotify = True
 
     def __init__(self, node, mounts, system=None):
         """`mounts` maps paths in the machine to this host's files, which it may only read."""
@@ -73,6 +75,7 @@ class Machine:
 
     def power_on(self):
         options = [f"--machine={self.name}", *self.options]
+        options += ["--system-call-filter=fanotify_init fanotify_mark"] * self.has_fanotify
         options += [f"--bind-ro={source}:{path}" for path, source in self.mounts.items()]
         arguments = (self.disk, self.target, self.first_boot, self.system, *options)
         boot = ("sh", "-ec", BOOT, "sh", *arguments)

@@ -17,7 +17,7 @@ SMALL_MYSQL = "innodb_redo_log_capacity = 8M\nperformance_schema_max_table_insta
 # The server takes a client of its socket for `localhost`.
 CREATE_IN_MYSQL = f"""CREATE DATABASE shop;
     CREATE USER shop@localhost IDENTIFIED BY '{DATABASE_PASSWORD}';
-    GRANT SELECT ON shop.* TO shop@localhost;
+    GRANT ALL ON shop.* TO shop@localhost;
     CREATE USER shop@'127.0.0.1' IDENTIFIED BY '{DATABASE_PASSWORD}';
     GRANT ALL ON shop.* TO shop@'127.0.0.1'"""
 TARBALL_UNIT = """[Service]

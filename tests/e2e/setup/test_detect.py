@@ -317,7 +317,7 @@ fcntl.flock(files[0], fcntl.LOCK_EX)""")
     host.shop.start_agent()
     findings = wait(lambda: host.shop.inspection()["findings"] or False)
     subjects = [finding["subject"] for finding in findings]
-    paths = data / "counters", data / "index", data / "users.db", disk / "2025"
+    paths = data / "counters", data / "index", data / "users.db", disk
     assert subjects == [*map(str, paths), "attributes"]
 
 

@@ -65,7 +65,7 @@ kinds! {
         DirectoryUnwatched, DirectoryPeer, DirectoryIncomplete;
     DataDiffers:
         StateNotReplicated, AppExpectsOneCopy, TaskUnmanaged, DirectoryConflicts, DirectorySpecial,
-        DirectoryDatabase, DirectoryEmptied, DirectoryRefilled;
+        DirectoryDatabase, DirectoryEmptied, DirectoryRefilled, CodeReplicated;
     ReplicaForeign: ReplicaNotAdmitted;
     ReplicaStale;
     ReplicaFenced: ReplicaIncomplete;

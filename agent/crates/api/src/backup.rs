@@ -102,7 +102,11 @@ async fn backup(
         other => Problem::internal(&other),
     })?;
     let is_witness = cluster.metadata().labels.contains_key(WITNESS_LABEL);
-    let contents = Contents::new(backup, rows, files, is_witness).with_redis(snapshot);
+    let mut contents = Contents::new(backup, rows, files, is_witness).with_redis(snapshot);
+    // The paths of the hosts are not for a tenant.
+    if query.collections.is_none() && caller.require_verified_admin("").is_ok() {
+        contents.name_unreplicated(&api.records);
+    }
     info!("backup started");
     let headers = [
         (header::CONTENT_TYPE, BACKUP_TYPE),

@@ -49,6 +49,8 @@ pub struct Containers {
 struct Report {
     failure: Option<String>,
     images: Vec<Finding>,
+    /// Why a clean-up could leave this node without its volumes or images.
+    spares: Option<String>,
     /// The last repair of each service.
     repairs: BTreeMap<String, Repair>,
     repair_count: u64,
@@ -86,7 +88,28 @@ impl Containers {
 
     /// Never returns.
     pub async fn run(self: Arc<Self>) {
-        tokio::join!(self.keep_override(), self.keep_containers());
+        tokio::join!(
+            self.keep_override(),
+            self.keep_containers(),
+            self.keep_spares()
+        );
+    }
+
+    /// Copying an image may take minutes, during which the containers must still be looked after.
+    async fn keep_spares(&self) {
+        loop {
+            let volumes = self.compose.keep_volumes().await;
+            let outcome = volumes.and(self.compose.keep_images().await);
+            let failure = outcome.err().map(|error| error.to_string());
+            if let Some(cause) = failure
+                .as_ref()
+                .filter(|_| self.report.lock().spares != failure)
+            {
+                warn!(cause, "cannot keep the project's volumes and images ready");
+            }
+            self.report.lock().spares = failure;
+            sleep(IMAGE_INTERVAL).await;
+        }
     }
 
     /// The file follows a change of the writer at once, so that no `compose up` starts a second worker.
@@ -346,6 +369,16 @@ impl Monitored for Containers {
             let next =
                 "start the container engine there, and check the project with `compose config`";
             Finding::warning(Kind::ContainerUnavailable, fact)
+                .cause(cause)
+                .next(next)
+        }));
+        let spares = report.spares.iter().filter(|_| report.failure.is_none());
+        findings.extend(spares.map(|cause| {
+            let fact = format!("{node} cannot protect its volumes and images against a clean-up");
+            let next =
+                "remove the cause; until then, do not prune the engine's images or volumes there";
+            Finding::warning(Kind::ContainerUnavailable, fact)
+                .subject("spares")
                 .cause(cause)
                 .next(next)
         }));

@@ -11,6 +11,7 @@
 //! - [`drill`]: restores the backups on trial.
 //! - `standby`: applies another cluster's continuous backup.
 //! - `unfinished`: reports a restore that has not finished.
+//! - `unreplicated`: the app's state that no backup has, for their lists of omissions.
 //! - [`safety`]: sums up how safe the data is.
 //!
 //! In a command's process:
@@ -47,6 +48,8 @@ use std::time::Duration;
 
 #[doc(hidden)]
 pub mod unfinished;
+#[doc(hidden)]
+pub mod unreplicated;
 
 #[doc(hidden)]
 pub use console::Console;

@@ -75,6 +75,10 @@ impl Operator for Output {
         Self::confirms(self)
     }
 
+    fn ask(&mut self, question: &str) -> String {
+        Self::ask(self, question)
+    }
+
     fn examine(&mut self, config: Config, http_listen: Option<SocketAddr>) -> Result<bool, Error> {
         let mut report = block_on(doctor::examine_setup(config, http_listen))?;
         report.checks.retain(|check| check.verdict != Verdict::Ok);

@@ -130,6 +130,9 @@ enum Command {
     /// Run a scratch database server with these settings.
     #[command(hide = true)]
     TryServer { config: std::path::PathBuf },
+    /// Tell the agent at this socket which files the app writes.
+    #[command(hide = true)]
+    WatchWrites { socket: std::path::PathBuf },
     /// Carry out a change of the settings for this host's agent.
     #[command(hide = true)]
     ApplySettings {
@@ -317,6 +320,9 @@ impl Cli {
             Command::UpdateService => Ok(basic_agent_setup::systemd::update::update(output)?),
             Command::UndoSetup { journal } => {
                 Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
+            }
+            Command::WatchWrites { socket } => {
+                Ok(basic_agent_setup::inventory::watch_writes(&socket)?)
             }
             Command::TryServer { config } => installed::try_server(config),
             Command::ApplySettings { data_dir, id } => Ok(

@@ -127,9 +127,14 @@ impl Output {
 
     /// Asks on standard input.
     pub(super) fn confirms(&mut self) -> bool {
-        self.remark("Type yes to continue:");
-        let mut reply = String::new();
-        io::stdin().read_line(&mut reply).is_ok() && reply.trim() == "yes"
+        self.ask("Type yes to continue:") == "yes"
+    }
+
+    /// The reply is empty if none can be read.
+    pub(super) fn ask(&mut self, question: &str) -> String {
+        self.remark(question);
+        let reply = io::stdin().lines().next().and_then(Result::ok);
+        reply.map_or_else(String::new, |it| it.trim().to_owned())
     }
 
     fn show(&mut self, text: impl FnOnce() -> String) {

@@ -291,6 +291,9 @@ fn app_state(inspection: &Inspection) -> Option<String> {
         (None, 0) => "nothing was seen that the settings do not cover".to_owned(),
         (None, _) => "partly not replicated; see above".to_owned(),
     };
+    if inspection.skipped.is_none() {
+        text.extend(inspection.basis.iter().map(|basis| format!("; {basis}")));
+    }
     text.extend(inspection.next.iter().map(|next| format!("; {next}")));
     if !inspection.dismissed.is_empty() {
         let _ = write!(text, "; {} dismissed", inspection.dismissed.len());

@@ -68,8 +68,8 @@ impl Uninstall {
             }
         });
         let is_member = host.settings().is_some() && host.interrupted().is_none();
-        let cluster =
-            is_member.then(|| Cluster::find(Installed::open(&self.credentials, environment)?));
+        let cluster = is_member
+            .then(|| Cluster::find(Installed::open(&self.credentials, environment)?, output));
         let cluster = cluster.transpose()?;
         let role = match (&cluster, host.interrupted().or(wanted)) {
             (Some(cluster), _) => role::decide(&cluster.standing, wanted)?,
@@ -127,7 +127,7 @@ pub(super) fn name_what_is_left(loaded: &Loaded, output: &mut Output) {
 }
 
 impl Cluster {
-    fn find(agent: Installed) -> Result<Self, CliError> {
+    fn find(agent: Installed, output: &mut Output) -> Result<Self, CliError> {
         let settings = agent.loaded.settings();
         let data_dir = &settings.node.data_dir;
         let persisted = Identity::persisted(data_dir).map_err(SetupError::Identity)?;
@@ -173,7 +173,11 @@ impl Cluster {
                 },
             },
         };
-        let others = others.unwrap_or_default();
+        // The role is unknown then, so the operator still has to give it.
+        let others = others.unwrap_or_else(|error| {
+            output.remark(format_args!("warning: the list of the other nodes cannot be read, so they are neither named nor told: {error}. Remove this node there with `basic-agent remove {own_id}`, or stop their agents"));
+            Vec::new()
+        });
         Ok(Self {
             agent,
             own_id,

@@ -39,6 +39,9 @@ pub struct Compose {
     known: Mutex<Option<(Stamps, Arc<Project>)>>,
     /// Two commands at once would both create the network.
     turn: tokio::sync::Mutex<()>,
+    /// The start of a container and the periodic check may both repair a volume or an image.
+    pub(crate) volumes_turn: tokio::sync::Mutex<()>,
+    pub(crate) images_turn: tokio::sync::Mutex<()>,
 }
 
 impl Compose {
@@ -57,6 +60,8 @@ impl Compose {
             placed: Mutex::default(),
             known: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
+            volumes_turn: tokio::sync::Mutex::default(),
+            images_turn: tokio::sync::Mutex::default(),
         })
     }
 
@@ -86,7 +91,12 @@ impl Compose {
 
     pub fn variables(&self) -> Vec<(String, String)> {
         let host = format!("unix://{}", self.engine.socket().display());
-        vec![("DOCKER_HOST".to_owned(), host)]
+        // Every shell sets PWD, and projects use it in the paths of their mounts.
+        let directory = self.config.directory.display().to_string();
+        vec![
+            ("DOCKER_HOST".to_owned(), host),
+            ("PWD".to_owned(), directory),
+        ]
     }
 
     /// Reads the project again if one of its files has changed.
@@ -120,7 +130,10 @@ impl Compose {
     /// Brings a service's containers up to date without starting them, and returns their ids.
     pub async fn create(&self, service: &str) -> io::Result<Vec<String>> {
         let project = self.project().await?;
-        let scale = format!("{service}={}", project.service(service)?.replicas());
+        let own = project.service(service)?;
+        self.keep_volumes().await?;
+        self.restore_image(&self.image_of(&project, own)).await?;
+        let scale = format!("{service}={}", own.replicas());
         self.up(&["--no-start", "--scale", &scale, service]).await?;
         let containers = self.containers().await?.into_iter();
         Ok(containers

@@ -8,14 +8,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::try_unfold;
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::body::Incoming;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::fs::File;
+use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -26,6 +30,8 @@ pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 pub const COMMAND_LABEL: &str = "basic-agent.command";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+const JSON: &str = "application/json";
+const TAR: &str = "application/x-tar";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
@@ -42,6 +48,10 @@ pub struct Summary {
     pub labels: BTreeMap<String, String>,
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<Port>,
+    /// Docker begins each with a slash.
+    #[serde(deserialize_with = "or_default")]
+    pub names: Vec<String>,
+    pub network_settings: Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -86,6 +96,8 @@ pub struct RunConfig {
 #[serde(default, rename_all = "PascalCase")]
 pub struct MountPoint {
     pub r#type: String,
+    /// The engine's name of a volume.
+    pub name: String,
     pub source: PathBuf,
     pub destination: PathBuf,
     #[serde(rename = "RW")]
@@ -100,6 +112,8 @@ pub struct ImageDetails {
     pub config: RunConfig,
     #[serde(rename = "RootFS")]
     pub root_fs: Value,
+    /// In bytes.
+    pub size: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -107,6 +121,7 @@ pub struct ImageDetails {
 pub struct Volume {
     pub driver: String,
     pub mountpoint: PathBuf,
+    pub created_at: String,
     #[serde(deserialize_with = "or_default")]
     pub options: BTreeMap<String, String>,
 }
@@ -188,6 +203,32 @@ impl Engine {
         optional(self.get(&format!("/volumes/{name}")).await)
     }
 
+    /// Creates a plain volume, unless it exists.
+    pub(crate) async fn create_volume(&self, name: &str, labels: Value) -> io::Result<Volume> {
+        let body = json!({ "Name": name, "Labels": labels }).to_string();
+        let body = Full::new(Bytes::from(body)).map_err(|never| match never {});
+        let sending = self.send_body(Method::POST, "/volumes/create", JSON, body.boxed());
+        let creating = async { read(sending.await?).await };
+        let created = timeout(RESPONSE_TIMEOUT, creating).await;
+        Ok(serde_json::from_slice(
+            &created.map_err(|_| self.silent())??,
+        )?)
+    }
+
+    /// Loads the images of an archive. The engine may report a failure only in the text of its response, so the caller
+    /// must look for the image afterwards.
+    pub(crate) async fn load_images(&self, archive: File) -> io::Result<()> {
+        const CHUNK_BYTES: usize = 1 << 20;
+        let chunks = try_unfold(archive, |mut file| async move {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let length = file.read_buf(&mut chunk).await?;
+            Ok((length > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
+        });
+        let body = StreamBody::new(chunks).boxed();
+        let response = self.send_body(Method::POST, "/images/load?quiet=1", TAR, body);
+        read(response.await?).await.map(drop)
+    }
+
     pub async fn start(&self, id: &str) -> io::Result<()> {
         self.change(
             Method::POST,
@@ -245,6 +286,16 @@ impl Engine {
     }
 
     async fn send(&self, method: Method, path: &str) -> io::Result<Incoming> {
+        self.send_body(method, path, JSON, BoxBody::default()).await
+    }
+
+    async fn send_body(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: BoxBody<Bytes, io::Error>,
+    ) -> io::Result<Incoming> {
         let unreachable = |error: io::Error| {
             let socket = self.0.display();
             io::Error::other(format!(
@@ -258,10 +309,9 @@ impl Engine {
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header("host", "localhost");
-        let request = request
-            .body(Empty::<Bytes>::new())
-            .map_err(io::Error::other)?;
+            .header("host", "localhost")
+            .header("content-type", content_type);
+        let request = request.body(body).map_err(io::Error::other)?;
         let response = sender
             .send_request(request)
             .await
@@ -302,6 +352,20 @@ impl Summary {
         self.label(SERVICE_LABEL)
     }
 
+    pub fn name(&self) -> &str {
+        let name = self.names.first().unwrap_or(&self.id);
+        name.trim_start_matches('/')
+    }
+
+    /// The networks on which it can find other containers by name. The engines' default networks have no names.
+    pub fn networks(&self) -> impl Iterator<Item = &str> {
+        let networks = self.network_settings["Networks"].as_object();
+        let names = networks.into_iter().flat_map(|it| it.keys());
+        names
+            .map(String::as_str)
+            .filter(|it| !matches!(*it, "bridge" | "host" | "none" | "podman"))
+    }
+
     pub fn is_running(&self) -> bool {
         matches!(&*self.state, "running" | "paused" | "restarting")
     }
@@ -331,6 +395,13 @@ impl Container {
         let mount = self.mount_of(path).filter(|it| it.r#type != "tmpfs")?;
         let rest = path.strip_prefix(&mount.destination).ok()?;
         Some(mount.source.iter().chain(rest).collect())
+    }
+}
+
+impl Volume {
+    /// Whether it is a directory on this host's own disk.
+    pub fn is_plain(&self) -> bool {
+        self.driver == "local" && self.options.is_empty()
     }
 }
 

@@ -8,6 +8,7 @@
 //! - [`overrides`]: the override file, and the tag that a deployment has chosen.
 //! - [`leased`]: the containers of one service under the reaper.
 //! - [`server`]: a server's command, and the place of its data. `export` copies its image, and [`sandbox`] enters that.
+//! - `spares`: restores the volumes and images that a clean-up has deleted on a standby.
 //! - `release`: the return to one plain server.
 
 #![allow(
@@ -24,6 +25,7 @@ pub mod project;
 pub mod release;
 pub mod sandbox;
 pub mod server;
+mod spares;
 
 pub use commands::Compose;
 pub use export::Staleness;

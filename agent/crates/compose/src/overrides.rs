@@ -172,6 +172,12 @@ impl Compose {
         let project = self.project().await?;
         let name = self.config.code_service().unwrap_or_default();
         let service = project.service(name)?;
+        let mut twins = project.twins(name).into_iter();
+        if let Some(twin) = twins.find(|it| self.managed.contains(*it)) {
+            return Err(io::Error::other(format!(
+                "the service {twin} is built like {name} under another image's name, so it would keep the old version; give both the same image, or set [deploy] update"
+            )));
+        }
         let deployed = Deployed {
             replaced: service.image.clone(),
             image: format!("{}:{tag}", service.repository()),

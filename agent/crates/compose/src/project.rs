@@ -37,6 +37,7 @@ pub struct Service {
     #[serde(deserialize_with = "or_default")]
     pub environment: BTreeMap<String, Option<String>>,
     pub volumes: Vec<ServiceVolume>,
+    pub volumes_from: Vec<String>,
     pub depends_on: BTreeMap<String, Value>,
     pub healthcheck: Option<Value>,
     pub network_mode: Option<String>,
@@ -105,6 +106,16 @@ impl Project {
         conditions.any(|it| it["condition"] == "service_completed_successfully")
     }
 
+    /// The other services that are built from the same files as this one, under another image's name.
+    pub fn twins(&self, name: &str) -> Vec<&str> {
+        let Some(own) = self.services.get(name).filter(|it| it.build.is_some()) else {
+            return Vec::new();
+        };
+        let is_twin = |it: &Service| it.build == own.build && it.image != own.image;
+        let twins = self.services.iter().filter(|(_, it)| is_twin(it));
+        twins.map(|(name, _)| name.as_str()).collect()
+    }
+
     /// The services that one depends on, directly or not.
     pub fn dependencies(&self, name: &str) -> BTreeSet<&str> {
         let mut found = BTreeSet::new();
@@ -122,6 +133,14 @@ impl Project {
             }
         }
         found
+    }
+}
+
+impl VolumeDefinition {
+    /// Whether it is a directory on this host's own disk.
+    pub fn is_plain(&self) -> bool {
+        let is_local = self.others.get("driver").is_none_or(|it| it == "local");
+        is_local && !self.others.contains_key("driver_opts")
     }
 }
 

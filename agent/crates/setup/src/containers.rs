@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use basic_agent_compose::Compose;
-use basic_agent_compose::server::{Kind, Server};
+use basic_agent_compose::server::{Kind, Server, Start};
 use basic_agent_config::Settings;
 use basic_agent_wiring::redis;
 use basic_os::paths::{self, Intent};
@@ -28,6 +28,8 @@ pub(crate) struct ProjectTakeover {
     pub(crate) running: Vec<String>,
     /// Where a server has its data, if the settings do not tell.
     pub(crate) origins: BTreeMap<String, PathBuf>,
+    /// The MySQL or MariaDB server does not have the agent's account yet.
+    pub(crate) creates_account: bool,
 }
 
 /// Gets the servers of a node's project ready to run, if it has one.
@@ -122,6 +124,9 @@ impl ProjectTakeover {
                 if let Some((info, origin)) = info.zip(self.origin_of(server)) {
                     set_outdated_aside(origin, &info)?;
                 }
+                if self.creates_account && server.kind == Kind::Mysql && !server.data_dir.exists() {
+                    create_account(&compose, server, settings).await?;
+                }
                 server.receive_data(&image, self.origin_of(server))?;
             }
             compose.write_override().await?;
@@ -199,6 +204,73 @@ async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
         stopping.push(compose.engine.stop(&container.id, limit));
     }
     try_join_all(stopping).await.map(drop)
+}
+
+/// Starts a stopped server once, with a file of statements that it runs before any login, and that shut it down again.
+async fn create_account(compose: &Compose, server: &Server, settings: &Settings) -> io::Result<()> {
+    const INSIDE: &str = "/basic-agent-account.sql";
+    let unplanned = || io::Error::other("the settings lack the database's account");
+    let user = settings
+        .database
+        .url()
+        .and_then(|it| it.endpoint())
+        .ok_or_else(unplanned)?
+        .user;
+    let password = paths::read_to_string(settings.node.data_dir.join(crate::plan::PASSWORD_FILE))?;
+    let account = format!("{user}@'127.0.0.1'");
+    let statements = format!(
+        "CREATE USER IF NOT EXISTS {account} IDENTIFIED BY '{}';\nGRANT ALL ON *.* TO {account} WITH GRANT OPTION;\nSHUTDOWN;\n",
+        password.trim()
+    );
+    // The server's own account must read the file, so its directory keeps the host's other accounts out.
+    let private = Permissions::from_mode(0o700);
+    let directory = tempfile::Builder::new()
+        .permissions(private)
+        .tempdir_in(&settings.node.data_dir)?;
+    let file = std::path::absolute(directory.path().join("account.sql"))?;
+    fs::write(&file, statements)?;
+    fs::set_permissions(&file, Permissions::from_mode(0o644))?;
+
+    let project = compose.project().await?;
+    let service = project.service(&server.service)?;
+    let image = compose
+        .engine
+        .image(&service.image)
+        .await?
+        .unwrap_or_default();
+    let own = service.command.clone();
+    let mut command = own
+        .or(service
+            .entrypoint
+            .is_none()
+            .then_some(image.config.cmd.clone()))
+        .unwrap_or_default();
+    let options = [
+        format!("--init-file={INSIDE}"),
+        "--skip-networking".to_owned(),
+    ];
+    match (
+        server.kind.start(service, &image.config.cmd),
+        command.last_mut(),
+    ) {
+        (Some(Start::Shell(_)), Some(script)) => {
+            *script = format!("{} {}", script.trim_end(), options.join(" "));
+        }
+        _ => command.extend(options),
+    }
+    let mount = format!("{}:{INSIDE}:ro", file.display());
+    let mut arguments = vec![
+        "run",
+        "--rm",
+        "--no-deps",
+        "-T",
+        "--volume",
+        &mount,
+        &server.service,
+    ];
+    arguments.extend(command.iter().map(String::as_str));
+    info!("starting the database server once, to create the agent's account");
+    compose.run(false, &arguments).await.map(drop)
 }
 
 /// A server without persistence does not save when it stops. Returns its `INFO persistence`, if it has saved.

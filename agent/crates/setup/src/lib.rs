@@ -5,6 +5,7 @@
 //! succeeds. In the order of a set-up:
 //!
 //! - [`inspect`]: finds what belongs to a running app, and where it keeps its state.
+//! - `inventory`: gives each place of its files a class, at the set-up and for as long as the agent runs.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`, `platform`, `reach`: the new configuration file, and its checks against this host and the cluster.
 //! - `apply`: turns that into `steps`, shows them, and asks. They hand the app to the agent, through `systemd` or at its
@@ -27,6 +28,8 @@ mod host;
 #[doc(hidden)]
 pub mod id;
 pub mod inspect;
+#[doc(hidden)]
+pub mod inventory;
 #[doc(hidden)]
 pub mod join;
 #[doc(hidden)]
@@ -67,6 +70,9 @@ pub use error::{Error, Refusal, SetupError};
 pub trait Operator: Console {
     /// Asks whether to go on.
     fn confirms(&mut self) -> bool;
+
+    /// Returns the reply to a question, which is empty if there is none.
+    fn ask(&mut self, question: &str) -> String;
 
     /// Runs `doctor`'s checks of a new node, and shows those that need attention. Returns false if one has failed.
     fn examine(&mut self, config: Config, http_listen: Option<SocketAddr>) -> Result<bool, Error>;

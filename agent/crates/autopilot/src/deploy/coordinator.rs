@@ -210,12 +210,26 @@ impl Run {
                 self.retreat().await
             }
         };
+        self.warn_of_replicated_writes().await;
         info!(version = self.record.version, state = ?self.record.state, "a deployment has ended");
         // The other nodes wait for the outcome.
         while self.store().await.is_err() {
             sleep(CALL_TIMEOUT).await;
         }
         self.deployments.is_coordinating.store(false, SeqCst);
+    }
+
+    /// Such a write has reached the nodes that still ran the old version, and no rollback takes it back.
+    async fn warn_of_replicated_writes(&mut self) {
+        for node in self.touched.clone() {
+            let fitness = self.fitness(&node).await.into_iter();
+            for file in fitness.flat_map(|it| it.replicated_writes) {
+                self.record.steps.push(step(format!(
+                    "warning: the update on {node} has written {} in a replicated directory, so all nodes got that at once; see `basic-agent status`",
+                    file.display()
+                )));
+            }
+        }
     }
 
     async fn advance(&mut self) -> Result<(), String> {

@@ -57,6 +57,8 @@ pub(super) struct Fitness {
     pub(super) installed: Option<String>,
     /// The jobs and timers that are in the middle of a scheduled run, and when each began.
     pub(super) runs: BTreeMap<String, SystemTime>,
+    /// A file of each replicated directory to which its last update has written.
+    pub(super) replicated_writes: Vec<PathBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -145,6 +147,7 @@ impl Deployments {
 
     pub(super) async fn progress(&self) -> Fitness {
         let installed = self.installed_id().await;
+        let replicated_writes = self.replicated_writes().await;
         let settings = &self.parts.settings;
         let supervisor = self.parts.apps.supervisor();
         let is_withdrawn = supervisor.context.withdrawal.borrow().is_some();
@@ -161,7 +164,21 @@ impl Deployments {
             problem: None,
             installed,
             runs: runs.collect(),
+            replicated_writes,
         }
+    }
+
+    async fn replicated_writes(&self) -> Vec<PathBuf> {
+        let data_dir = self.parts.settings.node.data_dir.clone();
+        // The inspection reports a record that cannot be read.
+        let read = tokio::task::spawn_blocking(move || {
+            basic_agent_setup::inspect::update::replicated(&data_dir)
+        })
+        .await;
+        read.into_iter()
+            .flatten()
+            .flat_map(BTreeMap::into_values)
+            .collect()
     }
 
     pub(super) async fn step(&self, request: Request) -> Result<(), String> {

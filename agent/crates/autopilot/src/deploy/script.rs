@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use std::{env, process};
 
 use basic_agent_observe::logs;
-use basic_agent_setup::inspect::update;
+use basic_agent_setup::inspect::update::{self, UNIT};
 use basic_os::account::Account;
 use basic_os::atomic;
 use basic_os::process::{Process, own_binary};
@@ -25,7 +25,6 @@ use tracing::warn;
 
 use crate::command::AppCommand;
 
-const UNIT: &str = "basic-agent-deploy.service";
 const LOG_SOURCE: &str = "deploy";
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Of a unit's output, only this many last bytes are stored.
@@ -91,6 +90,10 @@ pub(super) async fn run_update(
     data_dir: &Path,
     limit: Duration,
 ) -> Result<(), String> {
+    let own = data_dir.to_owned();
+    if let Ok(Err(error)) = spawn_blocking(move || update::forget_writes(&own)).await {
+        warn!(%error, "cannot forget where the previous update has written");
+    }
     note_end(data_dir, SystemTime::now() + limit + STOP_TIMEOUT).await;
     let outcome = run(command, data_dir, limit, pending()).await;
     note_end(data_dir, SystemTime::now()).await;

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use basic_agent_api_types::millis;
 use basic_agent_api_types::restore::BackupNotes;
 use basic_agent_config::Loaded;
+use basic_agent_control::records::Records;
 use basic_agent_wiring::choices;
 use basic_directories::Archive;
 use basic_directories::Gap;
@@ -69,6 +70,14 @@ impl Contents {
         self.omissions
             .extend(omission.map(|cause| Omission::failed("the settings", cause)));
         self.needs_notes = true;
+    }
+
+    /// Names the app's state that no setting covers among the omissions.
+    #[doc(hidden)]
+    pub fn name_unreplicated(&mut self, records: &Records) {
+        let omissions = crate::unreplicated::omissions(records);
+        self.needs_notes |= !omissions.is_empty();
+        self.omissions.extend(omissions);
     }
 
     /// Adds the snapshot of Redis, or names the omission.

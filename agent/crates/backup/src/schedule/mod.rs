@@ -61,6 +61,8 @@ pub struct Backups {
     database: Option<Database>,
     /// `None` for the released constructors.
     shared_files: Option<SharedFiles>,
+    /// `None` for the released constructors.
+    records: Option<Records>,
     // The released setters, such as `include`, set the next four late.
     directories: OnceLock<Directories>,
     settings: OnceLock<watch::Receiver<Loaded>>,
@@ -80,6 +82,7 @@ struct Included {
     /// The node's settings and secrets. Only an encrypted backup has them.
     settings: Option<watch::Receiver<Loaded>>,
     shared_files: Option<SharedFiles>,
+    records: Option<Records>,
     continuous: Option<Arc<Continuous>>,
 }
 
@@ -133,6 +136,7 @@ impl Backups {
             redis: Some(node.redis.clone()),
             settings: Some(node.reloader.loaded()),
             shared_files: Some(SharedFiles::new(settings, node)),
+            records: Some(node.records.clone()),
             continuous,
         };
         let replica = node.replica.clone();
@@ -196,6 +200,7 @@ impl Backups {
             redis,
             settings,
             shared_files,
+            records,
             continuous,
         } = included;
         Arc::new(Self {
@@ -211,6 +216,7 @@ impl Backups {
             replica,
             database,
             shared_files,
+            records,
             directories: directories.map(OnceLock::from).unwrap_or_default(),
             settings: settings.map(OnceLock::from).unwrap_or_default(),
             continuous: continuous.map(OnceLock::from).unwrap_or_default(),
@@ -470,6 +476,9 @@ impl Backups {
             Contents::new(documents, rows, files.transpose()?, self.is_witness).with_redis(redis);
         if let Some(loaded) = self.secret_settings().map(|it| it.borrow().clone()) {
             contents.add_settings(&loaded);
+        }
+        if let Some(records) = &self.records {
+            contents.name_unreplicated(records);
         }
         Ok(contents)
     }

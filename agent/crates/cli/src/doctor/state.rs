@@ -49,10 +49,12 @@ pub(super) async fn examine(subject: &Subject, settings: &Settings) -> Vec<Check
         }
     }
     if findings.is_empty() {
-        return vec![Check::ok(
-            NAME,
-            "no file or connection was seen that the settings do not cover",
-        )];
+        let basis = reported.basis.unwrap_or_else(|| {
+            "only the app's own directories were searched, because no agent watches it".to_owned()
+        });
+        let text =
+            format!("no file or connection was seen that the settings do not cover; {basis}");
+        return vec![Check::ok(NAME, text)];
     }
     let check = |it: Finding| Check::warning(NAME, it.fact, it.next).seen(it.evidence);
     findings.into_iter().map(check).collect()

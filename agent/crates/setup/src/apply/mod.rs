@@ -27,8 +27,6 @@ use self::sequence::Sequence;
 use crate::error::{Error, Result, refuse};
 use crate::host::Work;
 use crate::host::real::RealHost;
-use crate::inspect::app::Hidden;
-use crate::inspect::coverage::Inspector;
 use crate::journal::Transaction;
 use crate::node::NewNode;
 use crate::plan::{self, Origin, Plan, Request};
@@ -62,10 +60,11 @@ pub fn prepare(
         crate::replaced::set_aside(data_dir.as_ref(), &mut transaction, output)?;
     }
     crate::uninstall::Kept::resume(&mut request)?;
-    let (mut plan, node) = plan::decide(&request)?;
+    let (mut plan, mut node) = plan::decide(&request)?;
     let mut obstacles = std::mem::take(&mut plan.obstacles);
     if obstacles.is_empty() {
-        add_notes(&request, &mut plan, &node);
+        node = plan::inventory::review(&request, &mut plan, node, output)?;
+        add_notes(&mut plan, &node);
         plan.show(output);
     }
 
@@ -198,18 +197,8 @@ pub(crate) fn check_unchanged(entries: &[Entry]) -> Result<()> {
         .try_for_each(|it| it.step.action().check(&mut host))
 }
 
-fn add_notes(request: &Request, plan: &mut Plan, node: &NewNode) {
+fn add_notes(plan: &mut Plan, node: &NewNode) {
     let settings = &node.settings;
-    match Inspector::of(settings.clone()).inspect() {
-        Ok(findings) => findings
-            .iter()
-            .for_each(|left| plan.note(format!("{}: {}", left.fact, left.next))),
-        Err(error @ Hidden::Engine(_)) if matches!(request.origin, Origin::App) => {
-            plan.note(format!("the app was not inspected, because {error}"));
-        }
-        // The plan has said so already.
-        Err(_) => {}
-    }
     let own = settings.peer.advertised(settings.peer.listen);
     if own.ip().is_loopback() {
         plan.note(format!(

@@ -29,6 +29,10 @@ pub(crate) fn plan(facts: &Facts, intent: &Intent) -> Result<Sequence, Vec<Refus
         sequence.add(Stage::Identity, [Step::Task(Task::HandOverFiles)]);
     }
 
+    // The project's takeover creates such an account. This step shows it in the plan, and drops it once the project runs again.
+    let account = intent.account.clone().filter(|it| it.is_created_at_start);
+    sequence.add(Stage::Identity, account.map(Task::CreateAccount).map(Step::Task));
+
     let mut app_steps = Vec::from_iter(intent.crontab.iter().cloned().map(Step::CommentOut));
     app_steps.push(Step::TakeUnits(app));
     sequence.add_or_leave(intent, Stage::App, app_steps);
@@ -86,13 +90,8 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
         );
     }
     steps.extend(is_new_project.then_some(Step::Task(Task::SetVolumeOwners)));
-    steps.extend(
-        intent
-            .account
-            .clone()
-            .map(Task::CreateAccount)
-            .map(Step::Task),
-    );
+    let account = intent.account.clone().filter(|it| !it.is_created_at_start);
+    steps.extend(account.map(Task::CreateAccount).map(Step::Task));
     let is_first = intent.is_first;
     steps.extend(
         intent

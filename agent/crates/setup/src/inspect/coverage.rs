@@ -1,16 +1,16 @@
 //! Compares an app's state with the settings, and names what they do not cover.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{self, Kind};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
-use basic_os::paths::{self, Intent};
 use http::header::HOST;
-use serde::{Deserialize, Serialize};
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::app::{App, Hidden, Usage};
@@ -18,13 +18,16 @@ use super::files::Files;
 use super::marks::Marks;
 use super::neighbors::{self, Neighbor};
 use super::process::Process;
-use super::roots::{Account, Roots};
+use super::roots::{Account, Roots, program_names};
 use super::service::{Connection, Server, Service};
 use super::sockets::{self, Address};
 use super::uncopied::Uncopied;
 use super::units::Catalog;
 use super::{containers, crontab, names, unmanaged, update};
-use crate::systemd::units::unit_of;
+use crate::inventory::code::Code as AppCode;
+use crate::inventory::covered::Covered;
+use crate::inventory::{self, Class, Clues, Entry, Evidence, Inventory, Scope};
+use crate::systemd::units::{property, unit_of};
 use basic_agent_config::Installation;
 
 /// Of each kind, no more findings than this are reported at once.
@@ -37,8 +40,8 @@ const CONFLICTS: &str = "conflicts";
 const LOCKS: &str = "locks";
 /// The subject of the finding about extended attributes.
 const ATTRIBUTES: &str = "attributes";
-/// In the data directory.
-const WRITTEN_FILE: &str = "written-files.json";
+/// How often the replicated directories are searched for code.
+const CODE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Inspects one node's app, again and again.
 ///
@@ -54,24 +57,17 @@ pub struct Inspector {
     neighbors: Vec<Neighbor>,
     units: Catalog,
     uncopied: Uncopied,
-    /// The last findings about the containers. They stand while the engine fails.
-    in_containers: Vec<Finding>,
-    written: Written,
-    /// What the file has.
-    saved: Written,
+    /// The last result for the containers. It stands while the engine fails.
+    pub(crate) project: containers::Report,
+    /// The last findings about what the processes have open, and about their servers.
+    sampled: Vec<Finding>,
+    installation: Installation,
+    pub(crate) inventory: Arc<Mutex<Inventory>>,
+    code_due: Instant,
 }
 
 // The released type has this trait, which the engine's client lacks.
 impl std::panic::RefUnwindSafe for Inspector {}
-
-/// The evidence of files that only this node has. They outlast the app's process and the agent's.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct Written {
-    containers: containers::Seen,
-    /// A written file of each directory that was reported.
-    directories: BTreeMap<PathBuf, PathBuf>,
-}
 
 #[derive(Debug)]
 struct Known {
@@ -124,20 +120,27 @@ impl Inspector {
     /// Like [`Inspector::new`], from [`Settings`].
     #[doc(hidden)]
     pub fn of(settings: Settings) -> Self {
-        let stored = basic_os::paths::read(settings.node.data_dir.join(WRITTEN_FILE));
-        let saved: Written =
-            serde_json::from_slice(&stored.unwrap_or_default()).unwrap_or_default();
+        let installation = Installation::read(&settings.node.data_dir).inspect_err(
+            |error| warn!(%error, "cannot read what the set-up has recorded about the app"),
+        );
+        Self::with(settings, installation.unwrap_or_default())
+    }
+
+    /// For a node whose files have not been written yet.
+    pub(crate) fn with(settings: Settings, installation: Installation) -> Self {
         Self {
             compose: Compose::of(&settings),
+            inventory: Arc::new(Mutex::new(Inventory::open(&settings, &installation))),
             settings,
+            installation,
             known: None,
             siblings: Vec::new(),
             neighbors: Vec::new(),
             units: Catalog::default(),
             uncopied: Uncopied::default(),
-            in_containers: Vec::new(),
-            written: saved.clone(),
-            saved,
+            project: containers::Report::default(),
+            sampled: Vec::new(),
+            code_due: Instant::now(),
         }
     }
 
@@ -146,38 +149,28 @@ impl Inspector {
     /// # Errors
     /// Why the app cannot be inspected.
     pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
-        if let Some(compose) = self.compose.as_ref().filter(|it| it.config.app.is_some()) {
-            // A thread of its own, because the caller may be within a runtime.
-            let (settings, seen) = (&self.settings, &mut self.written.containers);
-            let finding = || crate::block_on(containers::findings(compose, settings, seen));
-            let found = std::thread::scope(|scope| scope.spawn(finding).join());
-            let findings = match found {
-                Ok(Ok(Ok(findings))) => findings,
-                Ok(Ok(Err(error))) => return Err(Hidden::Engine(error.to_string())),
-                Ok(Err(error)) => return Err(Hidden::Engine(error.to_string())),
-                Err(_) => return Err(Hidden::Engine("the inspection has panicked".to_owned())),
-            };
-            self.in_containers = findings
-                .into_iter()
-                .take(TASKS_MAX)
-                .map(with_dismissal)
-                .collect();
-            return Ok(self.in_containers.clone());
+        self.sample()?;
+        Ok(self.findings())
+    }
+
+    /// Looks at the app's processes or containers.
+    pub(crate) fn sample(&mut self) -> Result<(), Hidden> {
+        let covered = Covered::new(&self.settings, &self.installation);
+        self.inventory.lock().covered = covered.clone();
+        if self.has_containers() {
+            return self.sample_containers();
         }
+        self.sampled.clear();
         let refreshed = self.known.take().and_then(Known::refreshed);
         let mut known = refreshed.map_or_else(|| self.find(), Ok)?;
         let servers = Server::all(&sockets::streams());
-        let covered = Covered::new(&self.settings);
-        let mut earlier =
-            Vec::from_iter(std::mem::take(&mut self.written.directories).into_values());
-        earlier.retain(|path| path.exists() && !covered.contains(path));
         known.sample(&servers);
         self.uncopied = Uncopied::search(&covered.directories, |path| covered.copies(path));
-        let mut findings = self.state_of(&known, &covered, &earlier);
+        let mut findings = self.state_of(&known, &covered);
         let mut siblings = self.siblings(&known);
         for sibling in &mut siblings {
             sibling.sample(&servers);
-            let mut own = self.state_of(sibling, &covered, &earlier);
+            let mut own = self.state_of(sibling, &covered);
             // A lock of a worker on the writer is no sign that the app expects to be alone.
             own.retain(|it| {
                 it.subject.as_deref() != Some(LOCKS)
@@ -187,32 +180,137 @@ impl Inspector {
         }
         findings.extend(self.stateful_neighbors());
         findings.extend(self.uncopied.with_attributes.as_deref().map(attributes));
+        self.sampled = findings;
         self.siblings = siblings;
         self.known = Some(known);
-        Ok(findings)
+        if Instant::now() >= self.code_due {
+            let roots = covered.directories.iter().map(|it| &**it);
+            let code = AppCode::of(self.programs().map(|it| &it.app), roots);
+            (self.inventory.lock()).find_replicated_code(&code, &crate::plan::has_plugins);
+            self.code_due = Instant::now() + CODE_INTERVAL;
+        }
+        Ok(())
     }
 
-    /// The warnings about directories that the app has written here earlier, for when it cannot be inspected.
-    pub(super) fn remembered(&self) -> Vec<Finding> {
-        let covered = Covered::new(&self.settings);
-        let left = self.written.directories.iter();
-        left.filter(|(_, file)| file.exists() && !covered.contains(file))
-            .map(|(path, file)| with_dismissal(directory(path, file, covered.takes_for_code(file))))
-            .chain(self.in_containers.iter().cloned())
-            .collect()
+    pub(crate) fn has_containers(&self) -> bool {
+        self.compose
+            .as_ref()
+            .is_some_and(|it| it.config.app.is_some())
     }
 
-    /// Keeps the evidence of written files for the agent's next run.
-    pub(super) fn save(&mut self) {
-        if self.written == self.saved {
-            return;
+    fn sample_containers(&mut self) -> Result<(), Hidden> {
+        let Some(compose) = &self.compose else {
+            return Ok(());
+        };
+        let settings = &self.settings;
+        let seen = &mut self.inventory.lock().ledger.containers;
+        // A thread of its own, because the caller may be within a runtime.
+        let examining = || crate::block_on(containers::examine(compose, settings, seen));
+        self.project = match std::thread::scope(|scope| scope.spawn(examining).join()) {
+            Ok(Ok(Ok(report))) => report,
+            Ok(Ok(Err(error))) => return Err(Hidden::Engine(error.to_string())),
+            Ok(Err(error)) => return Err(Hidden::Engine(error.to_string())),
+            Err(_) => return Err(Hidden::Engine("the inspection has panicked".to_owned())),
+        };
+        Ok(())
+    }
+
+    /// The warnings from the last sample and from the inventory. Those about files stay while the app does not run here.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let is_reported = |file: &Path| {
+            let mut subjects = self.sampled.iter().filter_map(|it| it.subject.as_deref());
+            subjects.any(|it| file.starts_with(it))
+        };
+        let mut inventory = self.inventory.lock();
+        inventory.prune();
+        let of_files = inventory
+            .open_findings(&is_reported)
+            .into_iter()
+            .chain(inventory.code_findings());
+        let of_project = self.project.findings().cloned();
+        let mut findings = self.sampled.clone();
+        findings.extend(of_files.chain(of_project).map(with_dismissal));
+        // What is lost with the host comes first.
+        findings.sort_by_key(|it| matches!(it.subject.as_deref(), Some(LOCKS | ATTRIBUTES)));
+        findings
+    }
+
+    /// All known places, whether or not `[app] dismiss` names them.
+    pub(crate) fn entries(&self) -> Vec<Entry> {
+        let mut entries = self.inventory.lock().entries();
+        entries.extend(self.project.entries.iter().cloned());
+        for finding in self.sampled.iter().chain(self.project.findings()) {
+            let subject = finding.subject.as_deref().unwrap_or_default();
+            if !matches!(subject, LOCKS | ATTRIBUTES)
+                && entries.iter().all(|it| it.place != subject)
+            {
+                entries.push(Entry::new(subject, Class::Open, &finding.evidence));
+            }
         }
-        self.saved = self.written.clone();
-        let path = self.settings.node.data_dir.join(WRITTEN_FILE);
-        let text = serde_json::to_vec(&self.written).map_err(std::io::Error::from);
-        if let Err(error) = text.and_then(|text| basic_os::atomic::replace(&path, &text)) {
-            warn!(%error, "cannot note which of the app's files are not replicated");
+        entries
+    }
+
+    /// The app and its services, as far as they run here.
+    fn programs(&self) -> impl Iterator<Item = &Known> {
+        self.known.iter().chain(&self.siblings)
+    }
+
+    /// Their accounts.
+    pub(crate) fn accounts(&self) -> Vec<Account> {
+        let mut accounts = Vec::from_iter(self.programs().filter_map(|it| it.account.clone()));
+        accounts.sort_by_key(|it| it.user);
+        accounts.dedup_by_key(|it| it.user);
+        accounts
+    }
+
+    /// What connects a file with the programs that run as root.
+    pub(crate) fn clues(&self) -> Clues {
+        let as_root = || self.programs().filter(|it| it.app.user() == 0);
+        Clues {
+            started: as_root().filter_map(|it| it.app.main.start_time()).min(),
+            names: as_root()
+                .flat_map(|it| program_names(&it.app, &it.usage))
+                .collect(),
         }
+    }
+
+    /// The units of the settings, with the service of each timer in its place. It asks systemd.
+    pub(crate) fn configured_scope(&self) -> Scope {
+        let service_of = |unit: &str| match unit.ends_with(".timer") {
+            true => property(unit, "Unit"),
+            false => crate::systemd::units::full_name(unit),
+        };
+        let account = self.installation.user.as_deref().and_then(Account::find);
+        Scope {
+            units: self.settings.units().into_iter().map(service_of).collect(),
+            users: account.map(|it| it.user).into_iter().collect(),
+            agent_unit: Process::current()
+                .and_then(|it| it.unit())
+                .unwrap_or_default(),
+            ..Scope::default()
+        }
+    }
+
+    /// Adds the processes that were found, and the paths as they are now.
+    pub(crate) fn scope(&self, configured: &Scope) -> Scope {
+        let mut scope = configured.clone();
+        for Known { app, .. } in self.programs() {
+            let unit = app.main.unit();
+            if !unit.is_some_and(|it| it == scope.agent_unit || scope.units.contains(&it)) {
+                scope.processes.insert(app.main.pid);
+            }
+            scope.users.insert(app.user());
+        }
+        scope.users.remove(&0);
+        let database = self.settings.database.server().map(|it| &it.data_dir);
+        let servers = database
+            .into_iter()
+            .chain(self.settings.redis.as_ref().map(|it| &it.data_dir));
+        scope.server_users = servers
+            .filter_map(|it| Some(it.metadata().ok()?.uid()))
+            .collect();
+        self.inventory.lock().covered.describe(&mut scope);
+        scope
     }
 
     /// Returns a warning for each unit, crontab and service of the app that the agent does not run. Call it after
@@ -324,8 +422,8 @@ impl Inspector {
         findings.map(with_dismissal).collect()
     }
 
-    /// `earlier` has a file of each directory that was reported before.
-    fn state_of(&mut self, known: &Known, covered: &Covered, earlier: &[PathBuf]) -> Vec<Finding> {
+    /// Also enters the program's changed files in the inventory.
+    fn state_of(&self, known: &Known, covered: &Covered) -> Vec<Finding> {
         let Known {
             app,
             account,
@@ -341,20 +439,16 @@ impl Inspector {
         // This follows the search, because an update may have begun during it.
         let is_deployed = update::changes(&self.settings.node.data_dir);
         (files.written).retain(|path| usage.files.contains(path) || !is_deployed(path));
-        // What the app wrote before its last start is still on this node alone.
-        files.written.extend(earlier.iter().cloned());
-        let directories = written_directories(&files, &roots);
-        let reported = directories.iter().take(FINDINGS_MAX);
-        (self.written.directories)
-            .extend(reported.map(|(path, file)| (path.to_path_buf(), file.to_path_buf())));
+        let mut inventory = self.inventory.lock();
+        inventory.add_roots(roots.iter().map(|it| &*it.path));
+        for file in files.written.iter().filter(|it| roots.contain(it)) {
+            inventory.note_open(file, Evidence::Changed);
+        }
         let databases = files.databases.iter().map(|path| self.database(path));
         let connections = usage
             .connections
             .iter()
             .filter_map(|it| self.connection(it));
-        let directories = directories
-            .iter()
-            .map(|(path, file)| directory(path, file, covered.takes_for_code(file)));
         let lock = files
             .locks
             .first()
@@ -363,7 +457,6 @@ impl Inspector {
         let findings = (databases.take(FINDINGS_MAX))
             .chain(stores.take(FINDINGS_MAX).map(|path| open_store(path)))
             .chain(connections.take(FINDINGS_MAX))
-            .chain(directories.take(FINDINGS_MAX))
             .chain(lock.map(|path| expects_to_be_alone(path)));
         findings.map(with_dismissal).collect()
     }
@@ -453,6 +546,7 @@ pub(super) fn with_kinds(findings: Vec<Finding>) -> Vec<exact::Finding> {
     let with_kind = |finding: Finding| {
         let kind = match finding.subject.as_deref() {
             _ if finding.cause == unmanaged::CAUSE => Kind::TaskUnmanaged,
+            _ if finding.cause == inventory::CODE_CAUSE => Kind::CodeReplicated,
             Some(CONFLICTS | LOCKS) => Kind::AppExpectsOneCopy,
             _ => Kind::StateNotReplicated,
         };
@@ -486,29 +580,6 @@ fn alone() -> Finding {
     .next("set [app] run_on = \"writer\"")
 }
 
-fn directory(path: &Path, example: &Path, is_ignored: bool) -> Finding {
-    // A huge directory stands for its files.
-    let path = path
-        .parent()
-        .filter(|_| path.ends_with("*"))
-        .unwrap_or(path);
-    let kind = if path.is_dir() { "directory" } else { "file" };
-    unreplicated(format!("the app's {kind} {}", path.display()))
-        .subject(path.display())
-        .evidence(format!(
-            "{} has been written since the app started",
-            example.display()
-        ))
-        .next(if is_ignored {
-            "remove it from [app] ignore with `sudo basic-agent configure`".to_owned()
-        } else if path.is_dir() {
-            super::unmanaged::advice_for_directory(path)
-        } else {
-            // Its directory may be the app's own, with the code.
-            "add its directory to [app] directories with `sudo basic-agent configure --add app.directories=DIRECTORY`, unless that has the app's code".to_owned()
-        })
-}
-
 fn open_store(path: &Path) -> Finding {
     let fact = format!(
         "the app's embedded store {} is not replicated reliably",
@@ -533,158 +604,17 @@ fn attributes(example: &Path) -> Finding {
     with_dismissal(finding)
 }
 
-pub(super) fn unreplicated(what: String) -> Finding {
+pub(crate) fn unreplicated(what: String) -> Finding {
     Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
         .cause("no setting covers it, so other nodes and a failover do not have it")
 }
 
-fn with_dismissal(finding: Finding) -> Finding {
+pub(crate) fn with_dismissal(finding: Finding) -> Finding {
     let subject = finding.subject.as_deref().unwrap_or_default();
+    let command = unmanaged::configure("--add", &format!("app.dismiss={subject}"));
     let next = format!(
-        "{}. If that is not needed, add {subject:?} to [app] dismiss",
+        "{}. If that is not needed, add it to [app] dismiss with {command}",
         finding.next
     );
     finding.next(next)
-}
-
-/// The entries of the roots that are or hold written files, each with one such file.
-fn written_directories<'a>(files: &'a Files, roots: &Roots) -> BTreeMap<&'a Path, &'a Path> {
-    let mut directories = BTreeMap::new();
-    for file in &files.written {
-        let is_root = |path: &Path| roots.iter().any(|root| root.path == path);
-        let found = file
-            .ancestors()
-            .find(|path| path.parent().is_some_and(is_root));
-        if let Some(directory) = found {
-            directories.entry(directory).or_insert(file.as_path());
-        }
-    }
-    directories
-}
-
-/// The paths that the settings replicate, or that are the agent's own.
-struct Covered {
-    trees: Vec<PathBuf>,
-    /// The replicated directories among those, and `[app] ignore`.
-    directories: Vec<PathBuf>,
-    ignore: Vec<String>,
-    /// Directories in those that are ignored only because they seemed to hold code.
-    code: Vec<PathBuf>,
-    /// The device and inode of `[database] url`, which may have other paths.
-    database: Option<(u64, u64)>,
-}
-
-impl Covered {
-    fn new(settings: &Settings) -> Self {
-        let trees = (settings.directories.paths.values())
-            .chain([&settings.node.data_dir])
-            .chain(&settings.peer.secret_file)
-            .chain(settings.redis.as_ref().map(|redis| &redis.data_dir))
-            .chain(&settings.backup.dir)
-            .chain(&settings.proxy.access_log)
-            .chain(&settings.log_store.files)
-            .chain(settings.files.values().map(|file| &file.path));
-        let mut code = Installation::read(&settings.node.data_dir)
-            .unwrap_or_default()
-            .code;
-        code.retain(|path| {
-            (settings.directories.ignore.iter())
-                .any(|it| it.starts_with('/') && path.ends_with(&it[1..]))
-        });
-        let directories = settings.directories.paths.values();
-        Self {
-            code,
-            directories: directories
-                .filter_map(|path| paths::canonicalize(path, Intent::Read).ok())
-                .collect(),
-            ignore: settings.directories.ignore.clone(),
-            trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
-            database: settings.database.sqlite_file().and_then(identity),
-        }
-    }
-
-    /// Whether a path is in a replicated directory, and neither it nor, for a directory, all of its content is ignored.
-    fn copies(&self, path: &Path) -> bool {
-        let mut inner = (self.directories.iter()).filter_map(|it| path.strip_prefix(it).ok());
-        inner.any(|inner| !basic_directories::is_ignored(&self.ignore, &inner.join("file")))
-    }
-
-    fn takes_for_code(&self, path: &Path) -> bool {
-        self.code
-            .iter()
-            .any(|directory| path.starts_with(directory))
-    }
-
-    fn contains(&self, path: &Path) -> bool {
-        self.trees.iter().any(|tree| path.starts_with(tree)) && !self.takes_for_code(path)
-            || self.database.is_some() && identity(path) == self.database
-    }
-}
-
-fn identity(path: &Path) -> Option<(u64, u64)> {
-    path.metadata().ok().map(|it| (it.dev(), it.ino()))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use basic_agent_config::Sources;
-
-    use super::*;
-
-    #[test]
-    fn the_secret_and_the_data_of_a_replicated_redis_are_not_the_apps_state() {
-        let host = tempfile::tempdir().unwrap();
-        let host = host.path().canonicalize().unwrap();
-        let [file, secret, redis] = ["agent.toml", "secret", "redis"].map(|name| host.join(name));
-        fs::create_dir(&redis).unwrap();
-        fs::write(&secret, "s".repeat(32)).unwrap();
-        let settings = format!(
-            "peer.secret_file = {secret:?}\n\
-             database.url = \"sqlite:/srv/shop.db\"\ndatabase.topology = \"primary\"\n\
-             redis.url = \"redis://127.0.0.1:6379\"\nredis.data_dir = {redis:?}"
-        );
-        fs::write(&file, settings).unwrap();
-        let sources = Sources {
-            file: Some(file),
-            ..Sources::default()
-        };
-        let covered = Covered::new(&Config::load(&sources).unwrap().settings());
-        assert!(covered.contains(&secret) && covered.contains(&redis.join("dump.rdb")));
-        assert!(!covered.contains(&host.join("uploads/a.png")));
-    }
-
-    #[test]
-    fn a_written_directory_is_reported_after_a_restart_until_it_is_replicated_or_gone() {
-        let host = tempfile::tempdir().unwrap();
-        let [data_dir, uploads] = ["agent", "uploads"].map(|name| {
-            let path = host.path().canonicalize().unwrap().join(name);
-            fs::create_dir(&path).unwrap();
-            path
-        });
-        let start = |more: &str| {
-            let file = host.path().join("agent.toml");
-            fs::write(&file, format!("node.data_dir = {data_dir:?}\n{more}")).unwrap();
-            let sources = Sources {
-                file: Some(file),
-                ..Sources::default()
-            };
-            Inspector::of(Config::load(&sources).unwrap().settings())
-        };
-        let picture = uploads.join("a.png");
-        fs::write(&picture, "").unwrap();
-        let mut first = start("");
-        first.written.directories = [(uploads.clone(), picture.clone())].into();
-        first.save();
-
-        assert_eq!(
-            start("").remembered()[0].subject.as_deref(),
-            uploads.to_str()
-        );
-        let replicated = start(&format!("app.directories = [{uploads:?}]"));
-        assert!(replicated.remembered().is_empty());
-        fs::remove_file(picture).unwrap();
-        assert!(start("").remembered().is_empty());
-    }
 }

@@ -15,7 +15,7 @@ use super::names::{self, file_name};
 use super::roots::{Account, Roots};
 
 /// The limits of one search. It goes breadth first, so they cut off the deepest entries.
-pub(super) const ENTRIES_MAX: usize = 20_000;
+pub(crate) const ENTRIES_MAX: usize = 20_000;
 pub(crate) const DIRECTORY_ENTRIES_MAX: usize = 1000;
 const DEPTH_MAX: usize = 8;
 /// A lock file holds at most a process id and a host name, unlike a package manager's.

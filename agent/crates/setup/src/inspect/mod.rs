@@ -7,12 +7,12 @@
 //! - `front`: the web server before the app, by its configuration.
 //! - `units`, `crontab`, `neighbors`: what else this host runs. `marks` decides which of that is the app's.
 //! - `cron_environment`: the variables that a crontab line gets.
-//! - `containers`, `volumes`: the containers of a Compose project, and what they can write.
+//! - `containers`, `mounted`, `volumes`: the containers of a Compose project, what they can write, and their neighbours.
 //! - [`service`]: the database servers and Redis at the other end of those connections.
 //! - [`roots`], [`files`]: the directories that may be the app's, and what it has written there.
 //! - `uncopied`: what replicated directories hold, and their copies lack.
 //! - [`names`]: the conventions of file and program names on which those rest.
-//! - [`coverage`]: which of that state no setting covers. `unmanaged`: which of those programs the agent does not run.
+//! - [`coverage`]: which of that state, and of the inventory's, no setting covers. `unmanaged`: which of those programs the agent does not run.
 //! - [`periodic`]: repeats that comparison while the agent runs.
 
 pub mod app;
@@ -23,6 +23,7 @@ pub(crate) mod crontab;
 pub mod files;
 pub(crate) mod front;
 pub(crate) mod marks;
+pub(crate) mod mounted;
 pub mod names;
 pub(crate) mod neighbors;
 pub mod periodic;

@@ -206,9 +206,14 @@ pub(crate) fn has_whole(text: &str, part: &str) -> bool {
         .any(|rest| !rest.starts_with(goes_on))
 }
 
+/// Whether it is a usual name for a directory of dependencies, caches or logs.
+pub(crate) fn is_disposable_name(name: &str) -> bool {
+    DISPOSABLE_DIRECTORIES.contains(&name)
+}
+
 /// Whether nothing in a directory is the app's state. Reads the disk.
 pub fn is_disposable_directory(path: &Path) -> bool {
-    DISPOSABLE_DIRECTORIES.contains(&file_name(path))
+    is_disposable_name(file_name(path))
         || is_system(path)
         || FOREIGN_MARKERS.iter().any(|name| path.join(name).exists())
 }

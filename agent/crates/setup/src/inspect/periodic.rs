@@ -2,24 +2,36 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use super::app::Hidden;
 use super::coverage::{self, Inspector};
+use crate::inventory::observer::Observer;
+use crate::inventory::{self, Class, Scope};
 use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding as ReleasedFinding;
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::rfc3339;
-use basic_agent_config::{Loaded, RunOn};
+use basic_agent_backup::unreplicated;
+use basic_agent_config::{Loaded, RunOn, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::records::Records;
 use basic_directories::Directories;
+use basic_membership::Cluster;
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tracing::debug;
 
 const FIRST_DELAY: Duration = Duration::from_secs(2);
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
+const UNWATCHED_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// News often comes in bursts.
+const NEWS_DELAY: Duration = Duration::from_secs(1);
+/// Further findings appear once these are settled. The inventory lists all places.
+const FINDINGS_MAX: usize = 40;
 /// The interval is this many times as long as an inspection took, which bounds the cost on a large host.
 const IDLE_RATIO: u32 = 100;
 /// This many file conflicts in a day are no accident.
@@ -52,27 +64,63 @@ impl Inspections {
 
     /// Returns only if an inspection panics.
     pub async fn run(self: Arc<Self>) {
-        let mut inspector = Inspector::of(self.settings.borrow().settings());
-        let mut interval = FIRST_DELAY;
+        let settings = self.settings.borrow().settings();
+        let changed = Arc::new(Notify::new());
+        let news = changed.clone();
+        let Ok(mut worker) = spawn_blocking(move || Worker::start(settings, news)).await else {
+            return;
+        };
+        let mut due = Instant::now() + FIRST_DELAY;
         let mut took_before = Duration::ZERO;
         loop {
-            sleep(interval).await;
+            // The watcher's news must not wait for the next sample, which may be minutes away.
+            if worker.is_sampled && timeout_at(due, changed.notified()).await.is_ok() {
+                sleep(NEWS_DELAY).await;
+            } else {
+                sleep_until(due).await;
+            }
             let began = Instant::now();
-            let Ok(((inspection, hidden), returned)) =
-                spawn_blocking(move || (inspect(&mut inspector), inspector)).await
-            else {
+            let is_due = began >= due;
+            let working = spawn_blocking(move || (worker.inspect(is_due), worker));
+            let Ok((inspection, returned)) = working.await else {
                 return;
             };
-            inspector = returned;
-            // One slow inspection, such as the first, which asks systemd about every unit, delays no other.
-            let took = began.elapsed();
-            let usual = took.min(std::mem::replace(&mut took_before, took));
-            interval = (usual * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX);
-            if hidden == Some(Hidden::NotRunning) {
-                // A standby may become the writer at any time.
-                interval = INTERVAL_MIN;
-            }
+            worker = returned;
             self.last.send_replace(inspection);
+            if is_due {
+                // One slow inspection, such as the first, which asks systemd about every unit, delays no other.
+                let took = began.elapsed();
+                let usual = took.min(std::mem::replace(&mut took_before, took));
+                let interval = match worker.hidden {
+                    // A standby may become the writer at any time.
+                    Some(Hidden::NotRunning) => INTERVAL_MIN,
+                    // Without the watcher, only these samples and the scans that they start show a write.
+                    _ if !worker.is_watched() => {
+                        (usual * IDLE_RATIO).clamp(INTERVAL_MIN, UNWATCHED_INTERVAL_MAX)
+                    }
+                    _ => (usual * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX),
+                };
+                due = Instant::now() + interval;
+            }
+        }
+    }
+
+    /// Keeps telling the other nodes what this one has that no backup can hold. Never returns.
+    #[doc(hidden)]
+    pub async fn publish(self: Arc<Self>, records: Records, cluster: Cluster) {
+        let mut results = self.last.subscribe();
+        while results.changed().await.is_ok() {
+            let report = self.report();
+            let open = report.inventory.iter().filter(|it| it.class == Class::Open);
+            let open = open
+                .take(FINDINGS_MAX)
+                .map(|it| format!("{} on {}, which no setting covers", it.place, self.node));
+            // The next result tries again.
+            if let Err(error) =
+                unreplicated::publish(&records, &cluster, &Vec::from_iter(open)).await
+            {
+                debug!(%error, "cannot publish the list of the app's unreplicated state");
+            }
         }
     }
 
@@ -101,30 +149,100 @@ impl Inspections {
             (inspection.findings.drain(..).chain(conflicts))
                 .map(|finding| finding.about(&self.node))
                 .partition(|finding| coverage::is_dismissed(finding, &settings.dismiss));
+        inspection.findings.truncate(FINDINGS_MAX);
+        for entry in &mut inspection.inventory {
+            inventory::apply_dismissals(entry, &settings.dismiss);
+        }
         inspection
     }
 }
 
-/// Also returns why the app was not inspected.
-fn inspect(inspector: &mut Inspector) -> (Inspection, Option<Hidden>) {
-    let mut inspection = Inspection::default();
-    let mut skipped = None;
-    match inspector.inspect() {
-        Ok(findings) => inspection.findings = findings,
-        Err(hidden) => {
-            inspection.findings = inspector.remembered();
-            if hidden == Hidden::Container {
-                inspection.findings.extend(inspector.beside_container());
-            }
-            inspection.skipped = Some(hidden.to_string());
-            inspection.next = hidden.remedy().map(str::to_owned);
-            skipped = Some(hidden);
+/// The part of the inspections that blocks.
+struct Worker {
+    inspector: Inspector,
+    /// `None` for a Compose project.
+    observer: Option<Observer>,
+    configured: Scope,
+    began: SystemTime,
+    is_sampled: bool,
+    /// Why the last sample has failed.
+    hidden: Option<Hidden>,
+    /// The last findings about what runs beside the app.
+    beside: Vec<ReleasedFinding>,
+}
+
+impl Worker {
+    fn start(settings: Settings, changed: Arc<Notify>) -> Self {
+        let inspector = Inspector::of(settings);
+        let configured = inspector.configured_scope();
+        let start = || {
+            Observer::start(
+                inspector.inventory.clone(),
+                inspector.scope(&configured),
+                changed,
+            )
+        };
+        Self {
+            observer: (!inspector.has_containers()).then(start),
+            inspector,
+            configured,
+            began: SystemTime::now(),
+            is_sampled: false,
+            hidden: None,
+            beside: Vec::new(),
         }
     }
-    inspector.save();
-    inspection.findings.extend(inspector.unmanaged());
-    inspection.at = Some(rfc3339(SystemTime::now()));
-    (inspection, skipped)
+
+    fn inspect(&mut self, samples: bool) -> Inspection {
+        if samples {
+            self.sample();
+        }
+        let mut inspection = Inspection::default();
+        inspection.findings = self.inspector.findings();
+        inspection.findings.extend(self.beside.iter().cloned());
+        inspection.inventory = self.inspector.entries();
+        inspection.skipped = self.hidden.as_ref().map(Hidden::to_string);
+        inspection.next = self
+            .hidden
+            .as_ref()
+            .and_then(Hidden::remedy)
+            .map(str::to_owned);
+        inspection.watched_since = self
+            .observer
+            .as_ref()
+            .and_then(Observer::watched_since)
+            .map(rfc3339);
+        inspection.basis = Some(match &self.observer {
+            Some(observer) => observer.basis(),
+            None => format!(
+                "the containers' mounts, own files and networks are examined since {}",
+                rfc3339(self.began)
+            ),
+        });
+        inspection.at = Some(rfc3339(SystemTime::now()));
+        self.inspector.inventory.lock().save();
+        inspection
+    }
+
+    fn is_watched(&self) -> bool {
+        self.observer
+            .as_ref()
+            .is_some_and(|it| it.watched_since().is_some())
+    }
+
+    fn sample(&mut self) {
+        let inspector = &mut self.inspector;
+        self.is_sampled = true;
+        self.hidden = inspector.sample().err();
+        self.beside = inspector.unmanaged();
+        if self.hidden == Some(Hidden::Container) {
+            self.beside.extend(inspector.beside_container());
+        }
+        if let Some(observer) = &mut self.observer {
+            observer.set_scope(inspector.scope(&self.configured));
+            observer.scan_if_due(inspector.accounts(), inspector.clues());
+        }
+    }
 }
 
 impl Monitored for Inspections {

@@ -163,9 +163,18 @@ impl Process {
 
     /// The files that it has mapped into memory for writing. No event reports their changes.
     pub(crate) fn mapped_files(&self) -> Vec<PathBuf> {
+        self.mapped_with(" rw-s ")
+    }
+
+    /// The program and the libraries that it has mapped into memory.
+    pub(crate) fn executed_files(&self) -> Vec<PathBuf> {
+        self.mapped_with(" r-xp ")
+    }
+
+    fn mapped_with(&self, permissions: &str) -> Vec<PathBuf> {
         let maps = self.read("maps");
-        let shared = maps.lines().filter(|line| line.contains(" rw-s "));
-        shared
+        let wanted = maps.lines().filter(|line| line.contains(permissions));
+        wanted
             .filter_map(|line| Some(line[line.find(" /")? + 1..].into()))
             .collect()
     }

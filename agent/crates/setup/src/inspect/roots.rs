@@ -10,26 +10,14 @@ use wildmatch::WildMatch;
 use super::app::{App, Usage};
 use super::names::{self, file_name};
 use super::process::Process;
+use crate::inventory::suggest;
 use basic_os::paths::{self, Intent};
 
-/// Where packages and administrators put the directories of a service's account.
-const SERVICE_TREES: [&str; 7] = [
-    "/var/lib",
-    "/var/www",
-    "/var/spool",
-    "/var/local",
-    "/var/opt",
-    "/srv",
-    "/opt",
-];
 /// Programs whose name is not the app's.
 const INTERPRETERS: [&str; 9] = [
     "python", "node", "java", "ruby", "perl", "php", "gunicorn", "uvicorn", "apache",
 ];
-/// Where administrators mount further disks.
-const DISK_TREES: [&str; 5] = ["/", "/data", "/media", "/mnt", "/var"];
-const OWNED_DEPTH_MAX: usize = 3;
-const OWNED_CANDIDATES_MAX: usize = 2000;
+const OWNED_MAX: usize = 2000;
 pub(crate) const WEB_ACCOUNTS: [&str; 3] = ["www-data", "apache", "nginx"];
 const FIRST_PERSON: u32 = 1000;
 
@@ -97,8 +85,6 @@ pub struct Roots {
     directories: Vec<Root>,
     /// Files that may be the app's databases, wherever they are.
     pub(crate) databases: BTreeSet<PathBuf>,
-    /// Directories of the app's account that nothing else connects with the app.
-    pub(crate) unrelated: Vec<PathBuf>,
     /// The working directory, if it is a home or another that may hold more than the app.
     shared: Option<PathBuf>,
 }
@@ -136,9 +122,10 @@ impl Roots {
         for (name, value) in app.main.environment() {
             if names::means_state(&name) && !name.starts_with("XDG_") && !value.is_empty() {
                 roots.add(
-                    &directory.join(value),
+                    &directory.join(&value),
                     &format!("the app's {name} names it"),
-                    true,
+                    // A bare word, as in `DB_NAME=shop`, may be the name of a directory only by chance.
+                    value.contains('/'),
                 );
             }
         }
@@ -167,9 +154,6 @@ impl Roots {
                 .find(|(name, _)| name == "HOME");
             let home = home.map_or_else(|| account.home.clone(), |(_, path)| path.into());
             roots.add_conventional(&programs, account, &home);
-            if account.is_for_service {
-                roots.add_owned(&programs, account);
-            }
         }
         roots
     }
@@ -241,38 +225,25 @@ impl Roots {
         }
     }
 
-    fn add_owned(&mut self, programs: &[String], account: &Account) {
-        let is_owned = |path: &PathBuf| path.metadata().is_ok_and(|it| account.may_own(&it));
-        let mut owned = Vec::new();
-        let mut level = Vec::from(SERVICE_TREES.map(PathBuf::from));
-        for _ in 0..OWNED_DEPTH_MAX {
-            let below = level.iter().flat_map(|path| children(path));
-            let below =
-                below.filter(|path| !path.is_symlink() && !names::is_disposable_directory(path));
-            let found: Vec<_>;
-            (found, level) = below.take(OWNED_CANDIDATES_MAX).partition(is_owned);
-            owned.extend(found);
-        }
-        // Several apps may share the web server's account.
-        let is_related = |path: &PathBuf| {
+    /// Adds the directories that a scan has found to be those of a service's account, wherever they are.
+    pub(crate) fn add_owned(&mut self, programs: &[String], account: &Account, tops: &[PathBuf]) {
+        let is_related = |path: &Path| {
             path.iter()
                 .any(|part| programs.iter().any(|name| part == name.as_str()))
                 || self
                     .iter()
                     .any(|root| path.starts_with(&root.path) || root.path.starts_with(path))
         };
-        let on_disks = DISK_TREES.iter().flat_map(|tree| children(tree.as_ref()));
-        let mut unrelated =
-            Vec::from_iter(on_disks.filter(|it| is_owned(it) && !names::is_system(it)));
-        if WEB_ACCOUNTS.contains(&&*account.name)
-            && !(programs.is_empty() && self.directories.is_empty())
-        {
-            unrelated.extend(owned.extract_if(.., |path| !is_related(path)));
-        }
-        self.unrelated = unrelated;
+        // Several apps may share the web server's account.
+        let is_shared = WEB_ACCOUNTS.contains(&&*account.name)
+            && !(programs.is_empty() && self.directories.is_empty());
+        let is_apps = |path: &&PathBuf| {
+            suggest::of_directory(path, &BTreeSet::new()).is_none()
+                && (!is_shared || is_related(path))
+        };
         let reason = format!("it belongs to the app's user, {}", account.name);
-        for path in owned {
-            self.add(&path, &reason, path.starts_with("/var/lib"));
+        for path in Vec::from_iter(tops.iter().filter(is_apps).take(OWNED_MAX)) {
+            self.add(path, &reason, path.starts_with("/var/lib"));
         }
     }
 

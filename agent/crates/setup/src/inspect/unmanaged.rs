@@ -35,7 +35,7 @@ pub(crate) fn configure(flag: &str, argument: &str) -> String {
 }
 
 /// The command that replicates a directory.
-pub(super) fn advice_for_directory(path: &std::path::Path) -> String {
+pub(crate) fn advice_for_directory(path: &std::path::Path) -> String {
     let command = configure("--add", &format!("app.directories={}", path.display()));
     format!("add it to [app] directories with {command}")
 }

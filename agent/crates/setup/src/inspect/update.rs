@@ -1,15 +1,43 @@
-//! When a deployment has last changed the app's files.
+//! When a deployment has last changed the app's files, and in which replicated directories.
 //!
 //! The update script writes as the app's user while the old version runs, so its files would pass for the app's data.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use basic_os::{atomic, paths};
 
-/// In the data directory.
+/// The transient unit in which a deployment's scripts run.
+pub const UNIT: &str = "basic-agent-deploy.service";
+/// Both are in the data directory.
 const FILE: &str = "update-end.json";
+const WRITES_FILE: &str = "update-writes.json";
+
+/// Forgets where the previous update has written. It blocks.
+pub fn forget_writes(data_dir: &Path) -> io::Result<()> {
+    paths::if_present(std::fs::remove_file(data_dir.join(WRITES_FILE))).map(drop)
+}
+
+/// Notes that a script has written a file in a replicated directory. Returns whether it is the first there.
+pub(crate) fn note_replicated(data_dir: &Path, directory: &Path, file: &Path) -> io::Result<bool> {
+    let mut writes = replicated(data_dir)?;
+    // A migration runs in the same unit after the update has ended, and it may well change the app's files.
+    if writes.contains_key(directory) || !changes(data_dir)(file) {
+        return Ok(false);
+    }
+    writes.insert(directory.to_owned(), file.to_owned());
+    atomic::replace(&data_dir.join(WRITES_FILE), &serde_json::to_vec(&writes)?).map(|()| true)
+}
+
+/// The replicated directories to which the last update has written, each with one of its files. It blocks.
+pub fn replicated(data_dir: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+    match paths::if_present(paths::read(data_dir.join(WRITES_FILE)))? {
+        Some(text) => Ok(serde_json::from_slice(&text)?),
+        None => Ok(BTreeMap::new()),
+    }
+}
 
 /// Notes when the update script has ended, or when it will have ended at the latest. It blocks.
 pub fn note_end(data_dir: &Path, time: SystemTime) -> io::Result<()> {
@@ -17,7 +45,7 @@ pub fn note_end(data_dir: &Path, time: SystemTime) -> io::Result<()> {
 }
 
 /// Returns a test of whether an update may have made a file's last change.
-pub(super) fn changes(data_dir: &Path) -> impl Fn(&Path) -> bool + use<> {
+pub(crate) fn changes(data_dir: &Path) -> impl Fn(&Path) -> bool + use<> {
     let noted = paths::read(data_dir.join(FILE)).unwrap_or_default();
     let end = serde_json::from_slice::<SystemTime>(&noted).ok();
     move |path| {

@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
-use basic_agent_compose::project::{Project, ServiceVolume};
+use basic_agent_compose::project::Project;
 use basic_os::paths;
 
 use super::names;
@@ -22,29 +22,14 @@ pub(crate) async fn volume_path(
         return Ok(None);
     };
     if let Some(volume) = compose.engine.volume(&definition.name).await? {
-        return Ok(
-            (volume.driver == "local" && volume.options.is_empty()).then_some(volume.mountpoint)
-        );
-    }
-    let has_driver = definition
-        .others
-        .get("driver")
-        .is_some_and(|it| it != "local");
-    if has_driver || definition.others.contains_key("driver_opts") {
+        return Ok(volume.is_plain().then_some(volume.mountpoint));
+    } else if !definition.is_plain() {
         return Ok(None);
     }
     let root = compose.engine.information().await?.docker_root_dir;
     Ok(Some(
         root.join("volumes").join(&definition.name).join("_data"),
     ))
-}
-
-/// Whether a service can keep state there.
-pub(crate) fn is_writable(volume: &ServiceVolume) -> bool {
-    let source = Path::new(&volume.source);
-    let is_host_file = volume.r#type == "bind"
-        && (names::is_system(source) || source.is_file() || source == Path::new("/"));
-    matches!(&*volume.r#type, "volume" | "bind") && !volume.read_only && !is_host_file
 }
 
 /// The files below a directory, nearest first, without the entries that `is_skipped`.

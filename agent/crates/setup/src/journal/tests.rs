@@ -58,6 +58,7 @@ fn plain_site() -> Site {
             HostFile::of_node(Path::new(DATA_DIR).join("database.password"), "hunter2"),
         ],
         account: Some(AgentAccount {
+            is_created_at_start: false,
             name: "basic_agent".to_owned(),
             password: "hunter2".to_owned(),
             is_postgres: true,

@@ -27,6 +27,9 @@ pub(crate) struct AgentAccount {
     pub(crate) client: Vec<String>,
     /// The server's port on this host.
     pub(crate) port: u16,
+    /// No administrator's login is known, so the takeover of the project creates it when it starts the server.
+    #[serde(default)]
+    pub(crate) is_created_at_start: bool,
 }
 
 impl std::fmt::Debug for AgentAccount {
@@ -38,7 +41,9 @@ impl std::fmt::Debug for AgentAccount {
 impl AgentAccount {
     pub(crate) fn create(&self) -> Result<()> {
         let Self { name, password, .. } = self;
-        let statements = if self.is_postgres {
+        let statements = if self.is_created_at_start {
+            return Ok(());
+        } else if self.is_postgres {
             format!(
                 "SET log_statement = none; SET log_min_error_statement = panic; CREATE ROLE {name} SUPERUSER LOGIN PASSWORD '{password}'"
             )
@@ -112,6 +117,13 @@ impl AgentAccount {
         roles.reverse();
         format!("{revoke}\\connect template1\n{revoke}{}", roles.join("; "))
     }
+}
+
+/// MySQL replicates only with a password of up to 32 characters.
+pub(super) fn new_password() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| Error::Failed(error.to_string()))?;
+    Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
 }
 
 /// The statements go to standard input, where other users cannot see a password.

@@ -123,7 +123,9 @@ impl Configuration {
         const REASON: &str = "the app's configuration names it";
         for (name, path) in self.paths() {
             if path.is_dir() && names::means_state(&name) {
-                roots.add(&path, REASON, true);
+                // A bare word, as in `DB_NAME=shop`, may be the name of a directory only by chance.
+                let is_path = |(own, value): &(String, String)| *own == name && value.contains('/');
+                roots.add(&path, REASON, self.entries.iter().any(is_path));
             } else if let Some(parent) = path.parent().filter(|_| names::is_database(&path)) {
                 roots.add(parent, REASON, false);
                 roots.add_database(&path);

@@ -17,6 +17,7 @@ use super::redis::LocalRedis;
 use super::{Request, Result, about, refuse};
 use crate::containers::ProjectTakeover;
 use crate::error::Obstacles;
+use crate::inventory::scan::Scans;
 use crate::node::DATA_DIR_DEFAULT;
 use crate::{Operator, shown};
 
@@ -48,6 +49,9 @@ pub(crate) struct Plan {
     pub(crate) front_page_works: bool,
     /// The decisions that have failed. The others are still made, so that all refusals are shown at once.
     pub(crate) obstacles: Obstacles,
+    pub(super) scans: Scans,
+    /// The places that the app can write to and that are not replicated, each with the reason.
+    pub(super) left_out: BTreeMap<PathBuf, String>,
     found: Vec<Found>,
     notes: Vec<String>,
 }
@@ -87,6 +91,8 @@ impl Plan {
             in_unit: None,
             front_page_works: false,
             obstacles: Obstacles::default(),
+            scans: Scans::new(request.is_service),
+            left_out: BTreeMap::new(),
             found: Vec::new(),
             notes: Vec::new(),
         })

@@ -1,8 +1,8 @@
 //! Chooses the directories to replicate.
 //!
 //! Replicating too much can be undone, and losing a file cannot. So a directory that the app can write to and that
-//! holds no code is taken whole, even if nothing in it has changed lately. One that git fills is code. Whatever else
-//! the app can write to is listed as left out.
+//! holds no code is taken whole, even if nothing in it has changed lately. Code is never taken, because a release that is
+//! tried on one host would then reach all. Whatever else the app can write to is listed as left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 
 use crate::inspect::names::{self, file_name};
 use crate::inspect::roots::{children, entries};
+use crate::inventory::code::{Code, looks_like_code};
+use crate::inventory::suggest::{self, Harmless};
 use toml_edit::{Array, InlineTable};
 
 use super::decisions::{Plan, as_text};
 use super::observe::Observed;
 use super::recipe::Recipe;
-use super::tracked::Tracked;
 use super::{Request, Result, refuse};
 
 /// Directories that come with a program.
@@ -54,8 +55,6 @@ const DATA_EXTENSIONS: [&str; 5] = ["csv", "dat", "db", "json", "jsonl"];
 const NETWORK_FILE_SYSTEMS: [&str; 6] = ["nfs", "cifs", "smb", "ceph", "fuse.", "lustre"];
 /// How far below a program's directory code and data are looked for.
 const DEPTH_MAX: usize = 3;
-/// The directories that one line of the plan names.
-const LISTED_MAX: usize = 40;
 
 struct Chooser<'a> {
     observed: &'a Observed,
@@ -70,8 +69,8 @@ struct Chooser<'a> {
     /// Paths in those that stay local.
     local: BTreeSet<PathBuf>,
     /// The other directories that the app can write to, each with the reason.
-    left_out: BTreeMap<PathBuf, &'static str>,
-    tracked: Tracked,
+    left_out: BTreeMap<PathBuf, Harmless>,
+    code: &'a Code,
 }
 
 pub(super) fn decide(
@@ -92,9 +91,10 @@ pub(super) fn decide(
     let all = Vec::from_iter([observed].into_iter().chain(siblings));
     let mut chosen = BTreeMap::<PathBuf, String>::new();
     let mut local = BTreeSet::<PathBuf>::new();
-    let mut left_out = BTreeMap::<PathBuf, &'static str>::new();
+    let roots = all.iter().flat_map(|it| it.roots.iter());
+    let code = Code::of(all.iter().map(|it| &it.app), roots.map(|it| &*it.path));
     for (place, program) in all.iter().enumerate() {
-        let mut chooser = Chooser::new(program, main.as_deref(), &data_dir);
+        let mut chooser = Chooser::new(program, main.as_deref(), &data_dir, &code);
         chooser.choose()?;
         for (path, why) in chooser.chosen {
             let why = if place == 0 {
@@ -105,13 +105,13 @@ pub(super) fn decide(
             chosen.entry(path).or_insert(why);
         }
         local.extend(chooser.local);
-        left_out.extend(chooser.left_out);
+        let left_out = chooser.left_out.into_iter();
+        plan.left_out
+            .extend(left_out.map(|(path, why)| (path, why.to_string())));
     }
     for path in recipe.directories(observed) {
         chosen.insert(path, "a recipe names it".to_owned());
     }
-    left_out.retain(|path, _| !chosen.keys().any(|it| path.starts_with(it)));
-    list_left_out(plan, &left_out);
     // A later root may lie in what an earlier one took for code.
     local.retain(|path| !chosen.keys().any(|it| it.starts_with(path)));
     plan.installation.code = local.iter().filter(|path| path.is_dir()).cloned().collect();
@@ -211,24 +211,13 @@ pub(super) fn decide(
     Ok(())
 }
 
-fn list_left_out(plan: &mut Plan, left_out: &BTreeMap<PathBuf, &'static str>) {
-    for why in BTreeSet::from_iter(left_out.values()) {
-        let paths = left_out.iter().filter(|(_, reason)| *reason == why);
-        let mut paths = Vec::from_iter(paths.map(|(path, _)| path.display().to_string()));
-        if paths.len() > LISTED_MAX {
-            let more = paths.split_off(LISTED_MAX).len();
-            paths.push(format!("and {more} more"));
-        }
-        plan.found(
-            "left out",
-            paths.join(" "),
-            format!("the app can write to it, but {why}"),
-        );
-    }
-}
-
 impl<'a> Chooser<'a> {
-    fn new(observed: &'a Observed, main: Option<&Path>, data_dir: &'a Path) -> Self {
+    fn new(
+        observed: &'a Observed,
+        main: Option<&Path>,
+        data_dir: &'a Path,
+        code: &'a Code,
+    ) -> Self {
         let process = &observed.app.main;
         let directory = process.directory().unwrap_or_default();
         let script = process.arguments().into_iter().skip(1).take(1);
@@ -253,7 +242,7 @@ impl<'a> Chooser<'a> {
             chosen: BTreeMap::new(),
             local: BTreeSet::new(),
             left_out: BTreeMap::new(),
-            tracked: Tracked::around(observed.roots.iter().map(|root| &*root.path)),
+            code,
         }
     }
 
@@ -262,10 +251,6 @@ impl<'a> Chooser<'a> {
         for root in roots.iter() {
             self.consider(&root.path, &root.reason, root.is_for_data)?;
             self.leave_out(&root.path);
-        }
-        for path in roots.unrelated.iter().filter(|it| !roots.contain(it)) {
-            self.left_out
-                .insert(path.clone(), "nothing shows that it is this app's");
         }
         Ok(())
     }
@@ -277,19 +262,19 @@ impl<'a> Chooser<'a> {
         {
             return;
         }
-        let why = if names::is_disposable_directory(directory) {
-            "it holds a cache, logs or dependencies"
-        } else if self.is_deployed(directory) {
-            "git tracks its files"
-        } else {
-            "it holds code or files of the installation"
+        let suggested = suggest::of_directory(file_name(directory).as_ref(), &BTreeSet::new());
+        let why = match suggested {
+            Some((_, why)) => why,
+            None if names::is_disposable_directory(directory) => Harmless::Dependencies,
+            None if self.is_deployed(directory) => Harmless::Tracked,
+            None => Harmless::Installation,
         };
         self.left_out.insert(directory.to_owned(), why);
     }
 
     /// Whether all that it holds has come from git. A repository may have a sample among the uploads.
     fn is_deployed(&self, directory: &Path) -> bool {
-        self.tracked.fills(directory)
+        self.code.tracked.fills(directory)
             && !self.has_state(directory)
             && !names::means_uploads(file_name(directory))
     }
@@ -300,7 +285,7 @@ impl<'a> Chooser<'a> {
             return Ok(());
         }
         let is_for_data = is_for_data || names::means_state(file_name(root));
-        if self.may_be_whole(root) && (is_for_data || !has_code(root, DEPTH_MAX)) {
+        if self.may_be_whole(root, is_for_data) {
             if self.may_write(root) && (is_for_data || !is_resource(root) || self.has_state(root)) {
                 self.chosen.insert(root.to_owned(), reason.to_owned());
             } else {
@@ -330,9 +315,21 @@ impl<'a> Chooser<'a> {
         }
         self.search(root, 0);
         let entries = entries(root);
-        let loose = entries
-            .iter()
-            .find(|it| self.state.contains(&***it) || self.is_changed_data(it, &entries));
+        // A directory for data may have a program in a subdirectory, such as a plugin.
+        let is_stored = |file: &Path| {
+            is_for_data
+                && file.is_file()
+                && !self.is_installed(file)
+                && !names::is_edited(file)
+                && !names::is_disposable_file(file)
+                && !names::is_database(file)
+        };
+        let has_no_program = !entries.iter().any(|it| looks_like_code(it));
+        let loose = entries.iter().find(|it| {
+            self.state.contains(&***it)
+                || self.is_changed_data(it, &entries)
+                || has_no_program && is_stored(it)
+        });
         let why = match loose {
             Some(file) if self.data_dir.starts_with(root) => {
                 let what = format!(
@@ -352,17 +349,27 @@ impl<'a> Chooser<'a> {
             let is_program = if entry.is_dir() {
                 !self.chosen.keys().any(|it| it.starts_with(entry))
             } else {
-                !self.state.contains(&**entry)
-                    && (names::is_code(entry)
-                        || file_name(entry).starts_with('.')
-                        || is_executable(entry)
-                        || self.tracked.contains(entry)
-                        || self.observed.configuration.files.contains(entry))
+                self.is_installed(entry)
             };
             self.local.extend(is_program.then(|| entry.clone()));
         }
         self.chosen.insert(root.to_owned(), why);
         Ok(())
+    }
+
+    /// Whether a file has come with the program, or is its configuration.
+    fn is_installed(&self, file: &Path) -> bool {
+        !self.state.contains(file)
+            && (names::is_code(file)
+                || file_name(file).starts_with('.')
+                || is_executable(file)
+                || self.code.tracked.contains(file)
+                || self
+                    .observed
+                    .configuration
+                    .files
+                    .iter()
+                    .any(|it| it == file))
     }
 
     /// Chooses among the subdirectories of a program's directory.
@@ -377,19 +384,15 @@ impl<'a> Chooser<'a> {
             if names::is_disposable_directory(&child) {
                 continue;
             }
-            let why = if !self.may_write(&child) || !self.may_be_whole(&child) {
+            let why = if !self.may_write(&child) || !self.may_be_whole(&child, false) {
                 None
             } else if self.state.iter().any(|file| file.parent() == Some(&child)) {
                 Some("the app has written to it")
-            } else if names::means_state(file_name(&child))
-                && !entries(&child)
-                    .iter()
-                    .any(|it| names::is_code(it) && file_name(it) != "index.php")
-            {
+            } else if names::means_state(file_name(&child)) {
                 Some("it is named like a directory for data")
             } else if self.is_reserved(&child) {
                 Some("it belongs to the app's user, unlike the program")
-            } else if is_resource(&child) || has_code(&child, DEPTH_MAX) {
+            } else if is_resource(&child) {
                 None
             } else if self.has_state(&child) {
                 Some("the app has written to it")
@@ -411,11 +414,12 @@ impl<'a> Chooser<'a> {
         self.state.iter().any(|file| file.starts_with(directory))
     }
 
-    fn may_be_whole(&self, directory: &Path) -> bool {
+    fn may_be_whole(&self, directory: &Path, is_for_data: bool) -> bool {
         !self.data_dir.starts_with(directory)
             && !names::is_shared(directory)
             && !self.programs.iter().any(|it| it.starts_with(directory))
             && !self.is_deployed(directory)
+            && !self.code.is_program(directory, is_for_data)
     }
 
     /// Root can write anywhere, but what a package has installed is not its data.
@@ -456,7 +460,7 @@ impl<'a> Chooser<'a> {
             && !["package", "composer", "config"]
                 .iter()
                 .any(|word| file_name(file).contains(word))
-            && !self.tracked.contains(file)
+            && !self.code.tracked.contains(file)
             && !files.databases.contains(file)
             && !files.idle_databases.contains(file)
             && self.may_write(file)
@@ -474,20 +478,6 @@ fn is_resource(directory: &Path) -> bool {
 fn is_executable(path: &Path) -> bool {
     path.metadata()
         .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
-}
-
-/// Code in a directory for data was uploaded.
-fn has_code(directory: &Path, depth: usize) -> bool {
-    entries(directory).iter().any(|entry| match entry.is_dir() {
-        true if matches!(file_name(entry), ".git" | "node_modules" | "site-packages") => true,
-        true => {
-            depth > 0
-                && !entry.is_symlink()
-                && !names::means_state(file_name(entry))
-                && has_code(entry, depth - 1)
-        }
-        false => names::is_code(entry),
-    })
 }
 
 /// Sockets and process ids mean nothing on another host.

@@ -96,7 +96,7 @@ fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<P
             .or(plan.get("app", "probe_host")),
     );
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
-    let observed = match Observed::of(&client, unit.as_deref()) {
+    let observed = match Observed::of(&client, unit.as_deref(), &plan.scans) {
         Ok(observed) => Some(observed),
         Err(hidden @ Hidden::Permission) => {
             return Err(not_inspected(&client.url.to_string(), &hidden));

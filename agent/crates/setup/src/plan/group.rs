@@ -185,7 +185,10 @@ impl Group {
         }
         siblings.extend(self.name_processes(plan, request, &neighbors, &observed.app));
         crontab::decide(plan, request, &self.marks, &self.lines)?;
-        Ok(siblings.into_iter().map(Observed::at_once).collect())
+        Ok(siblings
+            .into_iter()
+            .map(|it| Observed::at_once(it, &plan.scans))
+            .collect())
     }
 
     /// `join`: takes over this host's copies of the cluster's units and crontab lines, and names the app's others.

@@ -2,9 +2,10 @@
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
 //! - `health`, `launch`, `database`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
-//! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines. `tracked` tells code from data for `directories`.
+//! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines.
 //! - `compose`: all of that for a Compose project.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
+//! - `inventory`: shows what those settings leave out, and asks about the open places.
 //! - `decisions`: what was decided, and why.
 
 mod account;
@@ -18,6 +19,7 @@ mod directories;
 mod follow;
 mod group;
 mod health;
+pub(crate) mod inventory;
 pub(crate) mod launch;
 mod listen;
 mod observe;
@@ -25,7 +27,6 @@ mod recipe;
 mod redis;
 mod server;
 mod server_variables;
-mod tracked;
 
 use std::path::{Path, PathBuf};
 
@@ -33,14 +34,13 @@ use crate::inspect::app::Hidden;
 use crate::inspect::containers;
 use crate::inspect::coverage::{Inspector, is_dismissed};
 use crate::inspect::service::Service;
-use basic_agent_api_types::finding::Finding;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 
 use crate::error::{Error, Result, about, refuse};
-use crate::node::{NewNode, flag};
+use crate::node::{NewNode, flag, quoted};
 use crate::systemd::units;
 pub(crate) use account::AgentAccount;
 pub(crate) use client::Client;
@@ -49,7 +49,9 @@ pub(crate) use decisions::Plan;
 use group::Group;
 use observe::Observed;
 use recipe::Recipe;
+pub(crate) use recipe::has_plugins;
 pub(crate) use redis::LocalRedis;
+pub(crate) use server::PASSWORD_FILE;
 
 /// The value of `--database` for an app without one.
 const NO_DATABASE: &str = "none";
@@ -90,6 +92,15 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
     if let Some(kept) = &request.kept {
         kept.merge_into(&mut plan)?;
     }
+    let node = node_of(request, &mut plan)?;
+    if node.settings.compose.is_some() && matches!(request.origin, Origin::App) {
+        plan.attempt(|_| check_project(&node));
+    }
+    Ok((plan, node))
+}
+
+/// The plan's settings, overridden by the flags.
+fn node_of(request: &Request, plan: &mut Plan) -> Result<NewNode> {
     let mut flags = request.flags.clone();
     // A URL without a user only says which database is meant. The plan has it with the agent's account.
     let is_completed = |value: &str| {
@@ -112,17 +123,14 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
         // A setting that is missing because of them is no news.
         std::mem::take(&mut plan.obstacles).check()?;
     }
-    let node = node?;
-    if node.settings.compose.is_some() && matches!(request.origin, Origin::App) {
-        plan.attempt(|_| check_project(&node));
-    }
-    Ok((plan, node))
+    node
 }
 
 /// Refuses data that the takeover would lose, because it creates the containers anew, or that a failover would.
 fn check_project(node: &NewNode) -> Result<()> {
-    let findings = match Inspector::of(node.settings.clone()).inspect() {
-        Ok(findings) => findings,
+    let mut inspector = Inspector::of(node.settings.clone());
+    let findings = match inspector.sample() {
+        Ok(()) => inspector.project.obstacles,
         Err(error @ Hidden::Engine(_)) => {
             let what = format!(
                 "it is unknown whether the containers hold data outside their volumes, because {error}"
@@ -132,24 +140,27 @@ fn check_project(node: &NewNode) -> Result<()> {
         // The app runs outside the project, so none of its containers is created anew.
         Err(_) => Vec::new(),
     };
-    let is_in_mount = |it: &&Finding| it.subject.as_ref().is_some_and(|it| it.starts_with('/'));
-    match findings
-        .iter()
-        .find(|it| !is_in_mount(it) && !is_dismissed(it, &node.settings.dismiss))
-    {
-        Some(finding) => Err(refuse(
-            format!("{}: {}", finding.fact, finding.evidence),
-            &finding.next,
-        )),
-        None => Ok(()),
-    }
+    let mut left = findings
+        .into_iter()
+        .filter(|it| !is_dismissed(it, &node.settings.dismiss));
+    let Some(finding) = left.next() else {
+        return Ok(());
+    };
+    let subject = quoted(finding.subject.unwrap_or_default().as_ref());
+    Err(refuse(
+        format!("{}: {}", finding.fact, finding.evidence),
+        format!(
+            "{}. If the app can lose it, give --set app.dismiss={subject}",
+            finding.next
+        ),
+    ))
 }
 
 fn first_node(request: &Request) -> Result<Plan> {
     let mut plan = Plan::new(request)?;
     let mut client = request.client(None)?;
     let unit = request.unit(None);
-    let mut observed = Observed::of(&client, unit.as_deref());
+    let mut observed = Observed::of(&client, unit.as_deref(), &plan.scans);
     // Without its proxy, Docker publishes a port on which no process listens.
     let is_contained = match &observed {
         Err(Hidden::NotRunning) => unit.is_none() && client.get("/").is_ok(),
@@ -162,7 +173,7 @@ fn first_node(request: &Request) -> Result<Plan> {
         check_container(request)?;
     }
     if health::decide_host(&mut plan, request, &mut client, observed.as_ref().ok()) {
-        observed = Observed::of(&client, unit.as_deref());
+        observed = Observed::of(&client, unit.as_deref(), &plan.scans);
     }
     let mut observed = match observed {
         Ok(observed) => Some(observed),
@@ -189,7 +200,7 @@ fn first_node(request: &Request) -> Result<Plan> {
         .as_ref()
         .map(|it| Group::around(&plan, it, &client));
     if let Some(group) = &group {
-        observed = observed.map(|it| it.with(group.workers(request)));
+        observed = observed.map(|it| it.with(group.workers(request), &plan.scans));
     }
     let has_redis = match &observed {
         Some(observed) => {

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use crate::inspect::app::{App, Hidden, Usage};
 use crate::inspect::files::Files;
 use crate::inspect::process::Process;
-use crate::inspect::roots::{Account, Roots};
+use crate::inspect::roots::{Account, Roots, program_names};
 use crate::inspect::service::Server;
 use crate::inspect::sockets;
+use crate::inventory::scan::Scans;
 
 use super::client::Client;
 use super::configuration::Configuration;
@@ -29,7 +30,7 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    pub(super) fn of(client: &Client, unit: Option<&str>) -> Result<Self, Hidden> {
+    pub(super) fn of(client: &Client, unit: Option<&str>, scans: &Scans) -> Result<Self, Hidden> {
         // A socket unit starts its service only for a request.
         let _ = client.get("/");
         let mut app = App::find_for(&client.url, unit, client.host())?;
@@ -53,30 +54,35 @@ impl Observed {
                 }
             }
         })?;
-        Ok(Self::from_usage(app, usage, servers))
+        Ok(Self::from_usage(app, usage, servers, scans))
     }
 
     /// Looks at a program once, and sends it nothing.
-    pub(super) fn at_once(app: App) -> Self {
+    pub(super) fn at_once(app: App, scans: &Scans) -> Self {
         let servers = Server::all(&sockets::streams());
         let mut usage = Usage::default();
         app.sample(&servers, &mut usage);
-        Self::from_usage(app, usage, servers)
+        Self::from_usage(app, usage, servers, scans)
     }
 
     /// Counts the processes of its workers as the app's own.
-    pub(super) fn with(mut self, workers: Vec<Process>) -> Self {
+    pub(super) fn with(mut self, workers: Vec<Process>, scans: &Scans) -> Self {
         if workers.is_empty() {
             return self;
         }
         self.app.family.extend(workers);
         self.app.sample(&self.servers, &mut self.usage);
-        Self::from_usage(self.app, self.usage, self.servers)
+        Self::from_usage(self.app, self.usage, self.servers, scans)
     }
 
-    fn from_usage(app: App, usage: Usage, servers: Vec<Server>) -> Self {
+    fn from_usage(app: App, usage: Usage, servers: Vec<Server>, scans: &Scans) -> Self {
         let account = Account::find(&app.user().to_string());
         let mut roots = Roots::of(&app, account.as_ref(), &usage);
+        let scan = account.as_ref().and_then(|it| scans.of(it));
+        // A person's files are only named, as open places.
+        if let Some((account, scan)) = account.as_ref().filter(|it| it.is_for_service).zip(scan) {
+            roots.add_owned(&program_names(&app, &usage), account, &scan.tops);
+        }
         let configuration = Configuration::read(&app, &usage, &roots);
         configuration.add_roots(&mut roots);
         let files = Files::search((&app, account.as_ref()), &usage, &roots, &|_| false);

@@ -1,7 +1,7 @@
 //! Applies what `recipes.toml` knows about particular apps.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::inspect::roots::program_names;
 use basic_os::paths::{self, Intent};
@@ -110,6 +110,15 @@ impl Recipe {
     }
 }
 
+/// Whether a recipe names this directory as one in which its app installs plugins.
+pub(crate) fn has_plugins(directory: &Path) -> bool {
+    let mut recipes = all();
+    recipes.retain(|it| it.contains_key("installs_plugins"));
+    Recipe(recipes)
+        .list("directories")
+        .any(|it| directory.ends_with(it))
+}
+
 fn all() -> Vec<Table> {
     let document: DocumentMut = RECIPES.parse().expect("the recipes are valid");
     let recipes = document["recipe"].as_array_of_tables();
@@ -132,6 +141,7 @@ mod tests {
             "health",
             "runs_on_all",
             "directories",
+            "installs_plugins",
             "ignore",
             "read_routes",
             "responses",

@@ -23,7 +23,7 @@ use super::server_variables::ServerVariables;
 use super::{Error, Result, launch, listen, refuse, units};
 
 /// The name of `[database] password_file` in the data directory.
-pub(super) const PASSWORD_FILE: &str = "database.password";
+pub(crate) const PASSWORD_FILE: &str = "database.password";
 const ACCOUNT: &str = "basic_agent";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 /// Options that the agent gives the server itself.
@@ -374,10 +374,7 @@ impl LocalServer {
             .map(str::to_owned)
             .chain((2..).map(|number| format!("{ACCOUNT}_{number}")));
         let name = names.find(|name| !taken.contains(name)).unwrap_or_default();
-        // MySQL replicates only with a password of up to 32 characters.
-        let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).map_err(|error| Error::Failed(error.to_string()))?;
-        let password = format!("{:032x}", u128::from_ne_bytes(bytes));
+        let password = super::account::new_password()?;
         plan.set("database", "url", self.url(&name, database));
         plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
         plan.account = Some(AgentAccount {
@@ -386,6 +383,7 @@ impl LocalServer {
             is_postgres: self.is_postgres(),
             client: self.client()?,
             port: self.relay().port(),
+            is_created_at_start: false,
         });
         Ok(())
     }

@@ -166,6 +166,7 @@ fn account(settings: &Settings, compose: Option<&Compose>) -> Result<Option<Agen
         client = administrator_in(compose, &server.service, endpoint.is_postgres, port);
     }
     Ok(Some(AgentAccount {
+        is_created_at_start: false,
         name: if is_ours { endpoint.user } else { "" }.to_owned(),
         password: String::new(),
         is_postgres: endpoint.is_postgres,

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::project::ServiceVolume;
+use basic_agent_compose::engine::MountPoint;
 use toml_edit::InlineTable;
 
 use super::{Found, Plan, Request, Result, as_text, refuse};
+use crate::inspect::mounted::Nature;
 use crate::inspect::names::{self, file_name};
 use crate::inspect::roots::children;
-use crate::inspect::volumes::{files_in, is_disposable, is_sqlite, is_writable};
+use crate::inspect::volumes::{files_in, is_disposable, is_sqlite};
+use crate::inventory::code::Code;
+use crate::inventory::tracked::Tracked;
 use crate::plan::NO_DATABASE;
 use crate::plan::directories::is_on_network;
 
@@ -32,30 +35,12 @@ pub(super) fn decide(
 ) -> Result<()> {
     let mut places = Places::default();
     for &name in services.iter().filter(|it| !request.dismisses(it)) {
-        let declared = &found.service(name).volumes;
-        for volume in declared.iter().filter(|it| !it.source.is_empty()) {
-            places.add(plan, request, found, name, volume)?;
-        }
-        // An image's VOLUME is anonymous too.
-        let mounts = found.running[name]
+        for mount in found.running[name]
             .mounts
             .iter()
-            .filter(|it| it.r#type == "volume");
-        let is_declared = |target: &Path| {
-            declared
-                .iter()
-                .any(|it| it.target == target && !it.source.is_empty())
-        };
-        for mount in mounts.filter(|it| !is_declared(&it.destination)) {
-            let subject = format!("{name}:{}", mount.destination.display());
-            if !names::is_disposable_directory(&mount.destination) && !request.dismisses(&subject) {
-                let what =
-                    format!("{subject} is an anonymous volume, which no other host would have");
-                let next = format!(
-                    "copy its files to a named volume, and mount that. If the app can lose them, give --set app.dismiss={subject}"
-                );
-                return Err(refuse(what, next));
-            }
+            .filter(|it| it.is_writable)
+        {
+            plan.attempt(|plan| places.add(plan, request, found, name, mount));
         }
     }
     let servers = ["database", "redis"].map(|table| plan.get(table, "data_dir").map(PathBuf::from));
@@ -94,31 +79,39 @@ impl Places {
         request: &Request,
         found: &Found,
         service: &str,
-        volume: &ServiceVolume,
+        mount: &MountPoint,
     ) -> Result<()> {
-        let source = Path::new(&volume.source);
-        let subject = format!("{service}:{}", volume.target.display());
-        if request.dismisses(&subject) {
-            return Ok(());
-        } else if source.is_absolute() && !volume.read_only && source.is_file() && is_sqlite(source)
-        {
-            let what = format!(
-                "{subject} is an SQLite file that is mounted without its directory, so its journal is in no volume"
-            );
-            return Err(refuse(what, "mount the directory"));
-        } else if volume
-            .writable_file()
-            .is_some_and(|it| !names::is_system(it))
-        {
-            plan.note(format!("{subject} is a single file, which is not replicated. If the app writes it, mount its directory instead"));
-            return Ok(());
-        } else if !is_writable(volume) {
-            return Ok(());
+        let source = &mount.source;
+        let subject = format!("{service}:{}", mount.destination.display());
+        match Nature::of(mount) {
+            _ if request.dismisses(&subject) => return Ok(()),
+            Nature::File if is_sqlite(source) => {
+                let what = format!(
+                    "{subject} is an SQLite file that is mounted without its directory, so its journal is in no volume"
+                );
+                return Err(refuse(what, "mount the directory"));
+            }
+            // The inventory lists these.
+            Nature::File | Nature::Harmless(_) | Nature::OfHost => return Ok(()),
+            Nature::Directory => {}
         }
-        let path = if source.is_absolute() {
-            Some(source)
-        } else {
-            found.volumes.get(&volume.source).map(PathBuf::as_path)
+        let is_bind = mount.r#type == "bind";
+        let mut definitions = found.project.volumes.iter();
+        let key = definitions
+            .find(|(_, it)| it.name == mount.name)
+            .map(|(key, _)| key);
+        let path = match key {
+            _ if is_bind => Some(source),
+            Some(key) => found.volumes.get(key),
+            // An image's VOLUME is anonymous too.
+            None => {
+                let what =
+                    format!("{subject} is an anonymous volume, which no other host would have");
+                let next = format!(
+                    "copy its files to a named volume, and mount that. If the app can lose them, give --set app.dismiss={subject}"
+                );
+                return Err(refuse(what, next));
+            }
         };
         let Some(path) = path.filter(|it| !is_on_network(it)) else {
             let what =
@@ -128,21 +121,11 @@ impl Places {
             );
             return Err(refuse(what, next));
         };
-        let is_code = |file: &PathBuf| file.parent() == Some(path) && names::is_code(file);
-        let has_code = found.compose.config.directory.starts_with(path)
-            || source.is_absolute()
-                && !names::means_state(file_name(path))
-                && files_in(path, &|it| it.is_dir()).iter().any(is_code);
-        if names::is_disposable_directory(&volume.target) && !names::means_state(file_name(source))
-        {
-            plan.note(format!(
-                "{subject} seems to hold logs, a cache or packages, and is not replicated"
-            ));
-        } else if has_code {
+        if is_bind && (found.compose.config.directory.starts_with(path) || is_code(path)) {
             self.add_code(plan, path);
         } else {
-            self.directories
-                .insert(path.to_owned(), file_name(source).to_owned());
+            let name = key.map_or(file_name(source), String::as_str);
+            self.directories.insert(path.clone(), name.to_owned());
         }
         Ok(())
     }
@@ -159,11 +142,7 @@ impl Places {
             .iter()
             .filter(|it| names::means_state(file_name(it)) && !is_disposable(it))
         {
-            if !files_in(directory, &is_disposable)
-                .iter()
-                .any(|it| names::is_code(it))
-                || names::means_uploads(file_name(directory))
-            {
+            if !is_code(directory) && !Code::default().is_program(directory, true) {
                 self.directories
                     .insert(directory.clone(), file_name(directory).to_owned());
             }
@@ -173,6 +152,23 @@ impl Places {
             path.display()
         ));
     }
+}
+
+/// Whether the project ships a directory as code. One for data may hold what the app has installed by itself.
+fn is_code(directory: &Path) -> bool {
+    let name = file_name(directory);
+    let tracked = Tracked::around([directory].into_iter());
+    if crate::plan::has_plugins(directory) {
+        return false;
+    } else if tracked.fills(directory) && !names::means_uploads(name) {
+        return true;
+    }
+    let is_deep = |path: &Path| path.strip_prefix(directory).is_ok_and(|it| it.iter().count() > 2);
+    let proof = Code::default().find_in(directory, &is_deep).map(|it| it.file);
+    if names::means_state(name) {
+        return proof.is_some_and(|it| it.ends_with("__init__.py") || tracked.contains(&it));
+    }
+    proof.is_some() || files_in(directory, &|it| it.is_dir()).iter().any(|it| names::is_code(it))
 }
 
 /// The largest file is `[database] url`. The others are replicated with their directories.

@@ -1,13 +1,14 @@
 //! Plans a node whose app is a Compose project.
 //!
 //! This file finds the engine and the project, and places its services. `servers` decides the database and Redis,
-//! `directories` the volumes, and `follow` fits a cluster's settings to this host.
+//! `directories` the volumes, `surroundings` checks the mounts and the other containers, and `follow` fits a cluster's settings to this host.
 
 mod directories;
 pub(super) mod follow;
 pub(super) mod servers;
+mod surroundings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
@@ -95,6 +96,8 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, client: &mut Client) ->
     locate(plan, request, &engine, app)?;
     let found = Found::open(plan, request)?;
     found.check_running()?;
+    plan.attempt(|_| surroundings::check_mounts(&found));
+    plan.attempt(|_| surroundings::check_neighbors(request, &found, &running));
     plan.set("app", "container", app.service());
     plan.found(
         "app",
@@ -242,10 +245,27 @@ fn decide_services(plan: &mut Plan, found: &Found, app: &str, services: &[&str])
             .into_iter()
             .for_each(|service| plan.set("deploy", "container", *service));
     }
-    let code = found.service(plan.get("deploy", "container").unwrap_or(app));
+    let code_name = plan.get("deploy", "container").unwrap_or(app).to_owned();
+    let code = found.service(&code_name);
+    for twin in found
+        .project
+        .twins(&code_name)
+        .into_iter()
+        .filter(|it| services.contains(it))
+    {
+        plan.note(format!("{twin} is built like {code_name} under another image's name, so `deploy` refuses a tag; give both the same image, or set [deploy] update"));
+    }
+    // A service of a profile that is off may wait for a one-off service too.
+    let awaited = BTreeSet::from_iter(
+        found
+            .running
+            .keys()
+            .flat_map(|it| found.project.dependencies(it)),
+    );
     let others = found.project.services.iter();
     for (name, service) in others.filter(|(name, _)| !found.running.contains_key(*name)) {
         let is_migration = found.project.is_one_shot(name)
+            && awaited.contains(name.as_str())
             && service.image == code.image
             && plan.table("deploy").get("migrate").is_none();
         if let Some(words) = service.command.as_ref().filter(|_| is_migration) {

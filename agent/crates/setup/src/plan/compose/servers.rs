@@ -18,8 +18,8 @@ use crate::inspect::process::Process;
 use crate::inspect::service::Service;
 use crate::inspect::sockets::{self, Address};
 use crate::plan::redis::{NO_REDIS, PASSWORD_FILE, VERSION_MIN};
-use crate::plan::server::LocalServer;
-use crate::plan::{NO_DATABASE, account};
+use crate::plan::server::{LocalServer, PASSWORD_FILE as DATABASE_PASSWORD_FILE};
+use crate::plan::{AgentAccount, NO_DATABASE, account};
 
 /// The relays' ports on the host, where the project may publish the usual ones.
 const DATABASE_PORT: u16 = 9432;
@@ -31,6 +31,10 @@ exec psql -XqAtw -vON_ERROR_STOP=1 -vVERBOSITY=terse --port="$0" --username="${u
 const MYSQL_CLIENT: &str = r#"file=${MARIADB_ROOT_PASSWORD_FILE:-${MYSQL_ROOT_PASSWORD_FILE:-/dev/null}}
 export MYSQL_PWD="${MARIADB_ROOT_PASSWORD:-${MYSQL_ROOT_PASSWORD:-$(cat "$file")}}"
 exec "$(command -v mariadb || command -v mysql)" -NBr --user=root"#;
+/// The agent's own account can drop itself. Its password is the first line of the input, and in no command line.
+const PASSWORD_FIRST: &str = r#"{ printf '%s\n' "$(cat "$0")"; cat; } | "$@""#;
+const OWN_MYSQL_CLIENT: &str = r#"read -r MYSQL_PWD; export MYSQL_PWD
+exec "$(command -v mariadb || command -v mysql)" -NBr --host=127.0.0.1 --port="$1" --user="$0""#;
 
 struct Running<'a> {
     name: &'a str,
@@ -256,25 +260,77 @@ fn decide_database(
         DATABASE_PORT,
         client.clone(),
     );
-    if let Err(cause) = account::run(&client, "SELECT 1") {
-        let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
-        let what = format!("the variables of {name} give no administrator's login: {cause}");
-        return Err(refuse(
-            what,
-            format!(
-                "give one with --database {url}. A random password is in the container's first log"
-            ),
-        ));
-    }
-    local.check_version()?;
     let variables = ["POSTGRES_DB", "MARIADB_DATABASE", "MYSQL_DATABASE"]
         .map(|it| server.container.config.variable(it));
-    let database = match (given, variables.into_iter().flatten().next()) {
+    let named = variables.into_iter().flatten().next();
+    if let Err(cause) = account::run(&client, "SELECT 1") {
+        if let Some(database) = given.map(|it| it.name).or(named).filter(|_| !is_postgres) {
+            return plan_account_without_login(plan, found, name, &local, database);
+        }
+        let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
+        let what = format!("the variables of {name} give no administrator's login: {cause}");
+        return Err(refuse(what, format!("give one with --database {url}")));
+    }
+    local.check_version()?;
+    let database = match (given, named) {
         (Some(given), _) => given.name.to_owned(),
         (None, Some(name)) if name != "postgres" => name.to_owned(),
         _ => local.database_of(None)?,
     };
     local.plan_account(plan, &database)
+}
+
+/// For a MySQL or MariaDB whose root password was made at random, and is known to nobody.
+fn plan_account_without_login(
+    plan: &mut Plan,
+    found: &Found,
+    service: &str,
+    local: &LocalServer,
+    database: &str,
+) -> Result<()> {
+    let password = account::new_password()?;
+    // The server cannot be asked which names are taken.
+    let name = format!("basic_agent_{}", &account::new_password()?[..6]);
+    plan.set("database", "url", local.url(&name, database));
+    plan.keep_secret(
+        "database",
+        "password_file",
+        DATABASE_PASSWORD_FILE,
+        password.clone(),
+    )?;
+    let file = plan
+        .data_dir
+        .join(DATABASE_PASSWORD_FILE)
+        .display()
+        .to_string();
+    let port = Kind::Mysql.port(found.service(service)).to_string();
+    let inner = [
+        "exec",
+        "-T",
+        service,
+        "sh",
+        "-c",
+        OWN_MYSQL_CLIENT,
+        &name,
+        &port,
+    ];
+    let mut client = ["sh", "-c", PASSWORD_FIRST, &file]
+        .map(str::to_owned)
+        .to_vec();
+    client.extend(command_line(&found.compose, &inner));
+    plan.account = Some(AgentAccount {
+        name,
+        password,
+        is_postgres: false,
+        client,
+        port: DATABASE_PORT,
+        is_created_at_start: true,
+    });
+    plan.project
+        .get_or_insert_with(ProjectTakeover::default)
+        .creates_account = true;
+    plan.note(format!("the variables of {service} give no administrator's login, so its server is started once more to create the agent's account. The site is down a few seconds longer, and root's password stays as it is"));
+    Ok(())
 }
 
 /// A command that runs statements as the administrator of the database server in a service's container.

@@ -17,12 +17,12 @@ const DEPTH_MAX: usize = 4;
 /// Files that keep an empty directory in a repository, or close it to a web server.
 const PLACEHOLDERS: [&str; 4] = [".", "index.", "readme", "web.config"];
 
-#[derive(Default)]
-pub(super) struct Tracked(BTreeSet<PathBuf>);
+#[derive(Debug, Default)]
+pub(crate) struct Tracked(BTreeSet<PathBuf>);
 
 impl Tracked {
     /// Those of the repositories around `directories`. One without code is an app's way to store data.
-    pub(super) fn around<'a>(directories: impl Iterator<Item = &'a Path>) -> Self {
+    pub(crate) fn around<'a>(directories: impl Iterator<Item = &'a Path>) -> Self {
         let top = |path: &'a Path| path.ancestors().find(|it| it.join(".git/index").is_file());
         let mut tracked = BTreeSet::new();
         for top in BTreeSet::from_iter(directories.filter_map(top)) {
@@ -37,12 +37,12 @@ impl Tracked {
         Self(tracked)
     }
 
-    pub(super) fn contains(&self, file: &Path) -> bool {
+    pub(crate) fn contains(&self, file: &Path) -> bool {
         self.0.contains(file)
     }
 
     /// Whether a directory has tracked content, and no other.
-    pub(super) fn fills(&self, directory: &Path) -> bool {
+    pub(crate) fn fills(&self, directory: &Path) -> bool {
         let is_placeholder = |file: &PathBuf| {
             let name = file_name(file).to_ascii_lowercase();
             PLACEHOLDERS.iter().any(|start| name.starts_with(start))
@@ -60,7 +60,11 @@ impl Tracked {
             || !entries.is_empty() && entries.iter().all(is_covered)
     }
 
-    fn below<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
+    pub(crate) fn has_files_in(&self, directory: &Path) -> bool {
+        self.below(directory).next().is_some()
+    }
+
+    pub(super) fn below<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
         let from = self.0.range(path.to_owned()..);
         from.take_while(move |file| file.starts_with(path))
     }

@@ -1,0 +1,201 @@
+//! Keeps a standby able to start the project's containers after a clean-up.
+//!
+//! A standby has no container that uses the app's volumes and images, so `docker system prune --all --volumes` deletes
+//! them. The replication copies a volume's files again, but knows neither the volume nor the owner of its top directory.
+//! An image cannot simply be pulled again: it may have been built here, and its tag may name another version by now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use basic_os::atomic;
+use basic_os::paths::{self, Intent};
+use http_body_util::BodyExt as _;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::Compose;
+use crate::engine::{ImageDetails, PROJECT_LABEL, Volume};
+
+/// In the data directory.
+const OWNERS_FILE: &str = "volume-owners.json";
+const ARCHIVES_DIRECTORY: &str = "spare-images";
+/// How long the engine may take to save or load one image.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1800);
+/// An archive must leave this much free space for the node's data.
+const RESERVE_BYTES: u64 = 1 << 30;
+
+/// The top directory of a volume, as it was last seen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Ownership {
+    /// A volume with another time has been created anew.
+    created_at: String,
+    user: u32,
+    group: u32,
+    mode: u32,
+}
+
+impl Compose {
+    /// Notes the owners of the services' volumes, and gives a volume that was deleted its former owner again.
+    pub async fn keep_volumes(&self) -> io::Result<()> {
+        let _turn = self.volumes_turn.lock().await;
+        let project = self.project().await?;
+        let file = self.data_dir.join(OWNERS_FILE);
+        let known: BTreeMap<String, Ownership> = match paths::if_present(paths::read(&file))? {
+            Some(text) => serde_json::from_slice(&text)?,
+            None => BTreeMap::new(),
+        };
+        let services = self
+            .managed
+            .iter()
+            .filter_map(|it| project.services.get(it));
+        let keys = BTreeSet::from_iter(services.flat_map(|it| &it.volumes).map(|it| &it.source));
+        let mut seen = BTreeMap::new();
+        for (key, definition) in project.volumes.iter().filter(|(key, _)| keys.contains(key)) {
+            let name = &definition.name;
+            let former = known.get(name);
+            let volume = match self.engine.volume(name).await? {
+                Some(volume) => volume,
+                None if former.is_some() && definition.is_plain() => {
+                    let labels =
+                        json!({ PROJECT_LABEL: project.name, "com.docker.compose.volume": key });
+                    self.engine.create_volume(name, labels).await?
+                }
+                None => continue,
+            };
+            if !volume.is_plain() {
+                continue;
+            }
+            if let Some(former) = former.filter(|it| it.created_at != volume.created_at) {
+                warn!(volume = name, "restoring the owner of a deleted volume");
+                former.apply(&volume.mountpoint)?;
+            }
+            seen.insert(name.clone(), Ownership::of(volume)?);
+        }
+        if seen != known {
+            atomic::replace(&file, &serde_json::to_vec(&seen)?)?;
+        }
+        Ok(())
+    }
+
+    /// Saves the images of the services that do not run here, loads those that were deleted, and drops outdated archives.
+    pub async fn keep_images(&self) -> io::Result<()> {
+        self.check_deployed()?;
+        let project = self.project().await?;
+        let mut current = BTreeSet::new();
+        let mut outcome = Ok(());
+        for (name, service) in &project.services {
+            if !self.managed.contains(name) {
+                continue;
+            }
+            let image = self.image_of(&project, service);
+            let Some(details) = self.restore_image(&image).await? else {
+                continue;
+            };
+            let archive = self.archive_of(&image, &details);
+            let is_idle = !self.placed.lock().contains(name);
+            if current.insert(archive.clone()) && is_idle && !archive.try_exists()? {
+                // The outdated archives below may be what fills the disk.
+                outcome = outcome.and(self.save_image(&image, details.size, &archive).await);
+            }
+        }
+        let _turn = self.images_turn.lock().await;
+        for archive in self.archives()?.iter().filter(|it| !current.contains(*it)) {
+            fs::remove_file(archive)?;
+        }
+        outcome
+    }
+
+    /// Loads an image from its archive if the engine lacks it. `None` if this host has neither.
+    pub async fn restore_image(&self, image: &str) -> io::Result<Option<ImageDetails>> {
+        if let Some(details) = self.engine.image(image).await? {
+            return Ok(Some(details));
+        }
+        let _turn = self.images_turn.lock().await;
+        let prefix = digest(image);
+        let is_its = |path: &PathBuf| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            name.starts_with(&prefix) && name.ends_with(".tar")
+        };
+        // Another task may have loaded it meanwhile.
+        if self.engine.image(image).await?.is_none()
+            && let Some(archive) = self.archives()?.into_iter().find(is_its)
+        {
+            warn!(image, "loading an image that was deleted");
+            let archive = tokio::fs::File::open(archive).await?;
+            timeout(TRANSFER_TIMEOUT, self.engine.load_images(archive)).await??;
+            let failed =
+                || io::Error::other(format!("the engine has not loaded the image {image}"));
+            return self.engine.image(image).await?.ok_or_else(failed).map(Some);
+        }
+        self.engine.image(image).await
+    }
+
+    async fn save_image(&self, image: &str, bytes: u64, archive: &Path) -> io::Result<()> {
+        let directory = atomic::directory_of(archive);
+        paths::create_dir_all(directory, 0o700)?;
+        let space = rustix::fs::statvfs(directory)?;
+        if space.f_bavail.saturating_mul(space.f_frsize) < bytes.saturating_add(RESERVE_BYTES) {
+            let place = directory.display();
+            let message = format!("{place} lacks the free space for a copy of the image {image}");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+        info!(image, "saving a copy of an image");
+        let draft = atomic::draft(archive)?;
+        let mut file = tokio::fs::File::from_std(draft.as_file().try_clone()?);
+        let copying = async {
+            let mut body = self.engine.stream(&format!("/images/{image}/get")).await?;
+            while let Some(frame) = body.frame().await {
+                let frame = frame.map_err(io::Error::other)?;
+                if let Some(data) = frame.data_ref() {
+                    file.write_all(data).await?;
+                }
+            }
+            file.flush().await?;
+            file.sync_all().await
+        };
+        timeout(TRANSFER_TIMEOUT, copying).await??;
+        atomic::persist(draft, archive)
+    }
+
+    /// The name tells both the image's name and its content, because a tag can move.
+    fn archive_of(&self, image: &str, details: &ImageDetails) -> PathBuf {
+        let name = format!("{}-{}.tar", digest(image), digest(&details.id));
+        self.data_dir.join(ARCHIVES_DIRECTORY).join(name)
+    }
+
+    fn archives(&self) -> io::Result<Vec<PathBuf>> {
+        let directory = self.data_dir.join(ARCHIVES_DIRECTORY);
+        let names = paths::if_present(paths::names(&directory))?;
+        let names = names.into_iter().flatten();
+        Ok(names.map(|name| directory.join(name)).collect())
+    }
+}
+
+impl Ownership {
+    fn of(volume: Volume) -> io::Result<Self> {
+        let metadata = paths::metadata(&volume.mountpoint)?;
+        Ok(Self {
+            created_at: volume.created_at,
+            user: metadata.uid(),
+            group: metadata.gid(),
+            mode: metadata.mode() & 0o7777,
+        })
+    }
+
+    fn apply(&self, path: &Path) -> io::Result<()> {
+        let directory = paths::directory(path, Intent::Write)?;
+        chown(directory.pinned(), Some(self.user), Some(self.group))?;
+        fs::set_permissions(directory.pinned(), Permissions::from_mode(self.mode))
+    }
+}
+
+fn digest(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}

@@ -1,0 +1,94 @@
+//! Turns the inventory into warnings. Each has the subject that dismisses it.
+
+use std::path::Path;
+
+use basic_agent_api_types::finding::{Code, Finding};
+use tracing::warn;
+
+use super::Inventory;
+use super::ledger::OPEN_MAX;
+use crate::inspect::coverage::unreplicated;
+use crate::inspect::unmanaged::{advice_for_directory, configure};
+use crate::inspect::update;
+
+/// It tells the findings about replicated code from the inspection's others.
+pub(crate) const CODE_CAUSE: &str =
+    "a change on one host reaches all others within seconds, so a broken release breaks every node";
+
+impl Inventory {
+    /// A warning for each open place, except for those whose file `is_reported` otherwise.
+    pub(crate) fn open_findings(&self, is_reported: &dyn Fn(&Path) -> bool) -> Vec<Finding> {
+        let places = self
+            .ledger
+            .open_places()
+            .filter(|(_, it)| !is_reported(&it.file));
+        let mut findings = Vec::from_iter(places.map(|(place, sighting)| {
+            let kind = if place.is_dir() { "directory" } else { "file" };
+            unreplicated(format!("the app's {kind} {}", place.display()))
+                .subject(place.display())
+                .evidence(sighting.to_string())
+                .next(self.advice(place, &sighting.file))
+        }));
+        findings.extend(self.ledger.is_full().then(|| {
+            unreplicated(format!(
+                "what the app has beyond the first {OPEN_MAX} places"
+            ))
+            .subject("inventory")
+            .evidence("the list of its places is full")
+            .next("replicate the directories above those places, or delete their files")
+        }));
+        findings
+    }
+
+    fn advice(&self, place: &Path, file: &Path) -> String {
+        if self.covered.takes_for_code(file) {
+            "remove it from [app] ignore with `sudo basic-agent configure`".to_owned()
+        } else if place.is_dir() {
+            advice_for_directory(place)
+        } else {
+            let command = configure("--add", "app.directories=DIRECTORY");
+            format!(
+                "let the app keep it in a directory without code or other programs' files, and add that to [app] directories with {command}"
+            )
+        }
+    }
+
+    /// A warning for each replicated directory that holds the app's code, or to which the last deployment has written.
+    pub(crate) fn code_findings(&self) -> Vec<Finding> {
+        let warning = |directory: &Path, fact: String, file: &Path| {
+            let top = file.ancestors().find(|it| it.parent() == Some(directory));
+            let name = top.and_then(Path::file_name).unwrap_or_default().display();
+            let ignore = configure("--add", &format!("app.ignore=/{name}"));
+            Finding::warning(Code::DataDiffers, fact)
+                .cause(CODE_CAUSE)
+                .subject(format!("code:{}", directory.display()))
+                .next(format!("in [app] directories, replace it with the directories that hold the app's data, with `sudo basic-agent configure`. If that entry holds no data, {ignore} is enough"))
+        };
+        let mut findings = Vec::new();
+        for (directory, proof) in &self.replicated_code {
+            let fact = format!(
+                "the replicated directory {} holds the app's code",
+                directory.display()
+            );
+            findings.push(warning(directory, fact, &proof.file).evidence(proof.to_string()));
+        }
+        let deployed = update::replicated(&self.data_dir).inspect_err(
+            |error| warn!(%error, "cannot read where the last deployment has written"),
+        );
+        for (directory, file) in deployed.into_iter().flatten() {
+            let is_new = self
+                .replicated_code
+                .iter()
+                .all(|(known, _)| *known != directory);
+            if is_new && self.covered.directory_of_file(&file).is_some() {
+                let fact = format!(
+                    "a deployment has written to the replicated directory {}",
+                    directory.display()
+                );
+                let evidence = format!("[deploy] update has written {}", file.display());
+                findings.push(warning(&directory, fact, &file).evidence(evidence));
+            }
+        }
+        findings
+    }
+}

@@ -1,0 +1,56 @@
+//! The messages between the agent and its watcher: lines of JSON on a Unix socket. Both run the same binary.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// Whose writes the watcher reports. The agent sends it at the start, and whenever it changes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    /// The services of the app.
+    pub(crate) units: BTreeSet<String>,
+    /// Processes of the app without a unit of their own. Their descendants count too.
+    pub(crate) processes: BTreeSet<u32>,
+    /// The app's accounts, without root. They tell whose a file is if its writer has already exited.
+    pub(crate) users: BTreeSet<u32>,
+    /// The agent's own unit, which also has the app's jobs and the commands that the agent launches.
+    pub(crate) agent_unit: String,
+    /// The accounts of the database server and of Redis, which run in that unit too.
+    pub(crate) server_users: BTreeSet<u32>,
+    /// Only a deployment's writes are of interest in these directories, except in `uncovered`.
+    pub(crate) covered: Vec<PathBuf>,
+    pub(crate) uncovered: Vec<PathBuf>,
+}
+
+/// What the watcher sends.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// It is watching, except for these file systems, each with the cause.
+    Watching {
+        refused: Vec<String>,
+    },
+    Write(Write),
+    /// The kernel's queue has overflowed.
+    Missed,
+    /// This host does not let it watch, as in most containers. It exits.
+    Unsupported(String),
+    /// It is about to exit.
+    Failed(String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Write {
+    pub(super) file: PathBuf,
+    /// The unit or the program, in words.
+    pub(super) by: String,
+    pub(super) is_deployment: bool,
+}
+
+pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    socket.write_all(&line)
+}

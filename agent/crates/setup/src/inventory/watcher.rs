@@ -1,0 +1,376 @@
+//! `watch-writes`: tells the agent which files the app writes, by fanotify(7).
+//!
+//! It is a process of its own for two reasons. fanotify needs `CAP_SYS_ADMIN`, which the agent's unit must not have,
+//! because the app's commands inherit that. And each event opens its file, and closing that would release the agent's
+//! locks on a SQLite database.
+//!
+//! The watcher only listens, so it never delays a write. It exits when the agent closes the socket.
+
+use std::collections::{HashMap, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::fcntl::AT_FDCWD;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
+
+use super::ledger::as_text;
+use super::mounts::Mounts;
+use super::protocol::{Report, Scope, Write, send};
+use crate::inspect::process::Process;
+use crate::inspect::service::Service;
+use crate::inspect::{names, update};
+
+/// The counters below begin anew after this time.
+const PERIOD: Duration = Duration::from_secs(10);
+/// After this many writes in one directory, the kernel drops its events for the rest of the period. That keeps a busy
+/// app or database from paying for the watcher.
+const WRITES_MAX: u32 = 64;
+/// The files of one directory that are reported in a period.
+const REPORTS_MAX: u32 = 4;
+/// Apps write a temporary file and then rename it, which is no write. So the watcher keeps a file open for this long, and
+/// then reports the name that it has by then.
+const HOLD: Duration = Duration::from_secs(5);
+const HELD_MAX: usize = 512;
+/// How soon a new file system is watched.
+const MOUNT_INTERVAL: Duration = Duration::from_secs(30);
+
+struct Watcher {
+    group: Fanotify,
+    agent: BufReader<UnixStream>,
+    scope: Scope,
+    /// The processes that have written in this period, by their ids. `None` is another program's.
+    writers: HashMap<i32, Option<Writer>>,
+    /// The same for those that have started in this period, and in the one before.
+    started: [HashMap<i32, Option<Writer>>; 2],
+    write_counts: HashMap<PathBuf, u32>,
+    /// By the directory, and by whether the file is a log or the like. Those must not use up the reports of data.
+    report_counts: HashMap<(PathBuf, bool), u32>,
+    held: VecDeque<Held>,
+    /// The file systems that cannot be watched, as last reported.
+    refused: Option<Vec<String>>,
+}
+
+#[derive(Clone)]
+struct Writer {
+    /// The unit or the program, in words.
+    name: String,
+    kind: WriterKind,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum WriterKind {
+    App,
+    /// A job or a command of the app, unless the file is a server's.
+    LaunchedByAgent,
+    Deployment,
+}
+
+struct Held {
+    file: File,
+    writer: Writer,
+    since: Instant,
+}
+
+/// Connects to the agent's socket, and reports until that is closed.
+pub(super) fn run(socket: &Path) -> io::Result<()> {
+    let agent = UnixStream::connect(socket)?;
+    let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
+    let opening = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_NONBLOCK;
+    let outcome = match Fanotify::init(flags, opening) {
+        Ok(group) => Watcher::new(group, agent.try_clone()?).run(),
+        Err(error @ (Errno::EPERM | Errno::ENOSYS)) => send(
+            &agent,
+            &Report::Unsupported(format!("this host refuses fanotify ({})", error.desc())),
+        ),
+        Err(error) => Err(error.into()),
+    };
+    if let Err(error) = &outcome {
+        // The agent may be gone, and the exit code tells the failure anyway.
+        let _ = send(&agent, &Report::Failed(error.to_string()));
+    }
+    outcome
+}
+
+impl Watcher {
+    fn new(group: Fanotify, agent: UnixStream) -> Self {
+        Self {
+            group,
+            agent: BufReader::new(agent),
+            scope: Scope::default(),
+            writers: HashMap::new(),
+            started: Default::default(),
+            write_counts: HashMap::new(),
+            report_counts: HashMap::new(),
+            held: VecDeque::new(),
+            refused: None,
+        }
+    }
+
+    fn run(mut self) -> io::Result<()> {
+        if !self.receive_scope()? {
+            return Ok(());
+        }
+        let mut mounts_due = Instant::now();
+        let mut period_end = Instant::now() + PERIOD;
+        loop {
+            let now = Instant::now();
+            if now >= mounts_due {
+                self.mark_file_systems()?;
+                mounts_due = now + MOUNT_INTERVAL;
+            }
+            if now >= period_end {
+                self.begin_period()?;
+                period_end = now + PERIOD;
+            }
+            self.report_held(now)?;
+            let release = self.held.front().map(|it| it.since + HOLD);
+            let wake = release.map_or(period_end, |it| it.min(period_end));
+            if self.wait(wake.saturating_duration_since(now))? && !self.receive_scope()? {
+                return Ok(());
+            }
+            // A read fails if nothing is queued, or if the file of its first event cannot be opened any more.
+            for event in self.group.read_events().unwrap_or_default() {
+                self.handle(&event)?;
+            }
+        }
+    }
+
+    /// Waits for an event. Returns whether the agent has sent something, or has closed the socket.
+    fn wait(&self, limit: Duration) -> io::Result<bool> {
+        if !self.agent.buffer().is_empty() {
+            return Ok(true);
+        }
+        let sources = [self.agent.get_ref().as_fd(), self.group.as_fd()];
+        let mut sources = sources.map(|it| PollFd::new(it, PollFlags::POLLIN));
+        let limit = PollTimeout::try_from(limit + Duration::from_millis(1));
+        match poll(&mut sources, limit.map_err(io::Error::other)?) {
+            Ok(_) | Err(Errno::EINTR) => Ok(sources[0].any() == Some(true)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns false once the agent has closed the socket.
+    fn receive_scope(&mut self) -> io::Result<bool> {
+        let mut line = String::new();
+        if self.agent.read_line(&mut line)? == 0 {
+            return Ok(false);
+        }
+        self.scope = serde_json::from_str(&line)?;
+        self.writers.clear();
+        Ok(true)
+    }
+
+    fn mark_file_systems(&mut self) -> io::Result<()> {
+        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
+        let points = Mounts::read()?.writable;
+        let mut refused = Vec::new();
+        for point in &points {
+            let mark = |mask| self.group.mark(flags, mask, AT_FDCWD, Some(point));
+            match mark(MaskFlags::FAN_CLOSE_WRITE) {
+                // A short program has often exited before its write is read here, so it is identified when it starts.
+                // Linux 4 lacks that event, and then only the file's owner tells.
+                Ok(()) => drop(mark(MaskFlags::FAN_OPEN_EXEC)),
+                Err(Errno::ENOENT) => {}
+                Err(error) => refused.push(format!("{} ({error})", point.display())),
+            }
+        }
+        if refused.len() == points.len() {
+            let message = format!("the kernel refuses to watch {}", refused.join(", "));
+            return Err(io::Error::other(message));
+        } else if self.refused.as_ref() != Some(&refused) {
+            self.refused = Some(refused.clone());
+            send(self.agent.get_ref(), &Report::Watching { refused })?;
+        }
+        Ok(())
+    }
+
+    fn begin_period(&mut self) -> io::Result<()> {
+        self.writers.clear();
+        self.started.swap(0, 1);
+        self.started[0].clear();
+        self.report_counts.clear();
+        if self
+            .write_counts
+            .drain()
+            .any(|(_, count)| count >= WRITES_MAX)
+        {
+            // This removes the marks of directories, and leaves those of file systems.
+            let flush = MarkFlags::FAN_MARK_FLUSH;
+            self.group
+                .mark(flush, MaskFlags::empty(), AT_FDCWD, Some("/"))?;
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, event: &FanotifyEvent) -> io::Result<()> {
+        let Some(descriptor) = event.fd() else {
+            return send(self.agent.get_ref(), &Report::Missed);
+        };
+        if event.mask().contains(MaskFlags::FAN_OPEN_EXEC) {
+            self.writers.remove(&event.pid());
+            let process = Process::of(event.pid().cast_unsigned());
+            let writer = process.and_then(|it| writer_of(&it, &self.scope));
+            self.started[0].extend(writer.map(|it| (event.pid(), it)));
+        }
+        if !event.mask().contains(MaskFlags::FAN_CLOSE_WRITE) {
+            return Ok(());
+        }
+        let Ok(path) = path_of(descriptor) else {
+            return Ok(());
+        };
+        self.count_write(&path);
+        let writer = self.identify(event.pid());
+        let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
+        if matches!(writer, Some(None)) || self.is_covered(&path) && !is_deployment {
+            return Ok(());
+        }
+        let file = File::from(descriptor.try_clone_to_owned()?);
+        let Ok(owner) = file.metadata().map(|it| it.uid()) else {
+            return Ok(());
+        };
+        let is_servers =
+            self.scope.server_users.contains(&owner) && !self.scope.users.contains(&owner);
+        let writer = match writer.flatten() {
+            Some(writer) if writer.kind == WriterKind::LaunchedByAgent && is_servers => {
+                return Ok(());
+            }
+            Some(writer) => writer,
+            None if self.scope.users.contains(&owner) => Writer {
+                name: "a process of the app's account".to_owned(),
+                kind: WriterKind::App,
+            },
+            None => return Ok(()),
+        };
+        let held = Held {
+            file,
+            writer,
+            since: Instant::now(),
+        };
+        // The deployment reports its writes as soon as its script has ended.
+        if is_deployment {
+            self.report(&held)?;
+        }
+        self.held.push_back(held);
+        self.report_held(Instant::now())
+    }
+
+    fn count_write(&mut self, file: &Path) {
+        let Some(directory) = file.parent() else {
+            return;
+        };
+        let count = self.write_counts.entry(directory.to_owned()).or_default();
+        *count += 1;
+        if *count == WRITES_MAX {
+            let mask = MaskFlags::FAN_CLOSE_WRITE | MaskFlags::FAN_EVENT_ON_CHILD;
+            let flags = MarkFlags::FAN_MARK_ADD
+                | MarkFlags::FAN_MARK_ONLYDIR
+                | MarkFlags::FAN_MARK_IGNORE_SURV;
+            // Before Linux 6.0 this fails, and the events only keep coming.
+            let _ = self.group.mark(flags, mask, AT_FDCWD, Some(directory));
+        }
+    }
+
+    /// The inner `None` is another program's process, and the outer one a process of which nothing is known.
+    fn identify(&mut self, pid: i32) -> Option<Option<Writer>> {
+        // The kernel gives 0 for a process outside this host's namespace.
+        if pid == 0 {
+            return Some(None);
+        } else if let Some(known) = self.writers.get(&pid) {
+            return Some(known.clone());
+        }
+        let running =
+            Process::of(pid.cast_unsigned()).and_then(|process| {
+                let writer = writer_of(&process, &self.scope)?;
+                Some(writer.filter(|it| {
+                    it.kind != WriterKind::LaunchedByAgent || !is_agents_own(&process)
+                }))
+            });
+        let writer =
+            running.or_else(|| self.started.iter().find_map(|it| it.get(&pid)).cloned())?;
+        self.writers.insert(pid, writer.clone());
+        Some(writer)
+    }
+
+    fn is_covered(&self, path: &Path) -> bool {
+        let is_in = |trees: &[PathBuf]| trees.iter().any(|it| path.starts_with(it));
+        is_in(&self.scope.covered) && !is_in(&self.scope.uncovered)
+    }
+
+    fn report_held(&mut self, now: Instant) -> io::Result<()> {
+        loop {
+            let is_full = self.held.len() > HELD_MAX;
+            match self
+                .held
+                .pop_front_if(|it| is_full || it.since + HOLD <= now)
+            {
+                Some(held) => self.report(&held)?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn report(&mut self, held: &Held) -> io::Result<()> {
+        let is_deleted = held.file.metadata().is_ok_and(|it| it.nlink() == 0);
+        let Some(file) = path_of(held.file.as_fd()).ok().filter(|_| !is_deleted) else {
+            return Ok(());
+        };
+        let is_deployment = held.writer.kind == WriterKind::Deployment;
+        if self.is_covered(&file) != is_deployment {
+            return Ok(());
+        }
+        let directory = file.parent().unwrap_or(&file).to_owned();
+        let key = (directory, names::is_disposable_file(&file));
+        let count = self.report_counts.entry(key).or_default();
+        *count += 1;
+        if *count > REPORTS_MAX {
+            return Ok(());
+        }
+        let write = Write {
+            file: as_text(&file).to_owned(),
+            by: held.writer.name.clone(),
+            is_deployment,
+        };
+        send(self.agent.get_ref(), &Report::Write(write))
+    }
+}
+
+/// The inner `None` is another program's process, and the outer one a process that has exited meanwhile.
+fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
+    let writer = |name: &str, kind| {
+        Some(Writer {
+            name: name.to_owned(),
+            kind,
+        })
+    };
+    let is_listed = |it: &Process| scope.processes.contains(&it.pid);
+    Some(match process.unit() {
+        Some(unit) if unit == update::UNIT => writer(&unit, WriterKind::Deployment),
+        Some(unit) if scope.units.contains(&unit) => writer(&unit, WriterKind::App),
+        Some(unit) if unit == scope.agent_unit => {
+            writer("a command or a job of the app", WriterKind::LaunchedByAgent)
+        }
+        None if !process.is_alive() => return None,
+        _ if scope.processes.is_empty() => None,
+        _ if is_listed(process) || process.ancestors().any(|it| is_listed(&it)) => {
+            writer(&process.name, WriterKind::App)
+        }
+        _ => None,
+    })
+}
+
+/// Whether it is the agent, a helper that the agent has started as /proc/self/exe, or a server. A process that is just
+/// starting still has its parent's name.
+fn is_agents_own(process: &Process) -> bool {
+    matches!(&*process.name, "basic-agent" | "exe") || Service::of_program(&process.name).is_some()
+}
+
+fn path_of(descriptor: BorrowedFd<'_>) -> io::Result<PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", descriptor.as_raw_fd()))
+}

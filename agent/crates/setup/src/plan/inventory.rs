@@ -1,0 +1,227 @@
+//! Shows the places that the planned settings do not replicate, and asks about the open ones.
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, stdin};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use basic_agent_api_types::finding::Finding;
+use parking_lot::Mutex;
+use toml_edit::{Array, InlineTable};
+
+use super::decisions::{Plan, as_text};
+use super::{Origin, Request, Result, node_of};
+use crate::configure::edits;
+use crate::inspect::app::Hidden;
+use crate::inspect::coverage::{Inspector, is_dismissed};
+use crate::inspect::names::file_name;
+use crate::inventory::scan::Scan;
+use crate::inventory::{self, Class, Entry, Inventory};
+use crate::node::NewNode;
+use crate::{Operator, shown};
+
+/// The places that one line of the plan names.
+const LISTED_MAX: usize = 12;
+/// The open places that the plan shows and asks about. `status` has the others.
+const OPEN_MAX: usize = 20;
+
+/// The inventory of a node that is yet to be set up.
+struct Preview {
+    entries: Vec<Entry>,
+    /// Without the dismissed ones.
+    findings: Vec<Finding>,
+    hidden: Option<Hidden>,
+    inventory: Arc<Mutex<Inventory>>,
+    /// An account of the app whose files cannot be told from other programs'.
+    shared_account: Option<String>,
+}
+
+/// Adds the inventory to the plan. Returns the node again, because the operator's replies may have changed its settings.
+pub(crate) fn review(
+    request: &Request,
+    plan: &mut Plan,
+    mut node: NewNode,
+    output: &mut dyn Operator,
+) -> Result<NewNode> {
+    let mut preview = Preview::of(plan, &node);
+    // A flag would override the replies.
+    let may_ask = matches!(request.origin, Origin::App)
+        && !request.is_confirmed
+        && stdin().is_terminal()
+        && !request.has("app.directories")
+        && !request.has("app.dismiss");
+    if may_ask && ask(plan, &preview.findings, output)? {
+        node = node_of(request, plan)?;
+        preview = Preview::of(plan, &node);
+    }
+    // The set-up restarts the app, after which the age of a file no longer tells. Another host's files are set aside.
+    if matches!(request.origin, Origin::App) {
+        let file = preview.inventory.lock().to_file();
+        plan.secrets
+            .push(file.map_err(|it| crate::Error::Other(Box::new(it)))?);
+    }
+    list_left_out(plan, &preview.entries);
+    list_open(plan, &preview);
+    for scan in plan.scans.all() {
+        if let Some(gap) = &scan.gap {
+            plan.note(format!(
+                "the scan for the files of {} is incomplete, because {gap}",
+                scan.account
+            ));
+        }
+    }
+    if let Some(account) = preview.shared_account {
+        plan.note(format!("the app runs as {account}, so some of its older files may have been taken for other programs'. If its data is also in a directory that is not named above, give all of them with --directory"));
+    }
+    // The plan has named every other cause already.
+    if let (Some(error @ Hidden::Engine(_)), Origin::App) = (preview.hidden, &request.origin) {
+        plan.note(format!("the app was not inspected, because {error}"));
+    }
+    Ok(node)
+}
+
+impl Preview {
+    fn of(plan: &Plan, node: &NewNode) -> Self {
+        let mut inspector = Inspector::with(node.settings.clone(), plan.installation.clone());
+        let hidden = inspector.sample().err();
+        let scans = plan.scans.all();
+        for scan in &scans {
+            inspector
+                .inventory
+                .lock()
+                .note_scan(scan, &inspector.clues());
+        }
+        if !scans.is_empty() {
+            inspector
+                .inventory
+                .lock()
+                .note_complete(scans.iter().map(|it| &**it));
+        }
+        let dismissed = &node.settings.dismiss;
+        let mut findings = inspector.findings();
+        findings.retain(|it| !is_dismissed(it, dismissed));
+        let mut entries = inspector.entries();
+        entries
+            .iter_mut()
+            .for_each(|it| inventory::apply_dismissals(it, dismissed));
+        let shared = inspector
+            .accounts()
+            .into_iter()
+            .find(|it| !Scan::can_tell(it));
+        Self {
+            entries,
+            findings,
+            hidden,
+            inventory: inspector.inventory,
+            shared_account: shared.map(|it| it.name),
+        }
+    }
+}
+
+/// Asks about each open directory. Returns whether the settings have changed.
+fn ask(plan: &mut Plan, findings: &[Finding], output: &mut dyn Operator) -> Result<bool> {
+    let mut is_changed = false;
+    for finding in findings.iter().take(OPEN_MAX) {
+        let subject = finding.subject.as_deref().unwrap_or_default();
+        let path = Path::new(subject);
+        if !path.is_absolute()
+            || !path.is_dir()
+            || edits::directories(&plan.settings)
+                .iter()
+                .any(|(_, it)| path.starts_with(it))
+        {
+            continue;
+        }
+        let question = format!(
+            "No setting covers {}, and {}.\nType r to replicate it, d to leave it on this host for good, or nothing to decide later:",
+            shown(subject),
+            shown(&finding.evidence)
+        );
+        match &*output.ask(&question) {
+            "r" => replicate(plan, path)?,
+            "d" => dismiss(plan, subject),
+            _ => continue,
+        }
+        is_changed = true;
+    }
+    Ok(is_changed)
+}
+
+fn replicate(plan: &mut Plan, path: &Path) -> Result<()> {
+    let mut named = InlineTable::from_iter(edits::directories(&plan.settings));
+    let name = Some(file_name(path).to_owned()).filter(|it| !named.contains_key(it));
+    named.insert(
+        name.unwrap_or(as_text(path)?[1..].replace('/', "-")),
+        as_text(path)?.into(),
+    );
+    plan.set("app", "directories", named);
+    plan.found("directory", path.display(), "as you have replied");
+    Ok(())
+}
+
+fn dismiss(plan: &mut Plan, subject: &str) {
+    let known = plan
+        .table("app")
+        .get("dismiss")
+        .and_then(|it| it.as_array());
+    let mut list = known.cloned().unwrap_or_else(Array::new);
+    list.push(subject);
+    plan.set("app", "dismiss", list);
+}
+
+/// One line for each reason.
+fn list_left_out(plan: &mut Plan, entries: &[Entry]) {
+    let mut places = std::mem::take(&mut plan.left_out);
+    for entry in entries
+        .iter()
+        .filter(|it| matches!(it.class, Class::Code | Class::Dismissed))
+    {
+        let place = PathBuf::from(&entry.place);
+        if !places.keys().any(|known| place.starts_with(known)) {
+            places.insert(place, entry.reason.clone());
+        }
+    }
+    let is_decided = |place: &PathBuf| {
+        let mut others = entries
+            .iter()
+            .filter(|it| matches!(it.class, Class::Replicated | Class::Open));
+        others.any(|it| place.starts_with(&it.place))
+    };
+    let mut by_reason = BTreeMap::<&str, Vec<String>>::new();
+    for (place, why) in places.iter().filter(|(place, _)| !is_decided(place)) {
+        by_reason
+            .entry(why)
+            .or_default()
+            .push(place.display().to_string());
+    }
+    for (why, mut places) in by_reason {
+        if places.len() > LISTED_MAX {
+            let more = places.split_off(LISTED_MAX).len();
+            places.push(format!("and {more} more"));
+        }
+        plan.found("left out", places.join(" "), why);
+    }
+}
+
+fn list_open(plan: &mut Plan, preview: &Preview) {
+    for finding in preview.findings.iter().take(OPEN_MAX) {
+        let subject = finding.subject.as_deref().unwrap_or_default();
+        if preview
+            .entries
+            .iter()
+            .any(|it| it.class == Class::Open && it.place == subject)
+        {
+            plan.found("open", subject, &finding.evidence);
+        }
+        plan.note(format!(
+            "{}, and stays a warning: {}",
+            finding.fact, finding.next
+        ));
+    }
+    if preview.findings.len() > OPEN_MAX {
+        let more = preview.findings.len() - OPEN_MAX;
+        plan.note(format!(
+            "{more} more places are open; `status` will name them"
+        ));
+    }
+}
