@@ -630,6 +630,7 @@ export const terms: Record<string, string> = {
   "starts-too-many": "启动记录过多",
   "state-changed": "状态变更",
   "state-not-replicated": "应用状态未复制",
+  "code-replicated": "代码被复制",
   stopped: "已停止",
   stopping: "停止中",
   "strange-agent": "未知 Agent",

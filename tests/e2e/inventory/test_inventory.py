@@ -135,7 +135,7 @@ def test_the_advice_about_open_places_and_replicated_code_works(host):
     assert "has written /srv/shop/uploads/logo.svg" in host.sh("basic-agent deploy v2 2>&1")
     wait(lambda: "a deployment" in findings(host, "code-replicated")["code:/srv/shop"]["fact"])
     host.sh("basic-agent uninstall --yes")
-    wait(lambda: "basic-agent" not in host.sh("systemctl list-units --no-legend"))
+    wait(lambda: "basic-agent" not in host.sh("systemctl list-units --type=service"))
 
 
 def test_without_fanotify_the_scan_is_repeated_and_status_says_so(monkeypatch, boot):

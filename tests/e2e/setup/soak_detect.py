@@ -52,14 +52,14 @@ class Records:
     def __init__(self, app):
         self.app, self.stored = app, {}
 
-    def visit(self, machine, port=PROXY):
-        """Logs in, adds a record with an upload, and finds all records."""
+    def visit(self, machine, port=PROXY, checked_max=None):
+        """Logs in, adds a record with an upload, and finds all records, or so many newest ones."""
         client = wait(self.log_in, machine, port)
         record = f"walrus{len(self.stored)}", picture()
         key = self.app.publish(client, *record)
         assert key not in self.stored
         self.stored[key] = record
-        for key, record in self.stored.items():
+        for key, record in [*reversed(self.stored.items())][:checked_max]:
             assert self.app.read(client, key) == record
 
     def log_in(self, machine, port):

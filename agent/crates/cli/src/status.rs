@@ -289,7 +289,7 @@ fn app_state(inspection: &Inspection) -> Option<String> {
     let mut text = match (&inspection.skipped, inspection.findings.len()) {
         (Some(reason), _) => format!("not inspected: {reason}"),
         (None, 0) => "nothing was seen that the settings do not cover".to_owned(),
-        (None, _) => "partly not replicated; see above".to_owned(),
+        (None, _) => "needs attention; see above".to_owned(),
     };
     if inspection.skipped.is_none() {
         text.extend(inspection.basis.iter().map(|basis| format!("; {basis}")));

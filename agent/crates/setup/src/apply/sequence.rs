@@ -31,7 +31,10 @@ pub(crate) fn plan(facts: &Facts, intent: &Intent) -> Result<Sequence, Vec<Refus
 
     // The project's takeover creates such an account. This step shows it in the plan, and drops it once the project runs again.
     let account = intent.account.clone().filter(|it| it.is_created_at_start);
-    sequence.add(Stage::Identity, account.map(Task::CreateAccount).map(Step::Task));
+    sequence.add(
+        Stage::Identity,
+        account.map(Task::CreateAccount).map(Step::Task),
+    );
 
     let mut app_steps = Vec::from_iter(intent.crontab.iter().cloned().map(Step::CommentOut));
     app_steps.push(Step::TakeUnits(app));

@@ -158,6 +158,9 @@ impl Inspector {
         let covered = Covered::new(&self.settings, &self.installation);
         self.inventory.lock().covered = covered.clone();
         if self.has_containers() {
+            // An image fills its volumes with whatever it needs, so only a directory of the project can be its code.
+            let is_exempt = |it: &Path| it.ends_with("_data") || !crate::plan::is_shipped_code(it);
+            self.check_code(&covered, &is_exempt);
             return self.sample_containers();
         }
         self.sampled.clear();
@@ -183,13 +186,18 @@ impl Inspector {
         self.sampled = findings;
         self.siblings = siblings;
         self.known = Some(known);
-        if Instant::now() >= self.code_due {
-            let roots = covered.directories.iter().map(|it| &**it);
-            let code = AppCode::of(self.programs().map(|it| &it.app), roots);
-            (self.inventory.lock()).find_replicated_code(&code, &crate::plan::has_plugins);
-            self.code_due = Instant::now() + CODE_INTERVAL;
-        }
+        self.check_code(&covered, &crate::plan::has_plugins);
         Ok(())
+    }
+
+    fn check_code(&mut self, covered: &Covered, is_exempt: &dyn Fn(&Path) -> bool) {
+        if Instant::now() < self.code_due {
+            return;
+        }
+        let roots = covered.directories.iter().map(|it| &**it);
+        let code = AppCode::of(self.programs().map(|it| &it.app), roots);
+        self.inventory.lock().find_replicated_code(&code, is_exempt);
+        self.code_due = Instant::now() + CODE_INTERVAL;
     }
 
     pub(crate) fn has_containers(&self) -> bool {

@@ -81,7 +81,8 @@ impl Inspections {
             }
             let began = Instant::now();
             let is_due = began >= due;
-            let working = spawn_blocking(move || (worker.inspect(is_due), worker));
+            let dismissed = self.settings.borrow().settings().dismiss;
+            let working = spawn_blocking(move || (worker.inspect(is_due, &dismissed), worker));
             let Ok((inspection, returned)) = working.await else {
                 return;
             };
@@ -193,7 +194,8 @@ impl Worker {
         }
     }
 
-    fn inspect(&mut self, samples: bool) -> Inspection {
+    fn inspect(&mut self, samples: bool, dismissed: &[String]) -> Inspection {
+        self.inspector.inventory.lock().set_dismissed(dismissed);
         if samples {
             self.sample();
         }
@@ -251,7 +253,10 @@ impl Monitored for Inspections {
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let report = self.report();
+        let mut report = self.report();
+        report
+            .findings
+            .retain(|it| it.cause != inventory::CODE_CAUSE);
         encoder.flag(
             "app_inspected",
             "Whether the last attempt to inspect the app succeeded.",

@@ -14,6 +14,7 @@ use crate::inspect::update;
 /// It tells the findings about replicated code from the inspection's others.
 pub(crate) const CODE_CAUSE: &str =
     "a change on one host reaches all others within seconds, so a broken release breaks every node";
+const NARROW: &str = "in [app] directories, replace it with the directories that hold the app's data, with `sudo basic-agent configure`";
 
 impl Inventory {
     /// A warning for each open place, except for those whose file `is_reported` otherwise.
@@ -22,20 +23,20 @@ impl Inventory {
             .ledger
             .open_places()
             .filter(|(_, it)| !is_reported(&it.file));
-        let mut findings = Vec::from_iter(places.map(|(place, sighting)| {
-            let kind = if place.is_dir() { "directory" } else { "file" };
-            unreplicated(format!("the app's {kind} {}", place.display()))
-                .subject(place.display())
-                .evidence(sighting.to_string())
-                .next(self.advice(place, &sighting.file))
-        }));
-        findings.extend(self.ledger.is_full().then(|| {
+        let mut findings = Vec::from_iter(self.ledger.is_full().then(|| {
             unreplicated(format!(
                 "what the app has beyond the first {OPEN_MAX} places"
             ))
             .subject("inventory")
             .evidence("the list of its places is full")
             .next("replicate the directories above those places, or delete their files")
+        }));
+        findings.extend(places.map(|(place, sighting)| {
+            let kind = if place.is_dir() { "directory" } else { "file" };
+            unreplicated(format!("the app's {kind} {}", place.display()))
+                .subject(place.display())
+                .evidence(sighting.to_string())
+                .next(self.advice(place, &sighting.file))
         }));
         findings
     }
@@ -55,14 +56,10 @@ impl Inventory {
 
     /// A warning for each replicated directory that holds the app's code, or to which the last deployment has written.
     pub(crate) fn code_findings(&self) -> Vec<Finding> {
-        let warning = |directory: &Path, fact: String, file: &Path| {
-            let top = file.ancestors().find(|it| it.parent() == Some(directory));
-            let name = top.and_then(Path::file_name).unwrap_or_default().display();
-            let ignore = configure("--add", &format!("app.ignore=/{name}"));
+        let warning = |directory: &Path, fact: String| {
             Finding::warning(Code::DataDiffers, fact)
                 .cause(CODE_CAUSE)
                 .subject(format!("code:{}", directory.display()))
-                .next(format!("in [app] directories, replace it with the directories that hold the app's data, with `sudo basic-agent configure`. If that entry holds no data, {ignore} is enough"))
         };
         let mut findings = Vec::new();
         for (directory, proof) in &self.replicated_code {
@@ -70,7 +67,20 @@ impl Inventory {
                 "the replicated directory {} holds the app's code",
                 directory.display()
             );
-            findings.push(warning(directory, fact, &proof.file).evidence(proof.to_string()));
+            let top = proof
+                .file
+                .ancestors()
+                .find(|it| it.parent() == Some(directory));
+            let name = top.and_then(Path::file_name).unwrap_or_default().display();
+            let ignore = configure("--add", &format!("app.ignore=/{name}"));
+            let next = format!(
+                "{NARROW}. Or, if no replicated directory has data under the name {name}, run {ignore}"
+            );
+            findings.push(
+                warning(directory, fact)
+                    .evidence(proof.to_string())
+                    .next(next),
+            );
         }
         let deployed = update::replicated(&self.data_dir).inspect_err(
             |error| warn!(%error, "cannot read where the last deployment has written"),
@@ -86,7 +96,8 @@ impl Inventory {
                     directory.display()
                 );
                 let evidence = format!("[deploy] update has written {}", file.display());
-                findings.push(warning(&directory, fact, &file).evidence(evidence));
+                let next = format!("change the script so that it writes elsewhere; or, {NARROW}");
+                findings.push(warning(&directory, fact).evidence(evidence).next(next));
             }
         }
         findings

@@ -31,6 +31,7 @@ mod watch;
 mod watcher;
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -40,7 +41,7 @@ pub(crate) use basic_agent_api_types::inspection::{
 use basic_agent_config::{Installation, Settings};
 use tracing::{debug, warn};
 
-use crate::inspect::{names, update};
+use crate::inspect::{names, roots, update};
 use code::{Code, Proof};
 use covered::Covered;
 pub(crate) use findings::CODE_CAUSE;
@@ -76,6 +77,8 @@ pub(crate) struct Inventory {
     pub(crate) covered: Covered,
     /// The app's own directories. The names above them say nothing about its files.
     roots: BTreeSet<PathBuf>,
+    /// The paths in `[app] dismiss`. Each stands for all below it, so that a dismissed tree cannot fill the ledger.
+    dismissed: Vec<PathBuf>,
     /// The configuration files that the set-up has found.
     configuration: Vec<PathBuf>,
     pub(crate) ledger: Ledger,
@@ -97,6 +100,7 @@ impl Inventory {
             data_dir,
             covered: Covered::new(settings, installation),
             roots: BTreeSet::new(),
+            dismissed: Vec::new(),
             configuration: installation.configuration.clone(),
             ledger: saved.clone(),
             saved,
@@ -113,6 +117,14 @@ impl Inventory {
             Ok(()) => self.saved = self.ledger.clone(),
             Err(error) => warn!(%error, "cannot note which of the app's files are not replicated"),
         }
+    }
+
+    pub(crate) fn set_dismissed(&mut self, entries: &[String]) {
+        self.dismissed = entries
+            .iter()
+            .map(PathBuf::from)
+            .filter(|it| it.is_absolute())
+            .collect();
     }
 
     pub(crate) fn add_roots<'a>(&mut self, roots: impl Iterator<Item = &'a Path>) {
@@ -183,8 +195,12 @@ impl Inventory {
             return false;
         } else if self.ledger.is_full() {
             return false;
+        } else if let Some(place) = self.dismissed.iter().find(|it| file.starts_with(it)) {
+            self.ledger.note_open(place.clone(), file, evidence);
+            return true;
         }
         let place = suggest::place_of(file, &|directory| self.may_replicate(directory));
+        let place = self.widened(place);
         debug!(
             ?place,
             ?file,
@@ -199,6 +215,33 @@ impl Inventory {
             self.ledger.merge_into(parent);
         }
         true
+    }
+
+    /// The only entry of a directory that the app has made, such as the first user's, is likely to get siblings.
+    fn widened(&self, place: PathBuf) -> PathBuf {
+        let owner = |path: &Path| {
+            path.metadata()
+                .ok()
+                .map(|it| it.uid())
+                .filter(|it| *it != 0)
+        };
+        let is_made_by_app = |parent: &Path| {
+            let mut lineage = place.ancestors().take(3);
+            owner(&place).is_some()
+                && lineage.all(|it| owner(it) == owner(&place))
+                && roots::entries(parent).len() == 1
+        };
+        let is_widened = |parent: &&Path| {
+            place.is_dir()
+                && !names::means_state(names::file_name(&place))
+                && is_made_by_app(parent)
+                && self.may_replicate(parent)
+        };
+        place
+            .parent()
+            .filter(is_widened)
+            .unwrap_or(&place)
+            .to_owned()
     }
 
     /// Whether it is safe to advise the replication of a whole directory.

@@ -79,7 +79,7 @@ fn of_name(name: &str) -> Option<Harmless> {
     };
     if has_word(&["cache", "caches"]) {
         Some(Harmless::Cache)
-    } else if has_word(&["log", "logs"]) {
+    } else if matches!(&*name, "log" | "logs") {
         Some(Harmless::Logs)
     } else if has_word(&["tmp", "temp"]) {
         Some(Harmless::Temporary)
@@ -134,7 +134,7 @@ mod tests {
             ("/var/cache/shop/uploads/a", None),
             ("/data/uploads/cache/a", Some(Harmless::Cache)),
             ("/data/upload_tmp/a", Some(Harmless::Temporary)),
-            ("/data/catalog/a", None),
+            ("/data/travel-log/a", None),
             ("/data/app.log", Some(Harmless::Logs)),
             ("/etc/shop/secret-key", None),
             ("/usr/lib/shop/notes.json", None),

@@ -85,17 +85,19 @@ pub(super) fn run(socket: &Path) -> io::Result<()> {
     let opening = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_NONBLOCK;
     let outcome = match Fanotify::init(flags, opening) {
         Ok(group) => Watcher::new(group, agent.try_clone()?).run(),
-        Err(error @ (Errno::EPERM | Errno::ENOSYS)) => send(
-            &agent,
-            &Report::Unsupported(format!("this host refuses fanotify ({})", error.desc())),
-        ),
+        Err(error @ (Errno::EPERM | Errno::ENOSYS)) => {
+            let cause = format!("this host refuses fanotify ({})", error.desc());
+            Err(io::Error::new(io::ErrorKind::Unsupported, cause))
+        }
         Err(error) => Err(error.into()),
     };
-    if let Err(error) = &outcome {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            send(&agent, &Report::Unsupported(error.to_string()))
+        }
         // The agent may be gone, and the exit code tells the failure anyway.
-        let _ = send(&agent, &Report::Failed(error.to_string()));
+        other => other.inspect_err(|error| drop(send(&agent, &Report::Failed(error.to_string())))),
     }
-    outcome
 }
 
 impl Watcher {
@@ -183,7 +185,7 @@ impl Watcher {
         }
         if refused.len() == points.len() {
             let message = format!("the kernel refuses to watch {}", refused.join(", "));
-            return Err(io::Error::other(message));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         } else if self.refused.as_ref() != Some(&refused) {
             self.refused = Some(refused.clone());
             send(self.agent.get_ref(), &Report::Watching { refused })?;

@@ -44,6 +44,7 @@ use crate::node::{NewNode, flag, quoted};
 use crate::systemd::units;
 pub(crate) use account::AgentAccount;
 pub(crate) use client::Client;
+pub(crate) use compose::directories::is_shipped_code;
 pub(crate) use compose::servers::administrator_in;
 pub(crate) use decisions::Plan;
 use group::Group;

@@ -121,7 +121,7 @@ impl Places {
             );
             return Err(refuse(what, next));
         };
-        if is_bind && (found.compose.config.directory.starts_with(path) || is_code(path)) {
+        if is_bind && (found.compose.config.directory.starts_with(path) || is_shipped_code(path)) {
             self.add_code(plan, path);
         } else {
             let name = key.map_or(file_name(source), String::as_str);
@@ -142,7 +142,7 @@ impl Places {
             .iter()
             .filter(|it| names::means_state(file_name(it)) && !is_disposable(it))
         {
-            if !is_code(directory) && !Code::default().is_program(directory, true) {
+            if !is_shipped_code(directory) && !Code::default().is_program(directory, true) {
                 self.directories
                     .insert(directory.clone(), file_name(directory).to_owned());
             }
@@ -155,7 +155,7 @@ impl Places {
 }
 
 /// Whether the project ships a directory as code. One for data may hold what the app has installed by itself.
-fn is_code(directory: &Path) -> bool {
+pub(crate) fn is_shipped_code(directory: &Path) -> bool {
     let name = file_name(directory);
     let tracked = Tracked::around([directory].into_iter());
     if crate::plan::has_plugins(directory) {
@@ -163,12 +163,20 @@ fn is_code(directory: &Path) -> bool {
     } else if tracked.fills(directory) && !names::means_uploads(name) {
         return true;
     }
-    let is_deep = |path: &Path| path.strip_prefix(directory).is_ok_and(|it| it.iter().count() > 2);
-    let proof = Code::default().find_in(directory, &is_deep).map(|it| it.file);
+    let is_deep = |path: &Path| {
+        path.strip_prefix(directory)
+            .is_ok_and(|it| it.iter().count() > 2)
+    };
+    let proof = Code::default()
+        .find_in(directory, &is_deep)
+        .map(|it| it.file);
     if names::means_state(name) {
         return proof.is_some_and(|it| it.ends_with("__init__.py") || tracked.contains(&it));
     }
-    proof.is_some() || files_in(directory, &|it| it.is_dir()).iter().any(|it| names::is_code(it))
+    proof.is_some()
+        || files_in(directory, &|it| it.is_dir())
+            .iter()
+            .any(|it| names::is_code(it))
 }
 
 /// The largest file is `[database] url`. The others are replicated with their directories.

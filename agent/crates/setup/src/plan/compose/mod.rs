@@ -3,7 +3,7 @@
 //! This file finds the engine and the project, and places its services. `servers` decides the database and Redis,
 //! `directories` the volumes, `surroundings` checks the mounts and the other containers, and `follow` fits a cluster's settings to this host.
 
-mod directories;
+pub(super) mod directories;
 pub(super) mod follow;
 pub(super) mod servers;
 mod surroundings;

@@ -6,7 +6,7 @@ use basic_agent_compose::Compose;
 use basic_agent_compose::engine::Container;
 use basic_agent_compose::server::{Kind, SUBDIRECTORY};
 use basic_os::paths;
-use basic_primary::redis;
+use basic_primary::{redis, versions};
 use basic_sql::DatabaseUrl;
 use percent_encoding::percent_decode_str;
 
@@ -31,6 +31,7 @@ exec psql -XqAtw -vON_ERROR_STOP=1 -vVERBOSITY=terse --port="$0" --username="${u
 const MYSQL_CLIENT: &str = r#"file=${MARIADB_ROOT_PASSWORD_FILE:-${MYSQL_ROOT_PASSWORD_FILE:-/dev/null}}
 export MYSQL_PWD="${MARIADB_ROOT_PASSWORD:-${MYSQL_ROOT_PASSWORD:-$(cat "$file")}}"
 exec "$(command -v mariadb || command -v mysql)" -NBr --user=root"#;
+const SERVER_VERSION: &str = r#"exec "$(command -v mariadbd || command -v mysqld)" --version"#;
 /// The agent's own account can drop itself. Its password is the first line of the input, and in no command line.
 const PASSWORD_FIRST: &str = r#"{ printf '%s\n' "$(cat "$0")"; cat; } | "$@""#;
 const OWN_MYSQL_CLIENT: &str = r#"read -r MYSQL_PWD; export MYSQL_PWD
@@ -263,8 +264,17 @@ fn decide_database(
     let variables = ["POSTGRES_DB", "MARIADB_DATABASE", "MYSQL_DATABASE"]
         .map(|it| server.container.config.variable(it));
     let named = variables.into_iter().flatten().next();
+    let is_random = ["MARIADB_RANDOM_ROOT_PASSWORD", "MYSQL_RANDOM_ROOT_PASSWORD"]
+        .iter()
+        .any(|it| {
+            server
+                .container
+                .config
+                .variable(it)
+                .is_some_and(|it| !it.is_empty())
+        });
     if let Err(cause) = account::run(&client, "SELECT 1") {
-        if let Some(database) = given.map(|it| it.name).or(named).filter(|_| !is_postgres) {
+        if let Some(database) = given.map(|it| it.name).or(named).filter(|_| is_random) {
             return plan_account_without_login(plan, found, name, &local, database);
         }
         let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
@@ -288,9 +298,16 @@ fn plan_account_without_login(
     local: &LocalServer,
     database: &str,
 ) -> Result<()> {
+    // The output is like `mysqld  Ver 8.4.3 for Linux`.
+    let asking = ["exec", "-T", service, "sh", "-c", SERVER_VERSION];
+    let version = block_on(found.compose.run(false, &asking))?.map_err(refusal)?;
+    let version = version
+        .split_once(" Ver ")
+        .map_or(&*version, |(_, rest)| rest);
+    versions::require_mysql(version).map_err(|error| refuse(error.message, error.next))?;
     let password = account::new_password()?;
     // The server cannot be asked which names are taken.
-    let name = format!("basic_agent_{}", &account::new_password()?[..6]);
+    let name = format!("basic_agent_{}", jiff::Timestamp::now().as_second());
     plan.set("database", "url", local.url(&name, database));
     plan.keep_secret(
         "database",
