@@ -232,6 +232,8 @@ class Roundup(Application):
 
     port, unit, runs_everywhere = 8080, "roundup", True
     HOME = "/var/lib/roundup"
+    # It has a secret key, and lies beside the tracker's code, so it is not replicated.
+    settings = (f"{HOME}/issues/config.ini",)
 
     def install(self, machine):
         machine.sh(f"""useradd --system --create-home --home-dir {self.HOME} roundup

@@ -218,7 +218,9 @@ def test_a_project_with_a_random_root_password_is_taken_over_and_given_back(boot
     start_alone(host, project)
     # The container that was told the password is gone, as after any update.
     text = project.files["docker-compose.yml"]
-    text = text.replace("MARIADB_ROOT_PASSWORD: root-${PASSWORD}", "MARIADB_RANDOM_ROOT_PASSWORD: 1")
+    text = text.replace(
+        "MARIADB_ROOT_PASSWORD: root-${PASSWORD}", "MARIADB_RANDOM_ROOT_PASSWORD: 1"
+    )
     host.write("shop/docker-compose.yml", text)
     host.compose("up -d")
     wait(lambda: host.request(APP, "/all").expect(200))

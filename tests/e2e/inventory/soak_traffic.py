@@ -70,7 +70,11 @@ def test_no_app_gets_a_warning(boot):
         for name, (machine, visit) in sites.items():
             visit()
             found = report(machine, "status")["findings"]
-            new = {(name, it["fact"], it["evidence"]) for it in found if it["code"] not in MACHINE_FINDINGS}
+            new = {
+                (name, it["fact"], it["evidence"])
+                for it in found
+                if it["code"] not in MACHINE_FINDINGS
+            }
             for warning in new - warnings:
                 print(*warning, sep=": ")
             warnings |= new

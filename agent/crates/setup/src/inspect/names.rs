@@ -193,9 +193,12 @@ pub fn means_state(name: &str) -> bool {
 /// Whether a name such as `uploads` means files that users have sent.
 pub(crate) fn means_uploads(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    ["upload", "attachment", "avatar", "media"]
+    let mut words = name.split(|c: char| !c.is_ascii_alphabetic());
+    // As a part of a word, `media` is in the names of programs too.
+    ["upload", "attachment", "avatar"]
         .iter()
-        .any(|word| name.contains(word))
+        .any(|it| name.contains(it))
+        || words.any(|it| matches!(it, "media" | "medias" | "mediafiles"))
 }
 
 /// Whether a text has `part`, and no longer name that begins with it.

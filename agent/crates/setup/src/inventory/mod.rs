@@ -200,7 +200,13 @@ impl Inventory {
             return true;
         }
         let place = suggest::place_of(file, &|directory| self.may_replicate(directory));
-        let place = self.widened(place);
+        let place = match file.parent() {
+            // Its advice is about the ignored directory, so one finding is enough for all files there.
+            Some(parent) if place == file && self.covered.takes_for_code(parent) => {
+                parent.to_owned()
+            }
+            _ => self.widened(place),
+        };
         debug!(
             ?place,
             ?file,

@@ -276,7 +276,7 @@ impl Listing {
                 self.installed = Some(entry.metadata()?.ctime());
             }
             return Ok(());
-        } else if self.samples.len() == SAMPLES_MAX {
+        } else if self.samples.len() == SAMPLES_MAX || is_placeholder(name.as_ref()) {
             return Ok(());
         }
         let metadata = entry.metadata()?;
@@ -349,4 +349,14 @@ impl Rights {
         };
         directory.ancestors().all(enters)
     }
+}
+
+/// Packages put such files in the directories that they make for an app, so those show no data.
+fn is_placeholder(name: &Path) -> bool {
+    let is_of_package_manager =
+        name.extension().is_some_and(|it| it == "lock") && !names::is_lock(name);
+    is_of_package_manager
+        || name
+            .file_stem()
+            .is_some_and(|it| it.eq_ignore_ascii_case("readme"))
 }

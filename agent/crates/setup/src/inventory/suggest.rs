@@ -83,6 +83,8 @@ fn of_name(name: &str) -> Option<Harmless> {
         Some(Harmless::Logs)
     } else if has_word(&["tmp", "temp"]) {
         Some(Harmless::Temporary)
+    } else if matches!(&*name, ".git" | ".hg") {
+        Some(Harmless::Installation)
     } else if matches!(&*name, "run" | "pids") {
         Some(Harmless::Runtime)
     } else {
@@ -132,6 +134,7 @@ mod tests {
         for (file, expected) in [
             ("/var/cache/shop/a", Some(Harmless::Cache)),
             ("/var/cache/shop/uploads/a", None),
+            ("/var/cache/mediawiki/a", Some(Harmless::Cache)),
             ("/data/uploads/cache/a", Some(Harmless::Cache)),
             ("/data/upload_tmp/a", Some(Harmless::Temporary)),
             ("/data/travel-log/a", None),

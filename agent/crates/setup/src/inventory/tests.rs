@@ -98,6 +98,8 @@ fn a_scan_tells_old_data_from_the_program_that_the_account_owns_too() {
         "tool/cmd/help.txt",
         "far/away/scans/2027/01/a.pdf",
         "kept/b.pdf",
+        "unused/images/README",
+        "unused/Gemfile.lock",
     ]);
     let mut inventory = disk.inventory("app.directories = [\"TOP/kept\"]");
     inventory.note_scan(&disk.scan(usize::MAX), &Clues::default());

@@ -6,7 +6,7 @@
 //!
 //! The watcher only listens, so it never delays a write. It exits when the agent closes the socket.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
@@ -23,15 +23,19 @@ use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFl
 use super::ledger::as_text;
 use super::mounts::Mounts;
 use super::protocol::{Report, Scope, Write, send};
+use super::suggest::{self, Harmless};
 use crate::inspect::process::Process;
 use crate::inspect::service::Service;
 use crate::inspect::{names, update};
 
 /// The counters below begin anew after this time.
 const PERIOD: Duration = Duration::from_secs(10);
-/// After this many writes in one directory, the kernel drops its events for the rest of the period. That keeps a busy
-/// app or database from paying for the watcher.
-const WRITES_MAX: u32 = 64;
+/// Each write takes from its directory's budget. Once that is spent, the kernel drops the directory's events for the rest of
+/// the period. That keeps a busy app or database from paying for the watcher.
+const BUDGET: u32 = 128;
+/// The cost of a write after which the directory has little more to tell. Any other costs 1: the app's own write may still
+/// be to come there, or the files are renamed to many places.
+const CONCLUSIVE_COST: u32 = 16;
 /// The files of one directory that are reported in a period.
 const REPORTS_MAX: u32 = 4;
 /// Apps write a temporary file and then rename it, which is no write. So the watcher keeps a file open for this long, and
@@ -49,7 +53,9 @@ struct Watcher {
     writers: HashMap<i32, Option<Writer>>,
     /// The same for those that have started in this period, and in the one before.
     started: [HashMap<i32, Option<Writer>>; 2],
-    write_counts: HashMap<PathBuf, u32>,
+    /// What the directories have spent of their budgets.
+    spent: HashMap<PathBuf, u32>,
+    has_muted: bool,
     /// By the directory, and by whether the file is a log or the like. Those must not use up the reports of data.
     report_counts: HashMap<(PathBuf, bool), u32>,
     held: VecDeque<Held>,
@@ -108,7 +114,8 @@ impl Watcher {
             scope: Scope::default(),
             writers: HashMap::new(),
             started: Default::default(),
-            write_counts: HashMap::new(),
+            spent: HashMap::new(),
+            has_muted: false,
             report_counts: HashMap::new(),
             held: VecDeque::new(),
             refused: None,
@@ -198,12 +205,9 @@ impl Watcher {
         self.started.swap(0, 1);
         self.started[0].clear();
         self.report_counts.clear();
-        if self
-            .write_counts
-            .drain()
-            .any(|(_, count)| count >= WRITES_MAX)
-        {
-            // This removes the marks of directories, and leaves those of file systems.
+        self.spent.clear();
+        if std::mem::take(&mut self.has_muted) {
+            // This removes the marks of directories and files, and leaves those of file systems.
             let flush = MarkFlags::FAN_MARK_FLUSH;
             self.group
                 .mark(flush, MaskFlags::empty(), AT_FDCWD, Some("/"))?;
@@ -227,8 +231,8 @@ impl Watcher {
         let Ok(path) = path_of(descriptor) else {
             return Ok(());
         };
-        self.count_write(&path);
         let writer = self.identify(event.pid());
+        self.charge(&path, matches!(writer, Some(Some(_))));
         let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
         if matches!(writer, Some(None)) || self.is_covered(&path) && !is_deployment {
             return Ok(());
@@ -263,20 +267,34 @@ impl Watcher {
         self.report_held(Instant::now())
     }
 
-    fn count_write(&mut self, file: &Path) {
+    fn charge(&mut self, file: &Path, is_by_app: bool) {
         let Some(directory) = file.parent() else {
             return;
         };
-        let count = self.write_counts.entry(directory.to_owned()).or_default();
-        *count += 1;
-        if *count == WRITES_MAX {
-            let mask = MaskFlags::FAN_CLOSE_WRITE | MaskFlags::FAN_EVENT_ON_CHILD;
-            let flags = MarkFlags::FAN_MARK_ADD
-                | MarkFlags::FAN_MARK_ONLYDIR
-                | MarkFlags::FAN_MARK_IGNORE_SURV;
-            // Before Linux 6.0 this fails, and the events only keep coming.
-            let _ = self.group.mark(flags, mask, AT_FDCWD, Some(directory));
+        let is_conclusive = match suggest::of_directory(directory, &BTreeSet::new()) {
+            Some((_, Harmless::Temporary)) => false,
+            Some(_) => true,
+            None => self.is_covered(file) || is_by_app && !names::is_disposable_file(file),
+        };
+        // A log that is opened for each request must not spend the budget of the data beside it.
+        if names::is_log(file) {
+            self.mute(file, MaskFlags::empty());
         }
+        let spent = self.spent.entry(directory.to_owned()).or_default();
+        let had_budget = *spent < BUDGET;
+        *spent = spent.saturating_add(if is_conclusive { CONCLUSIVE_COST } else { 1 });
+        if had_budget && *spent >= BUDGET {
+            self.mute(directory, MaskFlags::FAN_EVENT_ON_CHILD);
+        }
+    }
+
+    fn mute(&mut self, path: &Path, children: MaskFlags) {
+        let flags = MarkFlags::FAN_MARK_ADD
+            | MarkFlags::FAN_MARK_DONT_FOLLOW
+            | MarkFlags::FAN_MARK_IGNORE_SURV;
+        let mask = MaskFlags::FAN_CLOSE_WRITE | children;
+        // Before Linux 6.0 this fails, and the events only keep coming.
+        self.has_muted |= self.group.mark(flags, mask, AT_FDCWD, Some(path)).is_ok();
     }
 
     /// The inner `None` is another program's process, and the outer one a process of which nothing is known.
