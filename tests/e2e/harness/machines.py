@@ -57,7 +57,7 @@ class Machine:
     first_boot = ""
     # Further options of systemd-nspawn.
     options = ()
-    # A real host has fanotify, with which the agent watches the app's writes. Most containers lack it.
+    # A real host has fanotify, with which the agent watches writes. Most containers lack it.
     has_fanotify = True
 
     def __init__(self, node, mounts, system=None):

@@ -11,6 +11,7 @@ use basic_agent_config::{ComposeConfig, Settings};
 use basic_os::program::{Failure, Program, last_lines};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use crate::engine::{Engine, Summary};
 use crate::project::Project;
@@ -131,7 +132,10 @@ impl Compose {
     pub async fn create(&self, service: &str) -> io::Result<Vec<String>> {
         let project = self.project().await?;
         let own = project.service(service)?;
-        self.keep_volumes().await?;
+        // The periodic check reports a failure, which must not keep the app from starting.
+        if let Err(error) = self.keep_volumes().await {
+            warn!(%error, "cannot check the project's volumes");
+        }
         self.restore_image(&self.image_of(&project, own)).await?;
         let scale = format!("{service}={}", own.replicas());
         self.up(&["--no-start", "--scale", &scale, service]).await?;

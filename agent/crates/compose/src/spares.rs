@@ -48,7 +48,12 @@ impl Compose {
         let project = self.project().await?;
         let file = self.data_dir.join(OWNERS_FILE);
         let known: BTreeMap<String, Ownership> = match paths::if_present(paths::read(&file))? {
-            Some(text) => serde_json::from_slice(&text)?,
+            Some(text) => serde_json::from_slice(&text).map_err(|error| {
+                io::Error::other(format!(
+                    "{} is corrupt, so delete it: {error}",
+                    file.display()
+                ))
+            })?,
             None => BTreeMap::new(),
         };
         let services = self

@@ -64,6 +64,7 @@ Examples:
   scripts/bench proxy --instructions --check
   scripts/bench database --parts latency,copy --rows 100000
   scripts/bench acceptance --minutes 60 --check
+  scripts/bench inventory                  the scan for the app's files, and the watcher; as root
   BENCH_MINUTES=60 scripts/bench writer    failover after a kill and a cut, and stability; as root
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.";

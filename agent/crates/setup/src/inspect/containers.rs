@@ -11,7 +11,7 @@ use basic_agent_compose::engine::{Container, MountPoint, PROJECT_LABEL, Summary}
 use basic_agent_compose::server::Server;
 use basic_agent_config::{RunOn, Settings};
 
-use super::coverage::unreplicated;
+use super::findings::unreplicated;
 use super::neighbors::MEMCACHED;
 use super::process::Process;
 use super::service::Service;

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::{self, Kind};
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
 use http::header::HOST;
@@ -15,31 +14,32 @@ use tracing::warn;
 
 use super::app::{App, Hidden, Usage};
 use super::files::Files;
+use super::findings::{
+    self, ATTRIBUTES, LOCKS, attributes, expects_to_be_alone, open_store, unreplicated,
+    with_dismissal,
+};
 use super::marks::Marks;
 use super::neighbors::{self, Neighbor};
 use super::process::Process;
 use super::roots::{Account, Roots, program_names};
-use super::service::{Connection, Server, Service};
-use super::sockets::{self, Address};
+use super::service::{Connection, Server};
+use super::sockets;
 use super::uncopied::Uncopied;
 use super::units::Catalog;
 use super::{containers, crontab, names, unmanaged, update};
-use crate::inventory::code::Code as AppCode;
+use crate::inventory::code::Code;
 use crate::inventory::covered::Covered;
-use crate::inventory::{self, Class, Clues, Entry, Evidence, Inventory, Scope};
+use crate::inventory::{Class, Clues, Entry, Evidence, Inventory, Scope};
 use crate::systemd::units::{property, unit_of};
 use basic_agent_config::Installation;
+
+pub use super::findings::{is_dismissed, recurring_conflicts};
 
 /// Of each kind, no more findings than this are reported at once.
 const FINDINGS_MAX: usize = 5;
 const TASKS_MAX: usize = 20;
 /// The open files that are remembered from earlier inspections.
 const REMEMBERED_MAX: usize = 1000;
-/// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
-const CONFLICTS: &str = "conflicts";
-const LOCKS: &str = "locks";
-/// The subject of the finding about extended attributes.
-const ATTRIBUTES: &str = "attributes";
 /// How often the replicated directories are searched for code.
 const CODE_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -195,7 +195,7 @@ impl Inspector {
             return;
         }
         let roots = covered.directories.iter().map(|it| &**it);
-        let code = AppCode::of(self.programs().map(|it| &it.app), roots);
+        let code = Code::of(self.programs().map(|it| &it.app), roots);
         self.inventory.lock().find_replicated_code(&code, is_exempt);
         self.code_due = Instant::now() + CODE_INTERVAL;
     }
@@ -371,8 +371,8 @@ impl Inspector {
             .collect();
         let is_shared = matches!(self.settings.database, DatabaseSettings::Shared { .. });
         let is_replicated = |it: &&Connection| match it.service.is_sql() {
-            true => !is_shared && self.is_configured(it),
-            false => self.is_relayed(it),
+            true => !is_shared && findings::is_configured(&self.settings, it),
+            false => findings::is_relayed(&self.settings, it),
         };
         let connections = known.usage.connections.iter().filter(|it| it.is_local);
         let stores = Vec::from_iter(
@@ -452,11 +452,14 @@ impl Inspector {
         for file in files.written.iter().filter(|it| roots.contain(it)) {
             inventory.note_open(file, Evidence::Changed);
         }
-        let databases = files.databases.iter().map(|path| self.database(path));
+        let databases = files
+            .databases
+            .iter()
+            .map(|path| findings::database(&self.settings, path));
         let connections = usage
             .connections
             .iter()
-            .filter_map(|it| self.connection(it));
+            .filter_map(|it| findings::connection(&self.settings, it));
         let lock = files
             .locks
             .first()
@@ -475,154 +478,4 @@ impl Inspector {
         let host = probe.headers.get(HOST).and_then(|it| it.to_str().ok());
         App::find_for(&self.settings.app.url, unit, host).map(Known::new)
     }
-
-    fn database(&self, path: &Path) -> Finding {
-        let shown = path.display();
-        let next = match &self.settings.database {
-            DatabaseSettings::None => {
-                format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\"")
-            }
-            DatabaseSettings::Pages { .. } => "add its directory to [app] directories".to_owned(),
-            database if database.sqlite_file().is_some() => {
-                "set [database] topology = \"primary\", and add its directory to [app] directories"
-                    .to_owned()
-            }
-            _ => "move its tables to the database of [database] url".to_owned(),
-        };
-        unreplicated(format!("the app's SQLite database {shown}"))
-            .subject(shown)
-            .evidence("the app has opened it for writing, or it has changed since the app started")
-            .next(next)
-    }
-
-    fn connection(&self, connection: &Connection) -> Option<Finding> {
-        let Connection {
-            service,
-            address,
-            is_local,
-        } = connection;
-        let finding = unreplicated(format!("the app's data in {connection}"));
-        let finding = match (service.is_sql(), is_local) {
-            // All nodes use the same server.
-            (false, false) => return None,
-            (false, true) if self.is_relayed(connection) => return None,
-            (false, true) if *service == Service::Redis => {
-                finding.next("set [redis] url and data_dir on all nodes, or point every node's app to one Redis server")
-            }
-            (false, true) => finding.next(format!(
-                "point every node's app to one {service} server. [app] run_on = \"writer\" also keeps its data in one place, but a failover loses it"
-            )),
-            (true, _) if self.is_configured(connection) => return None,
-            (true, true) => finding.next("set [database] url to it, with topology = \"primary\""),
-            (true, false) => finding.next("if all nodes use it, set [database] url to it, with topology = \"shared\""),
-        };
-        Some(
-            finding
-                .subject(address)
-                .evidence("the app has connected to it"),
-        )
-    }
-
-    fn is_relayed(&self, connection: &Connection) -> bool {
-        (self.settings.redis.iter()).any(|redis| match &connection.address {
-            Address::Ip(address) => address.port() == redis.url.port,
-            Address::Unix(path) => redis.socket.as_ref() == Some(path),
-        })
-    }
-
-    fn is_configured(&self, connection: &Connection) -> bool {
-        let Some(own) = self.settings.database.url().and_then(|url| url.endpoint()) else {
-            return false;
-        };
-        // One server has both a socket file and a port, so only two ports can be compared.
-        let has_same_port = match &connection.address {
-            Address::Ip(address) if !own.host.starts_with('/') => address.port() == own.port,
-            _ => true,
-        };
-        own.is_postgres == (connection.service == Service::Postgres) && has_same_port
-    }
-}
-
-/// Whether `[app] dismiss` names a finding's subject, or a directory above it.
-pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
-    let subject = Path::new(finding.subject.as_deref().unwrap_or_default());
-    dismissed.iter().any(|entry| subject.starts_with(entry))
-}
-
-/// Adds the kinds to an inspection's findings, which have the released type.
-pub(super) fn with_kinds(findings: Vec<Finding>) -> Vec<exact::Finding> {
-    let with_kind = |finding: Finding| {
-        let kind = match finding.subject.as_deref() {
-            _ if finding.cause == unmanaged::CAUSE => Kind::TaskUnmanaged,
-            _ if finding.cause == inventory::CODE_CAUSE => Kind::CodeReplicated,
-            Some(CONFLICTS | LOCKS) => Kind::AppExpectsOneCopy,
-            _ => Kind::StateNotReplicated,
-        };
-        exact::Finding::named(kind, finding)
-    };
-    findings.into_iter().map(with_kind).collect()
-}
-
-/// A sign that an app which runs on all nodes expects to be alone.
-pub fn recurring_conflicts(directory: &str, count: u64) -> Finding {
-    let evidence = format!(
-        "{count} files in {directory} were changed on several nodes at once in the last day"
-    );
-    with_dismissal(alone().subject(CONFLICTS).evidence(evidence))
-}
-
-fn expects_to_be_alone(lock: &Path) -> Finding {
-    let evidence = format!(
-        "it uses {} as a lock, which other nodes do not see",
-        lock.display()
-    );
-    alone().subject(LOCKS).evidence(evidence)
-}
-
-fn alone() -> Finding {
-    Finding::warning(
-        Code::DataDiffers,
-        "the app runs on all nodes, but seems to expect to be alone",
-    )
-    .cause("its copies can accept changes that contradict each other")
-    .next("set [app] run_on = \"writer\"")
-}
-
-fn open_store(path: &Path) -> Finding {
-    let fact = format!(
-        "the app's embedded store {} is not replicated reliably",
-        path.display()
-    );
-    Finding::warning(Code::DataDiffers, fact)
-        .cause("its files are copied while they change, so a failover can lose its last writes or find it corrupt")
-        .subject(path.display())
-        .evidence("the app keeps it open for writing")
-        .next("if the app can rebuild it, add it to [app] ignore; otherwise let the app use SQLite or a database server")
-}
-
-fn attributes(example: &Path) -> Finding {
-    let finding = Finding::warning(
-        Code::DataDiffers,
-        "the extended attributes of the app's files are not replicated",
-    )
-    .cause("other nodes and backups get only the files' content, owner, mode and time")
-    .subject(ATTRIBUTES)
-    .evidence(format!("{} has some", example.display()))
-    .next("let the app keep that data in files or in its database");
-    with_dismissal(finding)
-}
-
-pub(crate) fn unreplicated(what: String) -> Finding {
-    Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
-        .cause("no setting covers it, so other nodes and a failover do not have it")
-}
-
-pub(crate) fn with_dismissal(finding: Finding) -> Finding {
-    let subject = finding.subject.as_deref().unwrap_or_default();
-    let command = unmanaged::configure("--add", &format!("app.dismiss={subject}"));
-    let next = format!(
-        "{}. If that is not needed, add it to [app] dismiss with {command}",
-        finding.next
-    );
-    finding.next(next)
 }

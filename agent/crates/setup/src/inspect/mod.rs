@@ -12,7 +12,7 @@
 //! - [`roots`], [`files`]: the directories that may be the app's, and what it has written there.
 //! - `uncopied`: what replicated directories hold, and their copies lack.
 //! - [`names`]: the conventions of file and program names on which those rest.
-//! - [`coverage`]: which of that state, and of the inventory's, no setting covers. `unmanaged`: which of those programs the agent does not run.
+//! - [`coverage`]: which of that state, and of the inventory's, no setting covers. `findings` words that. `unmanaged`: which of those programs the agent does not run.
 //! - [`periodic`]: repeats that comparison while the agent runs.
 
 pub mod app;
@@ -21,6 +21,7 @@ pub mod coverage;
 pub(crate) mod cron_environment;
 pub(crate) mod crontab;
 pub mod files;
+pub(crate) mod findings;
 pub(crate) mod front;
 pub(crate) mod marks;
 pub(crate) mod mounted;

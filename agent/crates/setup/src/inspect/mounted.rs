@@ -12,7 +12,7 @@ use basic_agent_compose::server::Server;
 use basic_agent_config::Settings;
 
 use super::containers::Report;
-use super::coverage::unreplicated;
+use super::findings::unreplicated;
 use super::names::{self, file_name};
 use super::unmanaged::advice_for_directory;
 use super::volumes;

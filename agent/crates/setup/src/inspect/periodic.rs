@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::app::Hidden;
-use super::coverage::{self, Inspector};
+use super::coverage::Inspector;
+use super::findings;
 use crate::inventory::observer::Observer;
 use crate::inventory::{self, Class, Scope};
 use basic_agent_api_types::exact::Finding;
@@ -130,8 +131,8 @@ impl Inspections {
     pub fn exact_report(&self) -> Value {
         let report = self.report();
         let mut body = json!(report);
-        body["findings"] = json!(coverage::with_kinds(report.findings));
-        body["dismissed"] = json!(coverage::with_kinds(report.dismissed));
+        body["findings"] = json!(findings::with_kinds(report.findings));
+        body["dismissed"] = json!(findings::with_kinds(report.dismissed));
         body
     }
 
@@ -145,11 +146,11 @@ impl Inspections {
             .filter(|it| {
                 settings.run_on == RunOn::All && it.recent_conflicts >= RECURRING_CONFLICTS
             })
-            .map(|it| coverage::recurring_conflicts(&it.path, it.recent_conflicts));
+            .map(|it| findings::recurring_conflicts(&it.path, it.recent_conflicts));
         (inspection.dismissed, inspection.findings) =
             (inspection.findings.drain(..).chain(conflicts))
                 .map(|finding| finding.about(&self.node))
-                .partition(|finding| coverage::is_dismissed(finding, &settings.dismiss));
+                .partition(|finding| findings::is_dismissed(finding, &settings.dismiss));
         inspection.findings.truncate(FINDINGS_MAX);
         for entry in &mut inspection.inventory {
             inventory::apply_dismissals(entry, &settings.dismiss);
@@ -249,7 +250,7 @@ impl Worker {
 
 impl Monitored for Inspections {
     fn exact_findings(&self) -> Vec<Finding> {
-        coverage::with_kinds(self.report().findings)
+        findings::with_kinds(self.report().findings)
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

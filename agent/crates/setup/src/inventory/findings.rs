@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::Inventory;
 use super::ledger::OPEN_MAX;
-use crate::inspect::coverage::unreplicated;
+use crate::inspect::findings::unreplicated;
 use crate::inspect::unmanaged::{advice_for_directory, configure};
 use crate::inspect::update;
 

@@ -1,0 +1,168 @@
+//! The warnings about what the app's processes have open, and what all warnings of the inspection share.
+
+use std::path::Path;
+
+use basic_agent_api_types::exact::{self, Kind};
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::{DatabaseSettings, Settings};
+
+use super::service::{Connection, Service};
+use super::sockets::Address;
+use super::unmanaged;
+use crate::inventory;
+
+/// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
+const CONFLICTS: &str = "conflicts";
+pub(super) const LOCKS: &str = "locks";
+/// The subject of the finding about extended attributes.
+pub(super) const ATTRIBUTES: &str = "attributes";
+
+pub(super) fn database(settings: &Settings, path: &Path) -> Finding {
+    let shown = path.display();
+    let next = match &settings.database {
+        DatabaseSettings::None => {
+            format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\"")
+        }
+        DatabaseSettings::Pages { .. } => "add its directory to [app] directories".to_owned(),
+        database if database.sqlite_file().is_some() => {
+            "set [database] topology = \"primary\", and add its directory to [app] directories"
+                .to_owned()
+        }
+        _ => "move its tables to the database of [database] url".to_owned(),
+    };
+    unreplicated(format!("the app's SQLite database {shown}"))
+        .subject(shown)
+        .evidence("the app has opened it for writing, or it has changed since the app started")
+        .next(next)
+}
+
+pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option<Finding> {
+    let Connection {
+        service,
+        address,
+        is_local,
+    } = connection;
+    let finding = unreplicated(format!("the app's data in {connection}"));
+    let finding = match (service.is_sql(), is_local) {
+        // All nodes use the same server.
+        (false, false) => return None,
+        (false, true) if is_relayed(settings, connection) => return None,
+        (false, true) if *service == Service::Redis => {
+            finding.next("set [redis] url and data_dir on all nodes, or point every node's app to one Redis server")
+        }
+        (false, true) => finding.next(format!(
+            "point every node's app to one {service} server. [app] run_on = \"writer\" also keeps its data in one place, but a failover loses it"
+        )),
+        (true, _) if is_configured(settings, connection) => return None,
+        (true, true) => finding.next("set [database] url to it, with topology = \"primary\""),
+        (true, false) => finding.next("if all nodes use it, set [database] url to it, with topology = \"shared\""),
+    };
+    Some(
+        finding
+            .subject(address)
+            .evidence("the app has connected to it"),
+    )
+}
+
+pub(super) fn is_relayed(settings: &Settings, connection: &Connection) -> bool {
+    (settings.redis.iter()).any(|redis| match &connection.address {
+        Address::Ip(address) => address.port() == redis.url.port,
+        Address::Unix(path) => redis.socket.as_ref() == Some(path),
+    })
+}
+
+pub(super) fn is_configured(settings: &Settings, connection: &Connection) -> bool {
+    let Some(own) = settings.database.url().and_then(|url| url.endpoint()) else {
+        return false;
+    };
+    // One server has both a socket file and a port, so only two ports can be compared.
+    let has_same_port = match &connection.address {
+        Address::Ip(address) if !own.host.starts_with('/') => address.port() == own.port,
+        _ => true,
+    };
+    own.is_postgres == (connection.service == Service::Postgres) && has_same_port
+}
+
+/// Whether `[app] dismiss` names a finding's subject, or a directory above it.
+pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
+    let subject = Path::new(finding.subject.as_deref().unwrap_or_default());
+    dismissed.iter().any(|entry| subject.starts_with(entry))
+}
+
+/// Adds the kinds to an inspection's findings, which have the released type.
+pub(super) fn with_kinds(findings: Vec<Finding>) -> Vec<exact::Finding> {
+    let with_kind = |finding: Finding| {
+        let kind = match finding.subject.as_deref() {
+            _ if finding.cause == unmanaged::CAUSE => Kind::TaskUnmanaged,
+            _ if finding.cause == inventory::CODE_CAUSE => Kind::CodeReplicated,
+            Some(CONFLICTS | LOCKS) => Kind::AppExpectsOneCopy,
+            _ => Kind::StateNotReplicated,
+        };
+        exact::Finding::named(kind, finding)
+    };
+    findings.into_iter().map(with_kind).collect()
+}
+
+/// A sign that an app which runs on all nodes expects to be alone.
+pub fn recurring_conflicts(directory: &str, count: u64) -> Finding {
+    let evidence = format!(
+        "{count} files in {directory} were changed on several nodes at once in the last day"
+    );
+    with_dismissal(alone().subject(CONFLICTS).evidence(evidence))
+}
+
+pub(super) fn expects_to_be_alone(lock: &Path) -> Finding {
+    let evidence = format!(
+        "it uses {} as a lock, which other nodes do not see",
+        lock.display()
+    );
+    alone().subject(LOCKS).evidence(evidence)
+}
+
+fn alone() -> Finding {
+    Finding::warning(
+        Code::DataDiffers,
+        "the app runs on all nodes, but seems to expect to be alone",
+    )
+    .cause("its copies can accept changes that contradict each other")
+    .next("set [app] run_on = \"writer\"")
+}
+
+pub(super) fn open_store(path: &Path) -> Finding {
+    let fact = format!(
+        "the app's embedded store {} is not replicated reliably",
+        path.display()
+    );
+    Finding::warning(Code::DataDiffers, fact)
+        .cause("its files are copied while they change, so a failover can lose its last writes or find it corrupt")
+        .subject(path.display())
+        .evidence("the app keeps it open for writing")
+        .next("if the app can rebuild it, add it to [app] ignore; otherwise let the app use SQLite or a database server")
+}
+
+pub(super) fn attributes(example: &Path) -> Finding {
+    let finding = Finding::warning(
+        Code::DataDiffers,
+        "the extended attributes of the app's files are not replicated",
+    )
+    .cause("other nodes and backups get only the files' content, owner, mode and time")
+    .subject(ATTRIBUTES)
+    .evidence(format!("{} has some", example.display()))
+    .next("let the app keep that data in files or in its database");
+    with_dismissal(finding)
+}
+
+pub(crate) fn unreplicated(what: String) -> Finding {
+    Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
+        .cause("no setting covers it, so other nodes and a failover do not have it")
+}
+
+pub(crate) fn with_dismissal(finding: Finding) -> Finding {
+    let subject = finding.subject.as_deref().unwrap_or_default();
+    let command = unmanaged::configure("--add", &format!("app.dismiss={subject}"));
+    let next = format!(
+        "{}. If that is not needed, add it to [app] dismiss with {command}",
+        finding.next
+    );
+    finding.next(next)
+}
