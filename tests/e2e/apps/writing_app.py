@@ -30,12 +30,25 @@ def by_child(path):
     subprocess.run(["cp", "/etc/passwd", path], check=True)
 
 
+def in_background(path):
+    """The writer is a fork that exits at once, so nobody can ask whose it was."""
+    subprocess.run(["sh", "-c", '(sleep 0.1; echo data >"$0") &', path], check=True)
+
+
+def linked(path):
+    """As a maildir stores a message."""
+    staging = path.parents[1] / "tmp"
+    staging.mkdir(exist_ok=True)
+    with tempfile.NamedTemporaryFile(dir=staging) as file:
+        os.link(file.name, path)
+
+
 def as_database(path):
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         database.execute("CREATE TABLE IF NOT EXISTS notes (text)")
 
 
-WAYS = {way.__name__: way for way in (directly, renamed, by_child, as_database)}
+WAYS = {way.__name__: way for way in (directly, renamed, by_child, in_background, linked, as_database)}
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

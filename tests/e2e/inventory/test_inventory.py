@@ -77,7 +77,12 @@ def test_nothing_written_is_missing_and_no_code_is_replicated(host, seed):
             app.write_somewhere(service, way, is_in_program=rng.random() < 0.3)
         for harmless in (f"/tmp/{service.name}", service.home / "cache/a", service.home / "a.log"):
             app.write(service, "directly", harmless)
-    host.sh("mkdir /data-of-others; echo >/data-of-others/a")
+    # The agent's unit has a /tmp of its own.
+    upload = PurePath("/var/tmp/uploads/a.pdf")
+    app.write(app.services[0], "directly", upload)
+    app.written[upload] = app.services[0]
+    host.sh("""mkdir /var/lib/others; install -d -o daemon /data/others; echo >/var/lib/others/a
+        runuser -u daemon -- touch /data/others/a""")
 
     def assert_complete():
         known = places(host, "replicated", "open")
@@ -117,7 +122,7 @@ def test_the_advice_about_open_places_and_replicated_code_works(host):
     since = inspection(host)["watched_since"]
     host.sh("systemctl kill --signal=KILL basic-agent-watch")
     wait(lambda: inspection(host)["watched_since"] not in (None, since))
-    directories = kept, dropped = "/var/local/shop/scans", "/var/local/shop/it's spare"
+    directories = kept, dropped = "/var/local/shop/scans", "/var/local/shop/it's, spare"
     for directory in directories:
         file = shlex.quote(f"{directory}/a.pdf")
         host.sh(f"curl -fsS --data-raw {file} http://127.0.0.1:{SHOP}/directly")

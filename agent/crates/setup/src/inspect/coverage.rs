@@ -309,7 +309,7 @@ impl Inspector {
             }
             scope.users.insert(app.user());
         }
-        scope.users.remove(&0);
+        scope.has_root = scope.users.remove(&0);
         let database = self.settings.database.server().map(|it| &it.data_dir);
         let servers = database
             .into_iter()
@@ -450,7 +450,7 @@ impl Inspector {
         let mut inventory = self.inventory.lock();
         inventory.add_roots(roots.iter().map(|it| &*it.path));
         for file in files.written.iter().filter(|it| roots.contain(it)) {
-            inventory.note_open(file, Evidence::Changed);
+            inventory.note_file(file, Evidence::Changed);
         }
         let databases = files
             .databases

@@ -104,6 +104,15 @@ impl Inspections {
                 };
                 due = Instant::now() + interval;
             }
+            // A sample starts the scans.
+            if let Some(time) = worker
+                .observer
+                .as_ref()
+                .filter(|_| worker.is_watched())
+                .and_then(Observer::pending_scan)
+            {
+                due = due.min(Instant::from_std(time).max(Instant::now() + INTERVAL_MIN));
+            }
         }
     }
 

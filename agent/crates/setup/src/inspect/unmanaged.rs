@@ -28,6 +28,11 @@ pub(crate) fn advice_for_unit(unit: &str) -> String {
 /// The command that changes a setting on every node, for a hint.
 pub(crate) fn configure(flag: &str, argument: &str) -> String {
     let argument = match argument.split_once('=') {
+        // A comma would separate two items, unless the list is TOML.
+        Some((key, value)) if flag == "--add" && value.contains(',') => {
+            let list = toml_edit::Array::from_iter([value]).to_string();
+            format!("{key}={}", crate::node::quoted(list.as_ref()))
+        }
         Some((key, value)) => format!("{key}={}", crate::node::quoted(value.as_ref())),
         None => argument.to_owned(),
     };

@@ -1,6 +1,6 @@
 //! Turns the inventory into warnings. Each has the subject that dismisses it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::finding::{Code, Finding};
 use tracing::warn;
@@ -32,7 +32,11 @@ impl Inventory {
             .next("replicate the directories above those places, or delete their files")
         }));
         findings.extend(places.map(|(place, sighting)| {
-            let kind = if place.is_dir() { "directory" } else { "file" };
+            let kind = if place.is_dir() || place != sighting.file {
+                "directory"
+            } else {
+                "file"
+            };
             unreplicated(format!("the app's {kind} {}", place.display()))
                 .subject(place.display())
                 .evidence(sighting.to_string())
@@ -44,6 +48,13 @@ impl Inventory {
     fn advice(&self, place: &Path, file: &Path) -> String {
         if self.covered.takes_for_code(file) {
             "remove it from [app] ignore with `sudo basic-agent configure`".to_owned()
+        } else if super::is_temporary(place) && !place.exists() {
+            "let the app keep those files outside /tmp and /var/tmp, which the system empties, and replicate that directory".to_owned()
+        } else if let Some(link) = release_link(place) {
+            format!(
+                "it is in the release to which {} leads now, so the next release would not have it. Move it to a directory outside the releases, link to that from each release, and replicate that directory",
+                link.display()
+            )
         } else if place.is_dir() {
             advice_for_directory(place)
         } else {
@@ -102,4 +113,16 @@ impl Inventory {
         }
         findings
     }
+}
+
+/// The link that selects the release in which a path lies, as `current` does beside `releases/42`.
+fn release_link(path: &Path) -> Option<PathBuf> {
+    path.ancestors().skip(1).find_map(|release| {
+        let mut links = release
+            .ancestors()
+            .skip(1)
+            .take(2)
+            .map(|it| it.join("current"));
+        links.find(|it| it.is_symlink() && it.canonicalize().is_ok_and(|it| it == release))
+    })
 }

@@ -20,7 +20,7 @@ const MANAGED_TREES: [&str; 6] = ["/boot", "/etc", "/root", "/snap", "/usr", "/v
 /// What connects a file of root's with an app that runs as root.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Clues {
-    /// When the app has started. `None` while its writes are watched, which is better evidence.
+    /// Since when a change may have been the app's without the watcher having seen it.
     pub(crate) started: Option<SystemTime>,
     /// What it may be called.
     pub(crate) names: Vec<String>,
@@ -85,11 +85,11 @@ pub(super) fn suspects<'a>(
         let is_named = directories().any(|name| clues.names.iter().any(|it| it == name));
         let is_new = started.is_some_and(|it| holding.modified > it.as_secs().cast_signed())
             && !is_deployed(file);
-        let is_managed =
-            MANAGED_TREES.iter().any(|it| file.starts_with(it)) && !file.starts_with("/var/www");
         let is_likely = match &holding.program {
             Some(program) => is_new && has_uploads && is_data(holding, program, is_deployed),
-            None if is_managed => is_new && (has_uploads || is_named && !names::is_edited(file)),
+            None if is_managed(file) => {
+                is_new && (has_uploads || is_named && !names::is_edited(file))
+            }
             None => is_new || has_uploads,
         };
         is_likely && personal(file).is_none() && suggest::of_file(file, roots).is_none()
@@ -99,6 +99,21 @@ pub(super) fn suspects<'a>(
         .filter(is_suspect)
         .map(|it| &*it.file)
         .collect()
+}
+
+/// Whether a file that some process of root's has just written is worth a warning.
+#[cfg(target_os = "linux")]
+pub(super) fn may_be_roots_data(file: &Path) -> bool {
+    let mut directories = file
+        .ancestors()
+        .skip(1)
+        .take_while(|it| !names::is_shared(it));
+    !names::is_code(file)
+        && (!is_managed(file) || directories.any(|it| names::means_uploads(file_name(it))))
+}
+
+fn is_managed(file: &Path) -> bool {
+    MANAGED_TREES.iter().any(|it| file.starts_with(it)) && !file.starts_with("/var/www")
 }
 
 /// Shells and tools keep their own files in an account's home. What the app writes there, the watcher reports.

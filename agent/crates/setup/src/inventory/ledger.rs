@@ -1,6 +1,6 @@
 //! The places that the settings do not cover, with the evidence for each. Its size is bounded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fmt, io};
@@ -132,10 +132,11 @@ impl Ledger {
         self.open.len() >= OPEN_MAX
     }
 
+    /// How many of a directory's entries are open places, or hold some.
     pub(super) fn count_below(&self, directory: &Path) -> usize {
         let from = self.open.range(directory.to_owned()..);
-        from.take_while(|(place, _)| place.starts_with(directory))
-            .count()
+        let below = from.map_while(|(place, _)| place.strip_prefix(directory).ok());
+        BTreeSet::from_iter(below.filter_map(|it| it.iter().next())).len()
     }
 
     /// Replaces the open places in a directory with that directory.

@@ -55,6 +55,7 @@ use suggest::Harmless;
 
 /// In the data directory.
 const FILE: &str = "written-files.json";
+const TEMPORARY_TREES: [&str; 2] = ["/tmp", "/var/tmp"];
 /// A directory with this many open subdirectories, such as one for each user, is reported in their place.
 const SIBLINGS_MAX: usize = 5;
 
@@ -148,10 +149,19 @@ impl Inventory {
                 None
             }) == Some(true);
         }
-        match suggest::of_file(&file, &self.roots) {
-            _ if self.covered.contains(&file) => false,
+        self.note_file(&file, Evidence::Written { by })
+    }
+
+    /// Notes a file that the app has written. Returns whether its place is new.
+    pub(crate) fn note_file(&mut self, file: &Path, evidence: Evidence) -> bool {
+        match suggest::of_file(file, &self.roots) {
+            _ if self.covered.contains(file) => false,
+            // A shop has vendors too, and a running app hardly installs documents.
+            Some((place, _)) if place.ends_with("vendor") && !names::is_code(file) => {
+                self.note_open(file, evidence)
+            }
             Some((place, why)) => self.ledger.note_harmless(place, why),
-            None => self.note_open(&file, Evidence::Written { by }),
+            None => self.note_open(file, evidence),
         }
     }
 
@@ -189,7 +199,7 @@ impl Inventory {
     }
 
     /// Notes a file that no setting covers, and that nothing explains. Returns whether its place is new.
-    pub(crate) fn note_open(&mut self, file: &Path, evidence: Evidence) -> bool {
+    fn note_open(&mut self, file: &Path, evidence: Evidence) -> bool {
         if let Some(place) = self.ledger.place_around(file) {
             self.ledger.note_open(place, file, evidence);
             return false;
@@ -199,14 +209,7 @@ impl Inventory {
             self.ledger.note_open(place.clone(), file, evidence);
             return true;
         }
-        let place = suggest::place_of(file, &|directory| self.may_replicate(directory));
-        let place = match file.parent() {
-            // Its advice is about the ignored directory, so one finding is enough for all files there.
-            Some(parent) if place == file && self.covered.takes_for_code(parent) => {
-                parent.to_owned()
-            }
-            _ => self.widened(place),
-        };
+        let place = self.place_of(file);
         debug!(
             ?place,
             ?file,
@@ -214,6 +217,7 @@ impl Inventory {
             "found files that no setting covers"
         );
         self.ledger.note_open(place.clone(), file, evidence);
+        self.ledger.merge_into(&place);
         if let Some(parent) = place.parent()
             && self.ledger.count_below(parent) >= SIBLINGS_MAX
             && self.may_replicate(parent)
@@ -221,6 +225,23 @@ impl Inventory {
             self.ledger.merge_into(parent);
         }
         true
+    }
+
+    fn place_of(&self, file: &Path) -> PathBuf {
+        // A directory stands for a file whose name is not text.
+        if file.is_dir() {
+            return file.to_owned();
+        } else if is_temporary(file) && !file.exists() {
+            return suggest::place_of(file, &|it| !names::is_shared(it));
+        }
+        let place = suggest::place_of(file, &|directory| self.may_replicate(directory));
+        match file.parent() {
+            // Its advice is about the ignored directory, so one finding is enough for all files there.
+            Some(parent) if place == file && self.covered.takes_for_code(parent) => {
+                parent.to_owned()
+            }
+            _ => self.widened(place),
+        }
     }
 
     /// The only entry of a directory that the app has made, such as the first user's, is likely to get siblings.
@@ -309,10 +330,40 @@ pub(crate) fn apply_dismissals(entry: &mut Entry, dismissed: &[String]) {
 
 /// Only the certainty that a file is gone ends a finding. A huge directory stands for its files.
 fn may_exist(file: &Path) -> bool {
-    let huge = file.parent().filter(|_| file.ends_with("*"));
-    let found = huge.unwrap_or(file).symlink_metadata();
-    !found.is_err_and(|it| {
-        use std::io::ErrorKind::{NotADirectory, NotFound};
-        matches!(it.kind(), NotFound | NotADirectory)
-    })
+    use std::io::ErrorKind::{NotADirectory, NotFound};
+    let file = file
+        .parent()
+        .filter(|_| file.ends_with("*"))
+        .unwrap_or(file);
+    let is_gone = |path: &Path| {
+        path.symlink_metadata()
+            .is_err_and(|it| matches!(it.kind(), NotFound | NotADirectory))
+    };
+    !is_gone(file)
+        || behind_private_tmp(file)
+            .iter()
+            .any(|it| it.symlink_metadata().is_ok())
+}
+
+fn is_temporary(path: &Path) -> bool {
+    TEMPORARY_TREES.iter().any(|it| path.starts_with(it))
+}
+
+/// Where a temporary file may really be. systemd gives both the agent and many apps a /tmp of their own.
+fn behind_private_tmp(file: &Path) -> Vec<PathBuf> {
+    let mut trees = TEMPORARY_TREES.iter();
+    let Some((tree, rest)) = trees.find_map(|it| Some((it, file.strip_prefix(it).ok()?))) else {
+        return Vec::new();
+    };
+    let hosts = PathBuf::from(format!("/proc/1/root{tree}"));
+    let listed = std::fs::read_dir(&hosts).into_iter().flatten().flatten();
+    let private = listed.filter(|it| {
+        it.file_name()
+            .as_encoded_bytes()
+            .starts_with(b"systemd-private-")
+    });
+    let tops = private
+        .map(|it| it.path().join("tmp"))
+        .chain([hosts.clone()]);
+    tops.map(|it| it.join(rest)).collect()
 }

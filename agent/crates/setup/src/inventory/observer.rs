@@ -19,9 +19,10 @@ use crate::inspect::roots::Account;
 /// The scan also finds what a person has copied to the host, or what the app has written while no agent ran.
 const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(3600);
-/// Without the watcher, a shorter scan is repeated in between. It leaves out the system's programs, logs and caches.
+/// A shorter scan is repeated in between without the watcher, and otherwise runs when that asks for it. It leaves out the system's programs, logs and caches.
 const RESCAN_INTERVAL_MIN: Duration = Duration::from_secs(20);
-/// The pause after a shorter scan is this many times as long as the scan took.
+/// The pause after a shorter scan is this many times as long as the CPU time that the scan took. A busy host
+/// must not delay the next one.
 const RESCAN_IDLE_RATIO: u32 = 200;
 
 #[derive(Debug)]
@@ -81,17 +82,23 @@ impl Observer {
         };
         let scanned = self.inventory.lock().ledger.scanned;
         let is_full = !scanned.is_some_and(|it| it.elapsed().is_ok_and(|age| age < interval));
-        let is_due = is_full || !is_watched && Instant::now() >= self.rescan_due;
-        if !is_due || self.scanning.is_some() || accounts.is_empty() {
+        let may_rescan = Instant::now() >= self.rescan_due;
+        if !is_full && !may_rescan || self.scanning.is_some() || accounts.is_empty() {
             return;
         }
-        clues.started.take_if(|_| is_watched);
+        if let Some(watch) = self.watch.as_ref().filter(|_| is_watched) {
+            clues.started = watch.take_unclear();
+            if clues.started.is_none() && !is_full {
+                return;
+            }
+        }
         let (inventory, changed) = (self.inventory.clone(), self.changed.clone());
         let scanning = move || {
             let began = Instant::now();
             scan(&inventory, &accounts, &clues, is_full);
             changed.notify_one();
-            let pause = began.elapsed() * if is_full { 0 } else { RESCAN_IDLE_RATIO };
+            let cost = cpu_time().unwrap_or_else(|| began.elapsed());
+            let pause = cost * if is_full { 0 } else { RESCAN_IDLE_RATIO };
             Instant::now() + pause.max(RESCAN_INTERVAL_MIN)
         };
         match thread::Builder::new()
@@ -101,6 +108,12 @@ impl Observer {
             Ok(thread) => self.scanning = Some(thread),
             Err(error) => warn!(%error, "cannot start the scan for the app's files"),
         }
+    }
+
+    /// When a scan that the watcher has asked for can start.
+    pub(crate) fn pending_scan(&self) -> Option<Instant> {
+        let is_asked = self.has_accounts && self.watch.as_ref().is_some_and(|it| it.is_unclear());
+        is_asked.then_some(self.rescan_due)
     }
 
     pub(crate) fn watched_since(&self) -> Option<SystemTime> {
@@ -115,7 +128,7 @@ impl Observer {
         let text = match self.state() {
             State::Watching { since, refused } => {
                 let mut writers = Vec::from_iter(self.scope.units.iter().map(String::as_str));
-                writers.push("the app's commands and jobs");
+                writers.push("the app's jobs");
                 let mut text = format!(
                     "the writes of {} are watched since {}",
                     writers.join(", "),
@@ -166,4 +179,10 @@ fn scan(inventory: &Mutex<Inventory>, accounts: &[Account], clues: &Clues, is_fu
     if is_full {
         inventory.note_complete(scans.iter());
     }
+}
+
+/// How long this thread has run.
+fn cpu_time() -> Option<Duration> {
+    let fields = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    fields.split(' ').next()?.parse().ok().map(Duration::from_nanos)
 }

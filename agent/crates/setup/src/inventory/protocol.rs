@@ -4,8 +4,13 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+/// Apps write a temporary file and then rename it, which is no write. So the watcher keeps a file open for this long, and
+/// then reports the name that it has by then.
+pub(super) const HOLD: Duration = Duration::from_secs(5);
 
 /// Whose writes the watcher reports. The agent sends it at the start, and whenever it changes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,6 +21,8 @@ pub(crate) struct Scope {
     pub(crate) processes: BTreeSet<u32>,
     /// The app's accounts, without root. They tell whose a file is if its writer has already exited.
     pub(crate) users: BTreeSet<u32>,
+    /// Whether a program of the app runs as root.
+    pub(crate) has_root: bool,
     /// The agent's own unit, which also has the app's jobs and the commands that the agent launches.
     pub(crate) agent_unit: String,
     /// The accounts of the database server and of Redis, which run in that unit too.
@@ -33,6 +40,8 @@ pub(super) enum Report {
         refused: Vec<String>,
     },
     Write(Write),
+    /// The app may have stored a file whose name or whose writer is not known, and only a scan can tell.
+    Unclear,
     /// The kernel's queue has overflowed.
     Missed,
     /// This host does not let it watch, as in most containers. It exits.

@@ -26,6 +26,8 @@ pub(crate) const ENTRIES_MAX: usize = 5_000_000;
 pub(crate) const DURATION_MAX: Duration = Duration::from_secs(60);
 /// Once this many of a directory's files are known to be the account's, the names of the others are enough.
 const SAMPLES_MAX: usize = 3;
+/// Of this many of a directory's code files, the newest tells when the program was installed.
+const DATED_MAX: usize = 20;
 /// The directories with files of the account that are remembered.
 const HOLDINGS_MAX: usize = 200_000;
 
@@ -272,8 +274,8 @@ impl Listing {
         let is_guard = name == "index.php" && names::means_state(file_name(directory));
         if names::is_code(name.as_ref()) {
             self.code_count += usize::from(!is_guard);
-            if self.installed.is_none() {
-                self.installed = Some(entry.metadata()?.ctime());
+            if self.code_count <= DATED_MAX {
+                self.installed = self.installed.max(Some(entry.metadata()?.ctime()));
             }
             return Ok(());
         } else if self.samples.len() == SAMPLES_MAX || is_placeholder(name.as_ref()) {

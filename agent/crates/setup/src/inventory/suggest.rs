@@ -103,14 +103,15 @@ pub(crate) fn place_of(file: &Path, may_replicate: &dyn Fn(&Path) -> bool) -> Pa
         .position(|it| names::means_uploads(file_name(it)) && !names::is_shared(it));
     let named = above.iter().position(|it| !is_generated(file_name(it)));
     let allowed = |top: usize| {
-        above[..=top]
+        above
             .iter()
+            .take(top + 1)
             .take_while(|it| may_replicate(it))
             .count()
     };
     let level = match uploads {
         Some(top) if allowed(top) > top => top + 1,
-        _ => named.map_or(0, allowed),
+        _ => allowed(named.unwrap_or(above.len().saturating_sub(1))),
     };
     file.ancestors().nth(level).unwrap_or(file).to_owned()
 }
@@ -157,9 +158,12 @@ mod tests {
             ("/d/app/blobs/a3/f0/a3f0", "/d/app/blobs"),
             ("/d/app/uploads/ann/photos/a.png", "/d/app/uploads"),
             ("/d/app/2027/a.pdf", "/d/app/2027"),
+            ("/c1/d/a.pdf", "/c1"),
             ("/d/app/notes.json", "/d/app/notes.json"),
         ] {
-            let place = place_of(file.as_ref(), &|it| it != Path::new("/d/app"));
+            let place = place_of(file.as_ref(), &|it| {
+                it != Path::new("/d/app") && it.parent().is_some()
+            });
             assert_eq!(place, Path::new(expected));
         }
     }

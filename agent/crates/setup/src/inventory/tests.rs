@@ -282,3 +282,21 @@ fn a_file_of_roots_is_suspected_only_by_its_name_or_its_age() {
         assert_eq!(!found.is_empty(), expected, "{file}");
     }
 }
+
+#[test]
+fn data_in_a_release_or_below_vendor_is_open_with_advice_that_lasts() {
+    let disk = Disk::with(&["site/releases/1/app.rb"]);
+    std::os::unix::fs::symlink("releases/1", disk.top.join("site/current")).unwrap();
+    let mut inventory = disk.inventory("");
+    disk.report(&mut inventory, "site/releases/1/invoices/a.pdf", false);
+    disk.report(&mut inventory, "vendor/17/contract.pdf", false);
+    disk.report(&mut inventory, "site/vendor/left/pad.rb", false);
+    assert_eq!(
+        disk.places(&mut inventory, Class::Open),
+        ["site/releases/1/invoices", "vendor"]
+    );
+    let findings = inventory.open_findings(&|_| false);
+    assert!(
+        findings[0].next.contains("outside the releases") && findings[1].next.contains("--add")
+    );
+}

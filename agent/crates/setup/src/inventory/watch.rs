@@ -42,6 +42,8 @@ pub(crate) struct Watch {
     changed: Arc<Notify>,
     state: Mutex<State>,
     link: Mutex<Link>,
+    /// Since when there may have been writes that only a scan can find.
+    unclear_since: Mutex<Option<SystemTime>>,
 }
 
 /// Whether the app's writes are watched.
@@ -78,6 +80,7 @@ impl Watch {
         let watch = Arc::new(Self {
             inventory,
             changed,
+            unclear_since: Mutex::default(),
             state: Mutex::new(State::Unwatched("the watcher is starting".to_owned())),
             link: Mutex::new(Link {
                 scope,
@@ -94,6 +97,22 @@ impl Watch {
 
     pub(crate) fn state(&self) -> State {
         self.state.lock().clone()
+    }
+
+    /// The caller must scan for what has been written since the returned time.
+    pub(crate) fn take_unclear(&self) -> Option<SystemTime> {
+        self.unclear_since.lock().take()
+    }
+
+    pub(crate) fn is_unclear(&self) -> bool {
+        self.unclear_since.lock().is_some()
+    }
+
+    fn note_unclear(&self) {
+        // The watcher reports a write some seconds after it.
+        let since = SystemTime::now() - 2 * super::protocol::HOLD;
+        self.unclear_since.lock().get_or_insert(since);
+        self.changed.notify_one();
     }
 
     pub(crate) fn set_scope(&self, scope: Scope) {
@@ -122,6 +141,7 @@ impl Watch {
             };
             self.link.lock().socket = None;
             warn!(cause, "the app's writes are not watched");
+            self.note_unclear();
             self.set_state(State::Unwatched(cause));
             if began.elapsed() > BACKOFF_MAX {
                 backoff = BACKOFF_MIN;
@@ -167,9 +187,10 @@ impl Watch {
                 }
                 (Report::Missed, State::Watching { refused, .. }) => {
                     warn!("the watcher has fallen behind, and has missed some writes");
+                    self.note_unclear();
                     self.set_state(State::Watching { since, refused });
                 }
-                (Report::Missed, _) => {}
+                (Report::Unclear | Report::Missed, _) => self.note_unclear(),
             }
         }
         Err(io::Error::other("the watcher has stopped"))

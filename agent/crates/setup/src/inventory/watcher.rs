@@ -20,9 +20,10 @@ use nix::fcntl::AT_FDCWD;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 
+use super::holdings;
 use super::ledger::as_text;
 use super::mounts::Mounts;
-use super::protocol::{Report, Scope, Write, send};
+use super::protocol::{HOLD, Report, Scope, Write, send};
 use super::suggest::{self, Harmless};
 use crate::inspect::process::Process;
 use crate::inspect::service::Service;
@@ -38,9 +39,6 @@ const BUDGET: u32 = 128;
 const CONCLUSIVE_COST: u32 = 16;
 /// The files of one directory that are reported in a period.
 const REPORTS_MAX: u32 = 4;
-/// Apps write a temporary file and then rename it, which is no write. So the watcher keeps a file open for this long, and
-/// then reports the name that it has by then.
-const HOLD: Duration = Duration::from_secs(5);
 const HELD_MAX: usize = 512;
 /// How soon a new file system is watched.
 const MOUNT_INTERVAL: Duration = Duration::from_secs(30);
@@ -56,6 +54,8 @@ struct Watcher {
     /// What the directories have spent of their budgets.
     spent: HashMap<PathBuf, u32>,
     has_muted: bool,
+    /// Whether [`Report::Unclear`] has been sent in this period.
+    is_unclear: bool,
     /// By the directory, and by whether the file is a log or the like. Those must not use up the reports of data.
     report_counts: HashMap<(PathBuf, bool), u32>,
     held: VecDeque<Held>,
@@ -116,6 +116,7 @@ impl Watcher {
             started: Default::default(),
             spent: HashMap::new(),
             has_muted: false,
+            is_unclear: false,
             report_counts: HashMap::new(),
             held: VecDeque::new(),
             refused: None,
@@ -206,6 +207,7 @@ impl Watcher {
         self.started[0].clear();
         self.report_counts.clear();
         self.spent.clear();
+        self.is_unclear = false;
         if std::mem::take(&mut self.has_muted) {
             // This removes the marks of directories and files, and leaves those of file systems.
             let flush = MarkFlags::FAN_MARK_FLUSH;
@@ -234,25 +236,35 @@ impl Watcher {
         let writer = self.identify(event.pid());
         self.charge(&path, matches!(writer, Some(Some(_))));
         let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
-        if matches!(writer, Some(None)) || self.is_covered(&path) && !is_deployment {
+        let is_foreign = matches!(writer, Some(None));
+        let is_harmless = || suggest::of_file(&path, &BTreeSet::new()).is_some();
+        if self.is_covered(&path) && !is_deployment
+            || is_foreign && (self.is_unclear || is_harmless())
+        {
             return Ok(());
         }
         let file = File::from(descriptor.try_clone_to_owned()?);
         let Ok(owner) = file.metadata().map(|it| it.uid()) else {
             return Ok(());
         };
-        let is_servers =
-            self.scope.server_users.contains(&owner) && !self.scope.users.contains(&owner);
-        let writer = match writer.flatten() {
-            Some(writer) if writer.kind == WriterKind::LaunchedByAgent && is_servers => {
+        let is_accounts = self.scope.users.contains(&owner);
+        let is_servers = self.scope.server_users.contains(&owner) && !is_accounts;
+        let exited = |name: &str| Writer {
+            name: name.to_owned(),
+            kind: WriterKind::App,
+        };
+        let writer = match writer {
+            Some(Some(writer)) if writer.kind == WriterKind::LaunchedByAgent && is_servers => {
                 return Ok(());
             }
-            Some(writer) => writer,
-            None if self.scope.users.contains(&owner) => Writer {
-                name: "a process of the app's account".to_owned(),
-                kind: WriterKind::App,
-            },
-            None => return Ok(()),
+            Some(Some(writer)) => writer,
+            // A person has run something as the app's account, which may be a release or an import of data.
+            Some(None) if is_accounts => return self.report_unclear(),
+            None if is_accounts => exited("a process of the app's account"),
+            None if owner == 0 && self.scope.has_root && holdings::may_be_roots_data(&path) => {
+                exited("a short process of root's, which may have been the app's,")
+            }
+            _ => return Ok(()),
         };
         let held = Held {
             file,
@@ -323,6 +335,13 @@ impl Watcher {
         is_in(&self.scope.covered) && !is_in(&self.scope.uncovered)
     }
 
+    fn report_unclear(&mut self) -> io::Result<()> {
+        if std::mem::replace(&mut self.is_unclear, true) {
+            return Ok(());
+        }
+        send(self.agent.get_ref(), &Report::Unclear)
+    }
+
     fn report_held(&mut self, now: Instant) -> io::Result<()> {
         loop {
             let is_full = self.held.len() > HELD_MAX;
@@ -337,11 +356,18 @@ impl Watcher {
     }
 
     fn report(&mut self, held: &Held) -> io::Result<()> {
-        let is_deleted = held.file.metadata().is_ok_and(|it| it.nlink() == 0);
-        let Some(file) = path_of(held.file.as_fd()).ok().filter(|_| !is_deleted) else {
-            return Ok(());
+        let (Ok(metadata), Ok(file)) = (held.file.metadata(), path_of(held.file.as_fd())) else {
+            return self.report_unclear();
         };
         let is_deployment = held.writer.kind == WriterKind::Deployment;
+        // A hard link gives a file a name that no event shows. Some apps publish their files that way.
+        let is_unlinked = file.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
+        if metadata.nlink() > u64::from(!is_unlinked) && !is_deployment {
+            self.report_unclear()?;
+        }
+        if is_unlinked {
+            return Ok(());
+        }
         if self.is_covered(&file) != is_deployment {
             return Ok(());
         }
