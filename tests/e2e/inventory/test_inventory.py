@@ -91,7 +91,15 @@ def test_nothing_written_is_missing_and_no_code_is_replicated(host, seed):
     wait(assert_complete)
     open_places = places(host, "open")
     assert [it for it in open_places if not any(is_in(file, [it]) for file in app.written)] == []
-    wait(lambda: {*map(PurePath, findings(host, "state-not-replicated"))} == {*open_places})
+
+    def assert_reported():
+        """The finding about a SQLite database names the file, and stands for its directory."""
+        subjects = [*map(PurePath, findings(host, "state-not-replicated"))]
+        current = places(host, "open")
+        assert [it for it in current if not any(is_in(own, [it]) for own in subjects)] == []
+        assert [it for it in subjects if it not in current] == []
+
+    wait(assert_reported)
 
     settings = tomllib.loads(host.sh("cat /etc/basic-agent/basic-agent.toml"))["app"]
     replicated = places(host, "replicated")

@@ -71,7 +71,8 @@ def machines(boot):
     wait_well(machines)
     for machine in reversed(machines):
         add_services(machine)
-        wait_well(machines)
+        wait_well(machines, expected=["settings-differ", "app-code-differs"])
+    wait_well(machines)
     return machines
 
 

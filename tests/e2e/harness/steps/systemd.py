@@ -52,12 +52,13 @@ def report(machine, command):
     return json.loads(machine.sh(f"basic-agent {command} --json"))
 
 
-def wait_well(machines):
-    """Waits until no node has a finding, and all but the writer can take over."""
+def wait_well(machines, expected=()):
+    """Waits until no node has a finding but those `expected`, and all but the writer can take over."""
 
     def well():
         for machine in machines:
             findings = report(machine, "status")["findings"]
+            findings = [it for it in findings if it["kind"] not in expected]
             assert findings == [], json.dumps(findings, indent=1)
             standbys = report(machine, "database writer")["failover"]["standbys"]
             assert len(standbys) == len(machines) - 1

@@ -41,8 +41,7 @@ pub(super) fn judge<'a>(
     let verdict = |holding: &Holding| {
         let file = &holding.file;
         let by_path = personal(file).or_else(|| suggest::of_file(file, roots));
-        let is_setting =
-            configuration.contains(file) || file.starts_with("/etc") && names::is_edited(file);
+        let is_setting = configuration.contains(file) || is_setting_in_etc(file);
         match &holding.program {
             _ if by_path.is_some() => by_path,
             _ if is_setting || names::is_system(file) && !file.starts_with("/etc") => {
@@ -139,4 +138,12 @@ fn is_data(holding: &Holding, program: &Program, is_deployed: &dyn Fn(&Path) -> 
         && !names::is_edited(file)
         && !is_deployed(file);
     is_later || below.any(|it| names::means_state(file_name(it)))
+}
+
+/// Operators edit texts and pages too, but those are no settings.
+fn is_setting_in_etc(file: &Path) -> bool {
+    let is_text = file
+        .extension()
+        .is_some_and(|it| it == "md" || it == "html");
+    file.starts_with("/etc") && names::is_edited(file) && !is_text
 }

@@ -184,5 +184,10 @@ fn scan(inventory: &Mutex<Inventory>, accounts: &[Account], clues: &Clues, is_fu
 /// How long this thread has run.
 fn cpu_time() -> Option<Duration> {
     let fields = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    fields.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+    fields
+        .split(' ')
+        .next()?
+        .parse()
+        .ok()
+        .map(Duration::from_nanos)
 }
