@@ -48,7 +48,9 @@ def as_database(path):
         database.execute("CREATE TABLE IF NOT EXISTS notes (text)")
 
 
-WAYS = {way.__name__: way for way in (directly, renamed, by_child, in_background, linked, as_database)}
+WAYS = {
+    way.__name__: way for way in (directly, renamed, by_child, in_background, linked, as_database)
+}
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

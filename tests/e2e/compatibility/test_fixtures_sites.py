@@ -312,7 +312,13 @@ def test_redis_and_a_table_without_a_key_resume_on_their_writer(unpack):
     assert not [*site.srv.rglob("basic-agent-saved-*"), *site.srv.rglob("rows-*.jsonl")]
     # All nodes share /srv, where the app runs, so the agent reports what the others write there.
     other_homes = {f"/srv/{node.name}" for node in (standby, witness)}
-    wait(lambda: {each.get("subject") for each in cluster_findings(writer.api)} <= other_homes)
+
+    def assert_only_those():
+        assert wait(lambda: writer.get("/v1/inspection").json()["at"] or False)
+        subjects = [each.get("subject") or "" for each in cluster_findings(writer.api)]
+        assert [it for it in subjects if "/".join(it.split("/")[:3]) not in other_homes] == []
+
+    wait(assert_only_those)
 
 
 def test_a_certificate_is_served_without_its_authority(unpack):

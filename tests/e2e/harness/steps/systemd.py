@@ -53,7 +53,7 @@ def report(machine, command):
 
 
 def wait_well(machines, expected=()):
-    """Waits until no node has a finding but those `expected`, and all but the writer can take over."""
+    """Waits until no node has an unexpected finding, and all but the writer can take over."""
 
     def well():
         for machine in machines:

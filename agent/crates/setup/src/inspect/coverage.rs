@@ -66,8 +66,9 @@ pub struct Inspector {
     code_due: Instant,
 }
 
-// The released type has this trait, which the engine's client lacks.
+// The released type has these traits, which the engine's client and the inventory's lock lack.
 impl std::panic::RefUnwindSafe for Inspector {}
+impl std::panic::UnwindSafe for Inspector {}
 
 #[derive(Debug)]
 struct Known {
