@@ -356,7 +356,7 @@ mod tests {
             ("/etc/shop/key", 100, Some(("/etc/shop", false))),
             ("/etc/nginx/conf.d/default.conf", 10, None),
             ("/app/build.json", 1, None),
-            ("/root/.viminfo", 100, None),
+            ("/home/shop/.viminfo", 100, None),
         ] {
             let expected = expected.map(|(place, is_certain)| (PathBuf::from(place), is_certain));
             let age = Duration::from_secs(seconds);

@@ -145,9 +145,11 @@ impl Watcher {
             if self.wait(wake.saturating_duration_since(now))? && !self.receive_scope()? {
                 return Ok(());
             }
-            // A read fails if nothing is queued, or if the file of its first event cannot be opened any more.
-            for event in self.group.read_events().unwrap_or_default() {
-                self.handle(&event)?;
+            match self.group.read_events() {
+                Ok(events) => events.iter().try_for_each(|it| self.handle(it))?,
+                Err(Errno::EAGAIN | Errno::EINTR) => {}
+                // The kernel drops an event whose file it cannot open.
+                Err(_) => self.report_unclear()?,
             }
         }
     }
