@@ -81,5 +81,7 @@ pub use snapshot::EndpointSnapshot;
 pub use spans::{RequestSpan, RequestTracer, TraceContext};
 pub use split::Split;
 pub use strategy::{Spread, Strategy, UnknownStrategy};
+#[doc(hidden)]
+pub use target::Entrance;
 pub use target::{Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way};
 pub use tls::ServerTls;

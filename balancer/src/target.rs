@@ -61,6 +61,15 @@ impl Target {
         }
     }
 
+    /// The target for requests of this entrance, if that is another one.
+    #[doc(hidden)]
+    pub fn at(&self, entrance: &Entrance) -> Option<Target> {
+        match self {
+            Target::Via(way) => Arc::clone(&way.connect).at(entrance),
+            Target::Tcp(_) | Target::Unix(_) => None,
+        }
+    }
+
     /// The `:scheme` of HTTP/2 requests to it.
     pub fn scheme(&self) -> Scheme {
         match self {
@@ -169,10 +178,29 @@ pub trait Connect: Send + Sync + 'static {
         None
     }
 
+    /// The server's listener for this entrance. `None` if it has only one.
+    #[doc(hidden)]
+    fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
+        let _ = entrance;
+        None
+    }
+
     /// The `:scheme` of HTTP/2 requests to the server. It need be right only after a connection has succeeded.
     fn scheme(&self) -> Scheme {
         Scheme::HTTP
     }
+}
+
+/// How a client has reached the site.
+///
+/// A web server has separate rules for HTTP and for HTTPS, so a request must reach it as it has reached the proxy.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entrance {
+    /// Without TLS.
+    Plain,
+    /// With TLS, for this host. Apache rejects a request whose `Host` is of another site than the handshake's name.
+    Tls(Arc<str>),
 }
 
 /// An HTTP version used with endpoints.

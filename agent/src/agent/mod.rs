@@ -68,6 +68,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// How much longer than the shutdown timeout a stop may take after a task has failed.
 const DEFECT_STOP_MAX: Duration = Duration::from_secs(30);
 /// The task that brings other nodes' requests to the app, until there are no more.
+const PORTS_TASK: &str = "forwarded ports";
 const RELAY_TASK: &str = "requests from peers";
 /// The task that serves the API; it answers to the last.
 const API_TASK: &str = "API";
@@ -335,7 +336,10 @@ impl Agent {
         let drain_began = Instant::now();
         let (drained, relayed) = tokio::join!(
             self.proxy.shutdown(limit),
-            timeout(limit, self.tasks.until_ended(RELAY_TASK)),
+            timeout(limit, async {
+                self.tasks.until_ended(RELAY_TASK).await;
+                self.tasks.until_ended(PORTS_TASK).await;
+            }),
         );
         if relayed.is_err() {
             warn!("requests from other nodes were aborted at the shutdown timeout");

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
+use basic_agent_autopilot::site::{Presenter, ServerWatch};
 use basic_agent_config::{HttpsConfig, Settings};
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver};
 use basic_agent_wiring::readiness;
-use basic_balancer::{ErrorPage, OwnResponses, Proxy, ServerTls};
+use basic_agent_wiring::writer::Writer;
+use basic_balancer::{EndpointId, ErrorPage, OwnResponses, Proxy, ServerTls};
 
 use super::core::Core;
 use crate::error::RunError;
+use crate::features;
 use crate::keys::Keys;
 use crate::peer_port::ClientCertificate;
 use crate::tasks::Tasks;
@@ -24,6 +27,7 @@ pub(super) struct OpenedSite {
 
 pub(crate) struct Site {
     pub(crate) certificates: Arc<Certificates>,
+    pub(crate) web_server: Arc<ServerWatch>,
     pub(crate) maintenance: Arc<MaintenanceMode>,
     pub(crate) error_page: ErrorPage,
     pub(crate) own_responses: OwnResponses,
@@ -59,7 +63,14 @@ impl OpenedSite {
     }
 
     /// The stored certificates and maintenance mode are in force when this returns, and so for the first request.
-    pub(super) fn start(self, core: &Core, keys: &Keys, proxy: &Proxy, tasks: &mut Tasks) -> Site {
+    pub(super) fn start(
+        self,
+        settings: &Settings,
+        (core, writer): (&Core, &Writer),
+        keys: &Keys,
+        proxy: &Proxy,
+        tasks: &mut Tasks,
+    ) -> Site {
         let own_tls = self.own.as_ref().map(|(_, tls)| tls.clone());
         let resolver = Resolver::new(self.config.domains.clone(), own_tls);
         let mut files = Vec::new();
@@ -84,7 +95,22 @@ impl OpenedSite {
             rpc,
             keys.clone(),
         );
-        acme.serve_on(self.ports);
+        let certificates = Certificates::new(
+            core.cluster.identity().id.as_str(),
+            Some(acme.clone()),
+            files,
+        );
+        let served = certificates.clone();
+        let presenter = Presenter {
+            check: |found| features::public::adopt(found).map(drop),
+            present: Box::new(move |found| {
+                served.adopt(found.iter().flat_map(features::public::adopt).collect());
+            }),
+        };
+        let web_server = ServerWatch::open(settings, presenter);
+        let writer = writer.clone();
+        let challenged = move || writer.status().status.report.writer.map(EndpointId::new);
+        acme.serve_on(self.ports.with_site(&settings.public, Arc::new(challenged)));
         tasks.spawn("certificates", acme.clone().follow());
         let ordering = acme.clone().run();
         tasks.spawn("certificate orders", async move {
@@ -96,7 +122,8 @@ impl OpenedSite {
             MaintenanceMode::open(core.records.clone(), core.rpc.clone(), error_page.clone());
         tasks.spawn("maintenance mode", maintenance.clone().follow());
         Site {
-            certificates: Certificates::new(core.cluster.identity().id.as_str(), Some(acme), files),
+            certificates,
+            web_server,
             maintenance,
             error_page,
             own_responses: proxy.own_responses(),

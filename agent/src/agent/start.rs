@@ -115,6 +115,7 @@ impl Agent {
         let context = Context {
             deployments: &deployments,
             apps: &apps,
+            forwarder: &traffic.forwarder,
             roles: &traffic.roles,
             settings,
             core: &core,

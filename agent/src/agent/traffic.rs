@@ -4,11 +4,13 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use basic_agent_autopilot::database_server;
+use basic_agent_autopilot::ports::{self, Forwarder};
 use basic_agent_autopilot::supervisor::Supervisor;
 use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
+use basic_agent_wiring::PortTunnels;
 use basic_agent_wiring::budget::{self, ProxyBudget};
 use basic_agent_wiring::hold::Holds;
 use basic_agent_wiring::primary::OpenedPrimary;
@@ -35,11 +37,11 @@ use crate::wiring::scrub::Scrub;
 use crate::wiring::targets::Targets;
 use crate::wiring::{database, health, probes, readiness, routing, voting};
 
-use super::RELAY_TASK;
 use super::core::Core;
 use super::open::OpenedTraffic;
 use super::site::Site;
 use super::writer::{Roles, Stores, start_supervisor};
+use super::{PORTS_TASK, RELAY_TASK};
 
 /// Queued peer connections for the app or the database; many arrive at once when a load begins.
 const INCOMING_APP_WAITING: usize = 256;
@@ -53,6 +55,7 @@ pub(super) struct Traffic {
     pub(super) voter: Option<Voter>,
     pub(super) roles: Roles,
     pub(super) supervisor: Arc<Supervisor>,
+    pub(super) forwarder: Arc<Forwarder>,
     pub(super) registry: Registry,
     pub(super) balancer: Balancer,
     pub(super) operations: Operations,
@@ -151,7 +154,21 @@ impl Traffic {
         let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), roles.pages());
         let holds = Some(holds).filter(|holds| !holds.is_empty());
         let budget = ProxyBudget::new(cluster.identity().id.as_str(), settings);
+        let forwarding = ports::Parts {
+            cluster: cluster.clone(),
+            tunnels: PortTunnels::new(core.connector.clone()),
+            writer: roles.writer.clone(),
+            supervisor: supervisor.clone(),
+            holds: holds.clone(),
+            advertised: core.advertised.ip(),
+        };
+        let forwarder = Forwarder::new(settings, forwarding);
+        tasks.spawn(PORTS_TASK, forwarder.clone().run(draining.clone()));
+        let local = forwarder.clone();
         let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
+            .with_ports(Arc::new(move |port| {
+                Box::pin(local.clone().connect_here(port))
+            }))
             .with_resources(budget.resources())
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
             .with_holds(holds.clone());
@@ -184,7 +201,7 @@ impl Traffic {
         });
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
-        let site = site.start(&core, &keys, &proxy, tasks);
+        let site = site.start(settings, (&core, &roles.writer), &keys, &proxy, tasks);
         let links = start_links(settings, &core, &keys, audit, &database, link_port, tasks)?;
         if let Some(opened) = opened_primary {
             let running = opened.run(core.advertised, records.clone(), directories.clone());
@@ -244,6 +261,7 @@ impl Traffic {
             voter,
             roles,
             supervisor,
+            forwarder,
             registry,
             balancer,
             operations,

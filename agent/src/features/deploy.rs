@@ -1,13 +1,21 @@
 //! Deployments, and the reports on a release that went wrong.
 
+use std::sync::Arc;
+
 use basic_agent_autopilot::error_rate::ErrorRate;
 use basic_agent_autopilot::fingerprint::{self, Fingerprints};
+use basic_agent_autopilot::site::SiteWatch;
 
 use super::Context;
 use crate::api::Features;
 use crate::tasks::Tasks;
 
-pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+pub(super) fn start(
+    context: &Context<'_>,
+    site: Arc<SiteWatch>,
+    tasks: &mut Tasks,
+    features: &mut Features,
+) {
     let Context {
         core,
         deployments,
@@ -28,6 +36,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         rpc: core.rpc.clone(),
         writer: roles.writer.clone(),
         deployments: deployments.clone(),
+        site,
         is_worse_successor: roles.is_worse_successor.clone(),
     });
     tasks.spawn("fingerprints", fingerprints.clone().run());

@@ -7,7 +7,11 @@ use super::Context;
 use crate::api::{self, Features};
 use crate::tasks::Tasks;
 
-pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+pub(super) fn start(
+    context: &Context<'_>,
+    tasks: &mut Tasks,
+    features: &mut Features,
+) -> std::sync::Arc<Inspections> {
     let (node, settings) = (
         &context.core.cluster.identity().id,
         context.reloader.loaded(),
@@ -29,5 +33,6 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     }
     features
         .routes
-        .push(api::autopilot::inspection_routes(inspections));
+        .push(api::autopilot::inspection_routes(inspections.clone()));
+    inspections
 }

@@ -7,6 +7,7 @@ mod files;
 mod inspection;
 mod links;
 pub(crate) mod observe;
+pub(crate) mod public;
 mod reload;
 mod restores;
 mod setup;
@@ -55,6 +56,7 @@ pub(crate) struct Context<'a> {
     pub(crate) budget: &'a Arc<ProxyBudget>,
     pub(crate) apps: &'a Arc<Apps>,
     pub(crate) deployments: &'a Arc<Deployments>,
+    pub(crate) forwarder: &'a Arc<basic_agent_autopilot::ports::Forwarder>,
     pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
@@ -88,10 +90,11 @@ pub(crate) async fn start(
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
     let backups = autopilot::start(context, tasks, &mut features);
-    deploy::start(context, tasks, &mut features);
+    let inspections = inspection::start(context, tasks, &mut features);
+    let site = public::start(context, (&inspections, &backups), tasks, &mut features).await;
+    deploy::start(context, site, tasks, &mut features);
     directories::start(context, &mut features);
     restores::start(context, tasks, &mut features)?;
-    inspection::start(context, tasks, &mut features);
     setup::start(context, tasks, &mut features)?;
     files::start(context, tasks, &mut features).await?;
     Ok((features, backups))

@@ -338,7 +338,11 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         }
         // A request that cannot be retried must not race with the server closing the connection.
         let must_be_quiet = !(request.idempotent && request.body_buffered);
-        let upstream = self.worker.pool.take(picked, now, must_be_quiet)?;
+        let entrance = self.properties.options.entrance.as_ref();
+        let upstream = self
+            .worker
+            .pool
+            .take(picked, entrance, now, must_be_quiet)?;
         self.worker.metrics.upstream_reuses.add_one();
         Some(upstream)
     }
@@ -355,7 +359,10 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let descriptor = descriptor.ok_or(AttemptError::Client(Failure::Exhausted))?;
         let timeouts = &worker.timeouts();
         let limit = time_left.map_or(timeouts.connect, |left| left.min(timeouts.connect));
-        let (target, request) = (picked.target(), self.payload.ready(self.buffer));
+        let entrance = &self.properties.options.entrance;
+        let listener = entrance.as_ref().and_then(|it| picked.target().at(it));
+        let target = listener.as_ref().unwrap_or(picked.target());
+        let request = self.payload.ready(self.buffer);
         let sending = is_repeatable
             .then(|| target.connect_sending(request))
             .flatten();
@@ -367,6 +374,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         match connected {
             Ok(mut upstream) => {
                 upstream.descriptor = Some(descriptor);
+                upstream.entrance.clone_from(entrance);
                 worker.metrics.upstream_connects.add_one();
                 Ok((upstream, is_sent))
             }

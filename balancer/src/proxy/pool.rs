@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::upstream::Upstream;
 use crate::balancer::{IdleCount, Picked};
 use crate::config::PoolConfig;
+use crate::target::Entrance;
 
 /// A safety margin before the endpoint's idle timeout, so that a request does not race with the close.
 const CLOSING: Duration = Duration::from_secs(1);
@@ -43,20 +44,23 @@ impl Pool {
     pub(super) fn take(
         &self,
         picked: &Picked,
+        entrance: Option<&Entrance>,
         now: Instant,
         must_be_quiet: bool,
     ) -> Option<Upstream> {
         let mut pools = self.idle.borrow_mut();
         let (_, idle) = pools.iter_mut().find(|(count, _)| count.is_of(picked))?;
-        while let Some(Idle {
-            upstream,
-            responded,
-            until,
-        }) = idle.pop()
+        while let Some(index) =
+            (idle.iter()).rposition(|it| it.upstream.entrance.as_ref() == entrance)
         {
+            let Idle {
+                upstream,
+                responded,
+                until,
+            } = idle.remove(index);
             if until < now {
-                // The remaining connections are even older.
-                idle.clear();
+                // The connections before it are even older.
+                idle.drain(..index);
                 return None;
             }
             let is_fit = if must_be_quiet {
@@ -95,6 +99,13 @@ impl Pool {
             pools.len() - 1
         });
         let (_, idle) = &mut pools[index];
+        // Requests for made-up names must not fill the pool with connections that nobody else can use.
+        if idle.len() >= self.config.idle_max
+            && let Some(other) =
+                (idle.iter()).position(|it| it.upstream.entrance != upstream.entrance)
+        {
+            idle.remove(other);
+        }
         if idle.len() < self.config.idle_max {
             idle.push(Idle {
                 upstream,

@@ -12,6 +12,7 @@ use crate::http1::{Field, Request};
 use crate::retry;
 use crate::routes::{Access, HashKey, Repeat, Route, Routes, path_of};
 use crate::strategy::{Spread, seed};
+use crate::target::Entrance;
 
 /// The options that control endpoint selection and timeouts for one request.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +23,8 @@ pub(super) struct RequestOptions {
     pub(super) spread: Option<Arc<Spread>>,
     /// The client's sticky endpoint.
     pub(super) stay: Option<EndpointId>,
+    /// Which of the endpoint's listeners gets the request, if it has several.
+    pub(super) entrance: Option<Entrance>,
     /// The method is safe (RFC 9110, 9.2.1).
     pub(super) is_safe: bool,
     /// The affinity cookie was signed with an old key and must be replaced.
@@ -83,6 +86,7 @@ impl RequestPolicy {
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE"),
             is_cookie_stale: stay.as_ref().is_some_and(|stay| stay.is_old),
             stay: stay.map(|stay| stay.endpoint),
+            entrance: None,
             key: hash_input.map_or(client, seed),
             timeout: fields.only(Field::BasicTimeout).and_then(seconds),
         }

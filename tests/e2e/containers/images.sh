@@ -60,6 +60,10 @@ for name in "$@"; do
                 sed -i '/^bind-address/c skip-name-resolve' /etc/mysql/mariadb.conf.d/50-server.cnf" mariadb-server mariadb-backup
             describe "ENV PATH=$path" 'ENTRYPOINT ["entry"]' 'CMD ["mariadbd"]' 'VOLUME /var/lib/mysql'
             ;;
+        caddy)
+            derive : : caddy
+            describe "ENV PATH=$path"
+            ;;
         wordpress)
             derive : : wordpress wordpress-theme-twentytwentythree php-cli php-mysql
             describe "ENV PATH=$path"

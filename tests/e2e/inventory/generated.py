@@ -114,10 +114,6 @@ class App:
         rng = self.rng
         word = f"{rng.choice(WORDS)}{'-' + 'x' * len(self.written)}"
         top = service.home / "lib" if is_in_program else PurePath(rng.choice(DATA_TREES))
-        # In the system's own trees, the agent needs to know the file's name and its writer.
-        is_anonymous = service.account == "root" and way in ("by_child", "in_background")
-        if is_anonymous or way == "linked":
-            top = PurePath("/data/www")
         top /= f"{service.name}{'x' * len(self.written)}"
         name = "notes.sqlite" if way == "as_database" else rng.choice(NAMES)
         file = top / word / f"{rng.choice(SHARDS)}{name}"

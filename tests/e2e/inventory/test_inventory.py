@@ -81,7 +81,8 @@ def test_nothing_written_is_missing_and_no_code_is_replicated(host, seed):
     upload = PurePath("/var/tmp/uploads/a.pdf")
     app.write(app.services[0], "directly", upload)
     app.written[upload] = app.services[0]
-    host.sh("""mkdir /var/lib/others; install -d -o daemon /data/others; echo >/var/lib/others/a
+    host.sh("""mkdir /var/lib/others /data/roots; install -d -o daemon /data/others
+        echo >/var/lib/others/a; echo >/data/roots/a
         runuser -u daemon -- touch /data/others/a""")
 
     def assert_complete():

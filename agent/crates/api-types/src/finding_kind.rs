@@ -42,8 +42,8 @@ kinds! {
     AppCrashLoop;
     AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
     AppUnhealthy: AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired;
-    AppUnreachable;
+    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven;
+    AppUnreachable: AddressOnOneHost, PortTaken, NameLeadsNowhere, NameHasOneNode;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:
         DatabaseConnection, DatabaseAuthentication, DatabasePrivilege, DatabaseReadOnly, DatabaseFull,
@@ -88,7 +88,7 @@ kinds! {
     Migration: MigrationRolledBack, MigrationWaiting, SplitGroupUnhealthy, SplitExcludesWriter;
     SettingsNotApplied:
         SettingsInvalid, RestartRequired, CertificatePending, DomainNotServed, CertificateMissing, CertificateRenewalFailed,
-        ProxyUntrusted, SettingsDiffer, ChangeNotFollowed;
+        ProxyUntrusted, SiteUnreadable, SettingsDiffer, ChangeNotFollowed;
     KeysDiffer;
     BackupFailed:
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,

@@ -37,6 +37,8 @@ pub mod migration;
 pub mod nodes;
 pub mod problem;
 pub mod proxy;
+#[doc(hidden)]
+pub mod public;
 pub mod quarantine;
 pub mod replication;
 pub mod restore;

@@ -116,13 +116,13 @@ fn domain_problem(error: DomainError) -> Problem {
     let detail = error.to_string();
     match error {
         DomainError::Store(error) => store_problem(error),
-        DomainError::NotReady(_) => Problem::conflict("nodes-not-ready", detail).with_next(
-            "correct that and try again; https.md in the manual has the lines for nginx. --force adds it anyway",
-        ),
+        DomainError::NotReady(_) => Problem::conflict("nodes-not-ready", detail)
+            .with_next("correct that and try again. --force adds it anyway"),
         DomainError::Authority(_) => Problem::conflict("authority-unclear", detail),
         DomainError::TooMany => Problem::conflict("too-many-domains", detail),
-        DomainError::NotAdded(_) => Problem::new(StatusCode::NOT_FOUND, detail)
-            .with_next("if it is in [proxy] domains, remove it from each node's file and restart the agent"),
+        DomainError::NotAdded(_) => Problem::new(StatusCode::NOT_FOUND, detail).with_next(
+            "if it is in [proxy] domains, remove it from each node's file and restart the agent",
+        ),
         _ => Problem::bad_request(detail),
     }
 }

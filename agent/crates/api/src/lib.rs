@@ -41,6 +41,8 @@ mod operations;
 pub mod pause;
 mod problem;
 mod proxy;
+#[doc(hidden)]
+pub mod public;
 pub mod redirect;
 mod redis;
 #[doc(hidden)]

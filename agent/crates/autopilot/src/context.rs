@@ -56,6 +56,8 @@ pub(crate) struct Context {
     pub(crate) installation: tokio::sync::RwLock<()>,
     /// Set while the servers' containers lead to the relays.
     pub(crate) are_relays_reachable: watch::Sender<bool>,
+    /// The connections to the forwarded ports of the app and the services.
+    pub(crate) forwarded: crate::ports::relay::Connections,
     /// The app and the services, once they exist.
     pub(crate) services: OnceLock<Vec<Weak<Service>>>,
     /// Signals a change of any service's state.

@@ -5,6 +5,7 @@
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
 //! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
 //! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
+//! `ports` forwards the other ports of the app and its services, and `proof` tries the app on each standby.
 //! `containers` keeps a Compose project in order. `command` runs any program as the app, with its `unit_variables`.
 //! The re-exports keep the released paths of code that lives in other crates.
 
@@ -25,6 +26,10 @@ mod health;
 pub mod jobs;
 mod life_cycle;
 pub mod placement;
+#[doc(hidden)]
+pub mod ports;
+#[doc(hidden)]
+pub mod proof;
 mod proxies;
 pub mod scaling;
 mod service;
@@ -43,6 +48,8 @@ pub use basic_agent_backup::{
     continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
 };
 pub use basic_agent_setup::inspect::periodic as inspection;
+#[doc(hidden)]
+pub use basic_agent_setup::public::watch as site;
 #[doc(hidden)]
 pub use basic_primary::Primary;
 

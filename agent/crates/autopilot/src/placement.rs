@@ -266,7 +266,7 @@ impl Placement {
                 let migrated = async { is_migrating.wait_for(|it| !it).await.is_ok() };
                 if over.run_until_cancelled(migrated).await.is_some() {
                     tokio::join!(
-                        self.run_services(&over),
+                        self.run_services(&over, term),
                         self.jobs.run(&over),
                         self.report_start(&over)
                     );
@@ -283,13 +283,25 @@ impl Placement {
         }
     }
 
-    async fn run_services(&self, over: &CancellationToken) {
+    async fn run_services(&self, over: &CancellationToken, term: Version) {
         let services = self.supervisor.kept(true);
         // A service may empty a directory, as a job may.
         let has_workers = services.iter().any(|service| !service.is_app());
         let directories = self.jobs.directories.get().filter(|_| has_workers);
         let _writing = directories.map(Directories::begin_job);
-        join_all(services.iter().map(|service| service.run(over))).await;
+        let stop = CancellationToken::new();
+        // A handover waits for the proxies' requests, and knows nothing of the forwarded connections.
+        let draining = async {
+            over.cancelled().await;
+            let drained = tokio::select! {
+                biased;
+                () = self.ends(term) => None,
+                drained = self.supervisor.context.forwarded.drain() => Some(drained),
+            };
+            stop.cancel();
+            drained
+        };
+        tokio::join!(draining, join_all(services.iter().map(|it| it.run(&stop))));
     }
 
     /// Keeps the released [`Placement::is_probed`] current.

@@ -22,7 +22,7 @@ use basic_agent_http::retry::RetryPolicy;
 use basic_agent_observe::logs;
 use rustix::process::Pid;
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, RwLock, RwLockReadGuard, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -58,6 +58,8 @@ pub(crate) struct Service {
     last_lines: watch::Sender<VecDeque<String>>,
     /// Held for as long as it is meant to run on this node, or while a stray copy is stopped.
     turn: Mutex<()>,
+    /// The agent holds this for reading while it listens on one of the service's ports.
+    ports: RwLock<()>,
 }
 
 #[derive(Clone, Debug)]
@@ -179,6 +181,7 @@ impl Service {
             }),
             last_lines: watch::Sender::new(VecDeque::new()),
             turn: Mutex::default(),
+            ports: RwLock::default(),
         }
     }
 
@@ -197,6 +200,29 @@ impl Service {
     /// Whether this node keeps it running now.
     pub(crate) fn is_kept_running(&self) -> bool {
         self.state.borrow().round.is_some()
+    }
+
+    /// Whether its process runs here, and is meant to go on.
+    pub(crate) fn is_up(&self) -> bool {
+        let state = self.state.borrow();
+        state.life.is_up() && state.round.as_ref().is_some_and(|it| !it.is_cancelled())
+    }
+
+    /// Waits until it has stopped here. It is not launched again before the result is dropped.
+    pub(crate) async fn lend_ports(&self) -> RwLockReadGuard<'_, ()> {
+        self.until(|state| state.round.is_none() && state.process == ProcessState::Stopped)
+            .await;
+        self.ports.read().await
+    }
+
+    /// Waits until it is meant to run here.
+    pub(crate) async fn wants_ports(&self) {
+        self.until(|state| state.round.is_some()).await;
+    }
+
+    /// Lets this node be chosen as the writer again, although it was failing when it last ran here.
+    pub(crate) fn forget_failure(&self) {
+        self.update(|state| state.life.forget_failure());
     }
 
     pub(crate) fn has_schedule(&self) -> bool {
@@ -369,6 +395,7 @@ impl Service {
         let mut variables = self.context.variables().await;
         // A restart, a crash or a change of writer during a deployment must not load half of each version.
         drop(self.context.installation.read().await);
+        drop(self.ports.write().await);
         let mut options = self.context.options();
         options.stop_timeout = self.stop_timeout().await;
         options.lease = (self.context.lease.get().cloned()).filter(|_| self.is_on_writer());

@@ -58,7 +58,7 @@ pub struct Supervisor {
 }
 
 /// Makes the requests for an app on the writer wait, until it is dropped.
-struct Restarting<'a>(&'a Supervisor);
+pub(crate) struct Restarting<'a>(&'a Supervisor);
 
 impl Supervisor {
     /// Returns the handle and its task. The app starts with [`Supervisor::start`].
@@ -97,6 +97,7 @@ impl Supervisor {
             is_updating: watch::Sender::new(false),
             installation: tokio::sync::RwLock::default(),
             are_relays_reachable: watch::Sender::new(false),
+            forwarded: crate::ports::relay::Connections::default(),
             services: OnceLock::new(),
             changed: watch::Sender::new(()),
         });
@@ -273,6 +274,7 @@ impl Supervisor {
                 })
                 .await;
         }
+        let drained = self.context.forwarded.drain().await;
         let mut launches = Vec::new();
         for service in services {
             if let Some(round) = service.restart() {
@@ -286,7 +288,7 @@ impl Supervisor {
             }
         }
         // From here on, the life cycles make the requests wait.
-        drop(restarting);
+        drop((restarting, drained));
         join_all(launches).await;
         self.status()
     }
@@ -389,7 +391,7 @@ async fn leased_unit(service: &Service) -> std::io::Result<Option<Unit>> {
 }
 
 impl<'a> Restarting<'a> {
-    fn new(supervisor: &'a Supervisor) -> Self {
+    pub(crate) fn new(supervisor: &'a Supervisor) -> Self {
         supervisor.restarts.fetch_add(1, SeqCst);
         supervisor.context.changed.send_replace(());
         Self(supervisor)

@@ -1,8 +1,9 @@
-//! `handover`: moves the writer by a vote.
+//! `handover`: moves the writer by a vote, or tests the standbys that way.
 
 use std::time::Duration;
 
 use basic_agent_api_types::jobs::HandedOver;
+use basic_agent_api_types::public::ProofList;
 use basic_agent_config::{Environment, Printable};
 use clap::Args;
 use serde_json::json;
@@ -15,11 +16,18 @@ use crate::output::Output;
 /// The agent's own limits add up to two minutes: for the backup, the successor's backlog and the handover.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(150);
 
+/// The agent limits each step of a test, and their number grows with the cluster.
+const TEST_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Flags of `handover`.
 #[derive(Debug, Args)]
 pub(super) struct Handover {
     /// The next writer [default: an in-sync standby]
     node: Option<String>,
+    /// Make each standby, or only NODE, the writer in turn, check the site there, and give the role back. Visitors'
+    /// requests wait during each check.
+    #[arg(long)]
+    test: bool,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -33,6 +41,9 @@ impl Handover {
         let client =
             Client::new(self.change.client.api(environment)?).with_timeout(RESPONSE_TIMEOUT);
         let body = self.change.body(json!({ "node": self.node }));
+        if self.test {
+            return test(client, body, self.change.format.json, output).await;
+        }
         let response = client
             .post(Target::new("/v1/writer/handover"), body)
             .await?;
@@ -56,4 +67,61 @@ impl Handover {
             Printable::plain(&done.writer)
         ))
     }
+}
+
+/// Fails unless every tested node is proven, and the role is back.
+pub(super) async fn test(
+    client: Client,
+    body: bytes::Bytes,
+    is_json: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    if !is_json {
+        output.remark("testing; each standby becomes the writer for a moment. The test goes on if this command is interrupted");
+    }
+    let client = client.with_timeout(TEST_TIMEOUT);
+    let response = client.post(Target::new("/v1/writer/proofs"), body).await?;
+    let list: ProofList = response.json()?;
+    if is_json {
+        output.document(&response.body)?;
+    } else {
+        output.text(&describe(&list))?;
+    }
+    let is_proven = list.items.iter().all(|it| it.causes.is_empty());
+    if is_proven && list.return_error.is_none() {
+        Ok(())
+    } else {
+        Err(CliError::Attention)
+    }
+}
+
+fn describe(list: &ProofList) -> String {
+    let mut lines = Vec::new();
+    for proof in &list.items {
+        let node = &proof.node;
+        if proof.causes.is_empty() {
+            let pages = basic_agent_config::counted(proof.pages as usize, "page");
+            lines.push(format!(
+                "{node} is proven: it has run the app, and has served {pages} as the writer does"
+            ));
+        } else {
+            lines.push(format!("{node} has failed:"));
+            lines.extend(proof.causes.iter().map(|cause| format!("  - {cause}")));
+        }
+    }
+    lines.extend(
+        list.return_error
+            .iter()
+            .map(|cause| format!("the role was not given back: {cause}")),
+    );
+    lines.extend(
+        list.writer
+            .iter()
+            .map(|writer| format!("{writer} is the writer")),
+    );
+    String::from_iter(
+        lines
+            .iter()
+            .map(|line| Printable::plain(line).to_string() + "\n"),
+    )
 }

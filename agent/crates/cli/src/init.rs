@@ -39,6 +39,10 @@ pub(super) struct SetupArgs {
     /// has no database to replicate.
     #[arg(long, group = "planned")]
     pub(super) detect: bool,
+    /// With --detect and --service, keep the site's own addresses working on every node: ports 80 and 443 of its web
+    /// server, with its certificates, and the other ports of the app and its services. `join` follows the cluster.
+    #[arg(long, requires_all = ["detect", "service"])]
+    public: bool,
     /// With --detect or --recover, do not ask.
     #[arg(long, requires = "planned")]
     yes: bool,
@@ -83,6 +87,11 @@ pub(super) struct Init {
 }
 
 impl SetupArgs {
+    /// Whether the operator can be asked, and has not said that they are not to be.
+    pub(super) fn may_ask(&self) -> bool {
+        !self.yes && !self.json && std::io::IsTerminal::is_terminal(&std::io::stdin())
+    }
+
     /// The settings that were given.
     pub(super) fn flags(&self) -> Vec<FlagValue> {
         let app = self.app.iter().map(|url| FlagValue {
@@ -141,6 +150,7 @@ impl SetupArgs {
             file,
             flags,
             is_service: self.service,
+            is_public: self.public,
             is_confirmed: self.yes,
             checks: !self.no_check,
             origin,

@@ -99,11 +99,39 @@ impl Join {
         self.report(&node, identity.id.as_str(), &attempts, output)?;
         if let Some(chores) = chores {
             chores.finish(&node, output)?;
+            if self.setup.service {
+                self.offer_test(identity.id.as_str(), environment, output)?;
+            }
         } else if let Some(service) = service {
             service.install(&node, output)?;
             Service::start(attempts.iter().any(Attempt::has_reached), None, output)?;
         }
         Ok(())
+    }
+
+    /// A standby has never run the app, so only a test shows that it can.
+    fn offer_test(
+        &self,
+        id: &str,
+        environment: &Environment,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let command = format!("sudo basic-agent handover --test {id}");
+        let question = "Test now that the site works on this host? It becomes the writer for a moment, during which requests wait. Type yes to test:";
+        if !self.setup.may_ask() || output.ask(question) != "yes" {
+            output.remark(format_args!(
+                "to prove that the site works on this host, run `{command}`"
+            ));
+            return Ok(());
+        }
+        let agent = crate::installed::Installed::open(&Default::default(), environment)?;
+        let body = json!({ "node": id, "by": crate::user::user(), "why": "join" }).to_string();
+        crate::block_on(crate::handover::test(
+            agent.client(),
+            body.into(),
+            false,
+            output,
+        ))
     }
 
     fn token(

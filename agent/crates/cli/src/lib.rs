@@ -48,6 +48,7 @@ mod migrate;
 mod operate;
 mod output;
 mod proxy;
+mod public;
 mod register;
 mod reload;
 mod restart;
@@ -399,7 +400,10 @@ impl Cli {
                 let client = Client::new(strategy.client.api(&environment)?);
                 block_on(strategy.execute(&client, output))
             }
-            Command::Certificates(command) => block_on(command.execute(&environment, output)),
+            Command::Certificates(command) => {
+                command.free_ports(&environment, output)?;
+                block_on(command.execute(&environment, output))
+            }
             Command::Maintenance(command) => block_on(command.execute(&environment, output)),
             Command::Migrate(migrate) => block_on(migrate.execute(&environment, output)),
             Command::Link(link) => block_on(link.execute(&environment, output)),

@@ -93,6 +93,7 @@ impl Status {
                 SystemTime::now(),
                 output,
             ))?;
+            output.text(&crate::public::lines(client).await)?;
             // Only an administrator may ask, and an older agent lacks the route.
             let policy = client.get(Target::new("/v1/access/policy")).await.ok();
             let policy = policy.and_then(|response| response.json::<AccessPolicy>().ok());

@@ -34,6 +34,8 @@ pub struct Compose {
     pub(crate) data_dir: PathBuf,
     /// The services that the agent runs on some node.
     pub(crate) managed: BTreeSet<String>,
+    /// The published ports that the agent has taken, each with the loopback port that replaces it.
+    pub(crate) moved_ports: std::collections::BTreeMap<u16, u16>,
     /// The services that may run here now.
     pub(crate) placed: Mutex<BTreeSet<String>>,
     /// The project, and when its files had changed before it was read.
@@ -58,6 +60,7 @@ impl Compose {
                 .into_keys()
                 .map(str::to_owned)
                 .collect(),
+            moved_ports: settings.moved_ports(),
             placed: Mutex::default(),
             known: Mutex::default(),
             turn: tokio::sync::Mutex::default(),

@@ -1,6 +1,6 @@
 //! The override file, which the agent keeps up to date, and the tag that a deployment has chosen.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::Compose;
-use crate::project::{Project, Service};
+use crate::project::{Project, PublishedPort, Service};
 
 /// The names under which Compose finds an override file by itself.
 pub const AUTOMATIC_FILES: [&str; 4] = [
@@ -25,6 +25,8 @@ pub const AUTOMATIC_FILES: [&str; 4] = [
 /// Marks the container of a server as idle.
 pub const IDLE_LABEL: &str = "basic-agent.idle";
 const HEADER: &str = "# Written by basic-agent, which replaces any change.\n";
+/// Stands for `"ports": !override`, which JSON cannot express. No service can have that name.
+const REPLACED_PORTS: &str = "!ports";
 /// The service's command. `compose run` replaces it with another, such as a client's.
 const IDLE_COMMAND: &str = "basic-agent-idle";
 const IDLE_SCRIPT: &str = r#"[ "$1" = basic-agent-idle ] || exec "$@"
@@ -62,9 +64,15 @@ impl Compose {
             if image != service.image {
                 document["services"][name]["image"] = image.into();
             }
+            let ports = moved(service, &self.moved_ports);
+            if ports != service.ports && self.managed.contains(name) {
+                document["services"][name][REPLACED_PORTS] = json!(ports);
+            }
         }
         // JSON is YAML, in which Compose would substitute variables.
         let text = format!("{HEADER}{}\n", format!("{document:#}").replace('$', "$$"));
+        // Compose merges the lists of all files, unless one has this tag.
+        let text = text.replace(&format!("\"{REPLACED_PORTS}\":"), "\"ports\": !override");
         let path = self.override_path();
         match paths::read_to_string(&path) {
             Ok(old) if old == text => return Ok(()),
@@ -221,6 +229,27 @@ pub fn is_own(text: &str) -> bool {
     text.starts_with(HEADER)
 }
 
+/// A service's ports, with those that the agent has taken on loopback.
+fn moved(service: &Service, moved: &BTreeMap<u16, u16>) -> Vec<PublishedPort> {
+    let mut ports = Vec::new();
+    for port in &service.ports {
+        let own = match port.port().and_then(|it| moved.get(&it)) {
+            Some(local) if port.is_tcp() => PublishedPort {
+                host_ip: "127.0.0.1".to_owned(),
+                published: local.to_string().into(),
+                ..port.clone()
+            },
+            // HTTP/3 would pass by the agent, which holds responses until their files are replicated.
+            Some(_) if port.target == 443 => continue,
+            _ => port.clone(),
+        };
+        if !ports.contains(&own) {
+            ports.push(own);
+        }
+    }
+    ports
+}
+
 fn render(
     config: &ComposeConfig,
     project: &Project,
@@ -339,6 +368,22 @@ mod tests {
         assert_eq!(writer["services"]["web"], json!({ "restart": "no" }));
         assert_eq!(writer["services"]["migrate"], json!({}));
         assert_eq!(writer["services"]["db"], standby["services"]["db"]);
+    }
+
+    #[test]
+    fn only_the_taken_ports_move_to_loopback() {
+        let ports = json!({ "ports": [
+            { "published": "443", "target": 443, "protocol": "tcp" },
+            { "published": "443", "target": 443, "protocol": "tcp", "host_ip": "::" },
+            { "published": "443", "target": 443, "protocol": "udp" },
+            { "published": "53", "target": 53, "protocol": "udp" },
+        ]});
+        let service = serde_json::from_value(ports).unwrap();
+        let expected = json!([
+            { "published": "9443", "target": 443, "protocol": "tcp", "host_ip": "127.0.0.1" },
+            { "published": "53", "target": 53, "protocol": "udp" },
+        ]);
+        assert_eq!(json!(moved(&service, &[(443, 9443)].into())), expected);
     }
 
     #[test]

@@ -38,6 +38,9 @@ pub struct Service {
     pub environment: BTreeMap<String, Option<String>>,
     pub volumes: Vec<ServiceVolume>,
     pub volumes_from: Vec<String>,
+    pub ports: Vec<PublishedPort>,
+    /// A web server may take its rules from them.
+    pub labels: BTreeMap<String, Value>,
     pub depends_on: BTreeMap<String, Value>,
     pub healthcheck: Option<Value>,
     pub network_mode: Option<String>,
@@ -55,6 +58,37 @@ pub struct ServiceVolume {
     pub source: String,
     pub target: PathBuf,
     pub read_only: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, serde::Serialize, PartialEq)]
+#[serde(default)]
+pub struct PublishedPort {
+    /// Empty for all of the host's addresses.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub host_ip: String,
+    /// The host's port. It is a range or missing if the engine chooses one.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub published: Value,
+    /// The container's port.
+    pub target: u16,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub protocol: String,
+}
+
+impl PublishedPort {
+    /// The host's port, if it is a fixed one.
+    pub fn port(&self) -> Option<u16> {
+        let number = self.published.as_u64().and_then(|it| it.try_into().ok());
+        number.or_else(|| self.published.as_str()?.parse().ok())
+    }
+
+    pub fn is_tcp(&self) -> bool {
+        matches!(&*self.protocol, "" | "tcp")
+    }
+
+    pub fn is_on_all_addresses(&self) -> bool {
+        matches!(&*self.host_ip, "" | "0.0.0.0" | "::")
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -49,6 +49,12 @@ pub struct ApplicationConfig {
     /// The keys of `[proxy]` for its buffers.
     #[doc(hidden)]
     pub buffers: crate::BufferConfig,
+    /// `[public]`.
+    #[doc(hidden)]
+    pub public: crate::PublicConfig,
+    /// `[app] ports`.
+    #[doc(hidden)]
+    pub ports: Vec<crate::ForwardedPort>,
     /// `[deploy]`.
     #[doc(hidden)]
     pub deploy: Option<crate::DeployConfig>,

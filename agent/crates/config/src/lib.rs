@@ -47,6 +47,7 @@ mod origins;
 mod printable;
 mod probe;
 mod problem;
+mod public;
 mod redact;
 mod redis;
 mod reload;
@@ -108,6 +109,8 @@ pub use origins::Origins;
 pub use printable::{Printable, counted};
 pub use probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 pub use problem::{ConfigErrors, Fault, FileError, Problem};
+#[doc(hidden)]
+pub use public::{ForwardedPort, PublicConfig, WebServerConfig, WebServerKind};
 pub use redis::{RedisConfig, RedisUrl};
 pub use reload::{LiveConfig, SHARED_SETTINGS};
 pub use render::{default_file, reference};

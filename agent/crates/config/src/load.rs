@@ -8,6 +8,7 @@ mod database;
 mod deploy;
 mod https;
 mod observe;
+mod public;
 mod reader;
 mod redis;
 mod sink;
@@ -68,6 +69,7 @@ impl Config {
         let mut config = reader.config();
         reader.application.compose = reader.compose(&mut config);
         reader.application.deploy = reader.deploy();
+        reader.application.public = reader.public();
         if reader.is_witness {
             config
                 .node

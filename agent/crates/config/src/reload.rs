@@ -33,7 +33,7 @@ fn scope(table: &str, key: &str) -> Scope {
         ("sinks", "token_file" | "secret_file") => Scope::Local,
         ("sinks", _) => Scope::Shared,
         ("node", "labels") | ("app", "weight") | ("alert_receivers", _) => Scope::Local,
-        ("backup", _) => Scope::Local,
+        ("backup", _) | ("public", "names") => Scope::Local,
         _ => Scope::Startup,
     }
 }

@@ -17,6 +17,9 @@ pub struct ServiceSettings {
     pub run_on: RunOn,
     /// While this URL fails, the node's app counts as unhealthy.
     pub health: Option<WebhookUrl>,
+    /// Its ports that every node accepts connections on.
+    #[doc(hidden)]
+    pub ports: Vec<crate::ForwardedPort>,
     /// Where it differs from the app. A unit has only `stop_timeout`.
     pub process: ProcessOverrides,
 }

@@ -29,6 +29,10 @@ pub struct Settings {
     pub redis: Option<RedisConfig>,
     /// Certificates through ACME, and the redirect to HTTPS.
     pub https: HttpsConfig,
+    /// The site's own ports and names.
+    pub public: crate::PublicConfig,
+    /// The app's ports that every node accepts connections on.
+    pub ports: Vec<crate::ForwardedPort>,
     /// The proxy's buffers.
     pub buffers: crate::BufferConfig,
     /// The jobs, by name.
@@ -111,6 +115,8 @@ impl Settings {
             pauses_on_migrations: application.pauses_on_migrations,
             redis: application.redis,
             https: application.https,
+            public: application.public,
+            ports: application.ports,
             buffers: application.buffers,
             jobs: application.jobs,
             services: application.services,
@@ -163,6 +169,26 @@ impl Settings {
             .into_iter()
             .chain(services)
             .collect()
+    }
+
+    /// The forwarded ports of the app and the services.
+    pub fn forwarded_ports(&self) -> impl Iterator<Item = &crate::ForwardedPort> {
+        let services = self.services.values().flat_map(|it| &it.ports);
+        self.ports.iter().chain(services)
+    }
+
+    /// Whether any of the site's own addresses works on every node.
+    pub fn is_public(&self) -> bool {
+        !self.public.ports.is_empty() || self.forwarded_ports().any(|it| !it.is_loopback)
+    }
+
+    /// The ports that the agent has taken from a Compose project, each with the loopback port that replaces it there.
+    pub fn moved_ports(&self) -> BTreeMap<u16, u16> {
+        let own = self.app.url.host_port().map(crate::HostPort::port);
+        let of_proxy = self.public.ports.first().copied().zip(own);
+        let forwarded = self.forwarded_ports();
+        let forwarded = forwarded.filter_map(|it| Some((it.port, it.local?)));
+        forwarded.chain(of_proxy).collect()
     }
 
     /// The Compose services of the app and the services, with where they run.

@@ -1,9 +1,7 @@
 //! What every node checks before a domain is added: its two ports, and its settings for the authority.
 
-use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -14,19 +12,6 @@ use crate::duty::Acme;
 use crate::ports::try_bind;
 
 pub(crate) const CHECK: &str = "acme.check.1";
-
-const NGINX_PATHS: &[&str] = &[
-    "/etc/nginx/nginx.conf",
-    "/etc/nginx/sites-enabled",
-    "/etc/nginx/conf.d",
-];
-const APACHE_PATHS: &[&str] = &[
-    "/etc/apache2/ports.conf",
-    "/etc/apache2/sites-enabled",
-    "/etc/httpd/conf/httpd.conf",
-    "/etc/httpd/conf.d",
-];
-const LINES_MAX: usize = 10;
 
 /// What the checks need to know about the host. Both functions may block.
 pub struct HostChecks {
@@ -107,7 +92,7 @@ fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String 
     match error.kind() {
         io::ErrorKind::AddrInUse => match (host.holder)(address) {
             Some(PortHolder { pid, program }) => {
-                let advice = advise(&program, port);
+                let advice = advise(&program);
                 format!("port {port} is held by {program} (process {pid}). {advice}")
             }
             None => format!(
@@ -122,81 +107,15 @@ fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String 
 }
 
 /// How to move a program behind the proxy.
-fn advise(program: &str, port: u16) -> String {
-    let (paths, line) = match program {
-        "nginx" => (NGINX_PATHS, "`listen 127.0.0.1:8080;`"),
-        "apache2" | "httpd" => (
-            APACHE_PATHS,
-            "`Listen 127.0.0.1:8080` and `<VirtualHost *:8080>`",
-        ),
-        _ => (&[][..], "an address such as 127.0.0.1:8080"),
-    };
-    let mut found = Vec::new();
-    for file in paths.iter().copied().flat_map(files_at) {
-        let text = fs::read_to_string(&file).unwrap_or_default();
-        let lines = (1..)
-            .zip(text.lines())
-            .filter(|(_, line)| listens(line, port));
-        found.extend(
-            lines.map(|(number, line)| format!("`{}` ({}:{number})", line.trim(), file.display())),
-        );
-    }
-    found.truncate(LINES_MAX);
-    let lines = if found.is_empty() {
-        format!("its setting for port {port}")
-    } else {
-        found.join(", ")
-    };
-    if port == 443 {
-        format!("Remove {lines}, and restart {program}")
-    } else {
-        format!("Replace {lines} with {line}, restart {program}, and make [app] url match")
-    }
-}
-
-/// The files in a directory, or else the path itself.
-fn files_at(path: &str) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(path) else {
-        return vec![path.into()];
-    };
-    let mut files = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
-    files.sort();
-    files
-}
-
-/// Whether a line of nginx's or Apache's configuration listens on `port`.
-fn listens(line: &str, port: u16) -> bool {
-    let mut words = line
-        .split([' ', '\t', ';', '>'])
-        .filter(|word| !word.is_empty());
-    let directive = words.next().unwrap_or_default().to_ascii_lowercase();
-    let named = words.next().and_then(|address| address.rsplit(':').next());
-    matches!(directive.as_str(), "listen" | "<virtualhost")
-        && named == Some(port.to_string().as_str())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_lines_that_listen_on_a_port_are_recognised() {
-        for line in [
-            "listen 80;",
-            "\tlisten [::]:80 default_server;",
-            "Listen 80",
-            "<VirtualHost *:80>",
-        ] {
-            assert!(listens(line, 80), "{line}");
+fn advise(program: &str) -> &'static str {
+    match program {
+        "nginx" | "openresty" | "apache2" | "httpd" => {
+            "`sudo basic-agent configure --public` moves it behind the proxy on every node. If the agent is no service, give it an address such as 127.0.0.1:8080, and make [app] url match"
         }
-        for line in [
-            "listen 8080;",
-            "# listen 80;",
-            "proxy_pass http://app:80;",
-            "listen",
-            "",
-        ] {
-            assert!(!listens(line, 80), "{line}");
+        "caddy" => "Caddy orders its own certificates, so add the name to its Caddyfile instead",
+        "docker-proxy" => {
+            "If that container has no certificates of its own, `sudo basic-agent configure --public` moves it behind the proxy on every node"
         }
+        _ => "Give it an address such as 127.0.0.1:8080, and make [app] url match",
     }
 }

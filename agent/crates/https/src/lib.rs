@@ -5,10 +5,11 @@
 //! (`resolver`). When one is due (`schedule`), the nodes agree on who orders it (`duty`), and that node talks to the
 //! authority (`order`, `transport`), which may advise another time (`renewal`). Domains come from a node's settings or
 //! from a command (`domains`, after `checks`), and need two ports (`ports`) on every node (`survey`).
-//! `report` has the status, findings and metrics, also of certificates from files.
+//! `adopted` has the certificates of a web server whose ports the proxy has taken. `report` has the status, findings and metrics, also of certificates from files.
 //!
 //! The HTTP handlers are not here: the `api` crate calls into this one.
 
+mod adopted;
 mod checks;
 mod domains;
 mod duty;
@@ -25,6 +26,8 @@ mod transport;
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use adopted::Adopted;
 #[doc(hidden)]
 pub use checks::{HostChecks, PortHolder};
 #[doc(hidden)]

@@ -1,10 +1,14 @@
 //! The ports for HTTP and HTTPS. Configured ones are always open, and 80 and 443 while the node has a domain.
+//!
+//! One of `[public] ports` that is taken does not stop the agent, because the web server may be about to give it up.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::fmt;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Weak};
 
-use basic_agent_config::HttpsConfig;
-use basic_balancer::{Https, Ports, Site};
+use basic_agent_config::{HttpsConfig, PublicConfig, WebServerKind};
+use basic_agent_control::os::addresses;
+use basic_balancer::{EndpointId, Https, Ports, Site};
 use parking_lot::Mutex;
 
 use crate::duty::Acme;
@@ -17,7 +21,24 @@ pub struct PublicPorts {
     https: Port,
     /// A witness serves no requests, so domains that are added to the cluster do not concern it.
     pub(crate) is_witness: bool,
+    /// Those of `[public] ports`.
+    site: Vec<SocketAddr>,
+    /// Set if requests go to a web server's own listeners for HTTP and HTTPS.
+    web_server: Option<WebServer>,
     state: Mutex<State>,
+}
+
+#[derive(Clone)]
+struct WebServer {
+    has_tls: bool,
+    /// The node that runs certbot.
+    writer: Arc<dyn Fn() -> Option<EndpointId> + Send + Sync>,
+}
+
+impl fmt::Debug for WebServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WebServer").finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +52,8 @@ struct State {
     has_https: bool,
     /// Why a port that is needed is closed.
     error: Option<String>,
+    /// The ports of the site that are closed, each with the cause.
+    closed: Vec<(u16, String)>,
 }
 
 impl PublicPorts {
@@ -57,8 +80,37 @@ impl PublicPorts {
             https: port(https, 443),
             ports,
             is_witness,
+            site: Vec::new(),
+            web_server: None,
             state: Mutex::default(),
         })
+    }
+
+    /// Adds the site's own ports. `writer` names the node to which unknown ACME challenges go.
+    #[must_use]
+    pub fn with_site(
+        mut self,
+        public: &PublicConfig,
+        writer: Arc<dyn Fn() -> Option<EndpointId> + Send + Sync>,
+    ) -> Self {
+        let address = |port: &u16| {
+            let mut known = [self.http.address, self.https.address].into_iter();
+            let known = known.find(|it| it.port() == *port);
+            known.unwrap_or_else(|| public_address(self.ports.main(), *port))
+        };
+        self.site = public.ports.iter().map(address).collect();
+        let server = public.server.as_ref();
+        self.web_server = server
+            .filter(|it| it.kind != WebServerKind::Caddy)
+            .map(|it| WebServer {
+                has_tls: it.https_port.is_some(),
+                writer,
+            });
+        self
+    }
+
+    pub(crate) fn closed_for_site(&self) -> Vec<(u16, String)> {
+        self.state.lock().closed.clone()
     }
 
     /// The addresses that a domain needs, and that the proxy does not listen at.
@@ -75,19 +127,27 @@ impl PublicPorts {
     /// Opens or closes the ports. A port that cannot be bound is tried again at the next call.
     pub(crate) fn apply(&self, acme: &Acme, has_domains: bool) {
         let mut state = self.state.lock();
-        let has_https = has_domains || self.http.is_configured || self.https.is_configured;
+        let has_https = has_domains
+            || self.http.is_configured
+            || self.https.is_configured
+            || self.web_server.is_some();
         if std::mem::replace(&mut state.has_https, has_https) != has_https {
             self.ports.set_https(has_https.then(|| Https {
                 tls: acme.resolver.tls(),
                 http_address: Some(self.http.address),
                 port: self.https.address.port(),
-                site: Arc::new(Certified(acme.this.clone())),
+                site: Arc::new(Certified {
+                    acme: acme.this.clone(),
+                    web_server: self.web_server.clone(),
+                }),
             }));
         }
         state.error = None;
+        let failure = |it: &SocketAddr| Some((it.port(), self.ports.open(*it).err()?.to_string()));
+        state.closed = self.site.iter().filter_map(failure).collect();
         for port in [self.http, self.https] {
             let address = port.address;
-            if !has_domains && !port.is_configured {
+            if !has_domains && !port.is_configured && !self.site.contains(&address) {
                 self.ports.close(address);
             } else if let Err(error) = self.ports.open(address) {
                 state.error = Some(format!("it cannot listen on {address}: {error}"));
@@ -101,12 +161,7 @@ fn public_address(main: SocketAddr, port: u16) -> SocketAddr {
     if main.port() == port && !main.ip().is_loopback() {
         return main;
     }
-    let only_ipv6 = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only");
-    if only_ipv6.is_ok_and(|text| text.trim() == "0") {
-        (Ipv6Addr::UNSPECIFIED, port).into()
-    } else {
-        (Ipv4Addr::UNSPECIFIED, port).into()
-    }
+    addresses::any(port)
 }
 
 /// Whether this process could listen at `address`.
@@ -115,15 +170,34 @@ pub(crate) fn try_bind(address: SocketAddr) -> std::io::Result<()> {
 }
 
 #[derive(Debug)]
-struct Certified(Weak<Acme>);
+struct Certified {
+    acme: Weak<Acme>,
+    web_server: Option<WebServer>,
+}
 
 impl Site for Certified {
     fn challenge(&self, token: &str) -> Option<String> {
-        self.0.upgrade()?.challenge(token)
+        self.acme.upgrade()?.challenge(token)
+    }
+
+    fn has_entrances(&self) -> bool {
+        self.web_server.is_some()
+    }
+
+    fn serves_tls(&self, host: &str) -> bool {
+        self.web_server.as_ref().is_some_and(|it| it.has_tls)
+            && !self
+                .acme
+                .upgrade()
+                .is_some_and(|it| it.resolver.is_only_own(host))
+    }
+
+    fn challenged(&self) -> Option<EndpointId> {
+        (self.web_server.as_ref()?.writer)()
     }
 
     fn has_certificate(&self, host: &str) -> bool {
-        self.0.upgrade().is_some_and(|acme| {
+        self.acme.upgrade().is_some_and(|acme| {
             // With `http_listen` and a certificate of their own, operators have asked to redirect all other names.
             let is_other = acme.config.http_listen.is_some() && !acme.has(host);
             acme.resolver.covers(host) || (is_other && acme.resolver.has_own())

@@ -48,6 +48,14 @@ impl Certificates {
         self.acme.as_ref()
     }
 
+    /// Presents a web server's certificates, in place of those that it had before.
+    #[doc(hidden)]
+    pub fn adopt(&self, certificates: Vec<crate::Adopted>) {
+        if let Some(acme) = &self.acme {
+            acme.resolver.adopted.store(Arc::new(certificates));
+        }
+    }
+
     /// The domains in the order of the settings, then the files.
     pub fn list(&self) -> CertificateList {
         let mut list = CertificateList::default();
@@ -68,9 +76,19 @@ impl Certificates {
             let domains = acme.domains().into_iter();
             domains.map(|domain| Entry::of_domain(acme, domain))
         });
-        domains.chain(self.files.iter().map(|(name, tls)| Entry {
-            name: (*name).to_owned(),
-            validity: Validity::served_by(tls),
+        let mut adopted = std::collections::BTreeMap::new();
+        if let Some(acme) = &self.acme {
+            let all = acme.resolver.adopted.load();
+            adopted.extend(
+                all.iter()
+                    .map(|it| (it.file.display().to_string(), Some(it.validity))),
+            );
+        }
+        let own = self.files.iter();
+        let own = own.map(|(name, tls)| ((*name).to_owned(), Validity::served_by(tls)));
+        domains.chain(own.chain(adopted).map(|(name, validity)| Entry {
+            name,
+            validity,
             next_order: None,
             error: None,
         }))
@@ -170,6 +188,20 @@ impl Monitored for Certificates {
             for domain in acme.domains() {
                 findings.extend(acme.survey.lock().findings(&domain));
             }
+            let closed = acme
+                .ports
+                .get()
+                .into_iter()
+                .flat_map(|it| it.closed_for_site());
+            findings.extend(closed.map(|(port, cause)| {
+                let node = &self.node;
+                Finding::error(Kind::PortTaken, format!("the proxy on {node} cannot serve the site's port {port}"))
+                    .about(node)
+                    .subject(format!("port {port}"))
+                    .cause(cause)
+                    .evidence(format!("`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"))
+                    .next("if that is the web server, run `sudo basic-agent configure --public` on the writer; otherwise stop it. The agent keeps trying")
+            }));
         }
         findings
     }

@@ -15,6 +15,8 @@ use rustls::{CertificateError, Error, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 
+use crate::adopted::{self, Adopted};
+
 /// A certificate that matches its key and its domain.
 #[derive(Clone, Debug)]
 pub(crate) struct Usable {
@@ -45,6 +47,8 @@ pub struct Resolver {
     served: ArcSwap<HashMap<String, Usable>>,
     /// `[proxy] tls_cert`, for other names and for a domain without a valid certificate.
     own: Option<ServerTls>,
+    /// The web server's, with that of its default site first.
+    pub(crate) adopted: ArcSwap<Vec<Adopted>>,
     /// Self-signed, for when there is no other. An authority that was redirected to HTTPS accepts any certificate.
     placeholder: OnceLock<Option<Arc<CertifiedKey>>>,
 }
@@ -56,6 +60,7 @@ impl Resolver {
             domains: ArcSwap::from_pointee(domains),
             placeholder: OnceLock::new(),
             served: ArcSwap::default(),
+            adopted: ArcSwap::default(),
             own,
         })
     }
@@ -74,6 +79,11 @@ impl Resolver {
 
     pub(crate) fn validity(&self, domain: &str) -> Option<Validity> {
         Some(self.served.load().get(domain)?.validity)
+    }
+
+    /// Whether the proxy has a certificate for `host` that the web server has not.
+    pub(crate) fn is_only_own(&self, host: &str) -> bool {
+        self.served.load().contains_key(host) && adopted::find(&self.adopted.load(), host).is_none()
     }
 
     pub(crate) fn has_own(&self) -> bool {
@@ -119,8 +129,16 @@ impl ResolvesServerCert for Resolver {
             .server_name()
             .and_then(|name| served.get(name.trim_end_matches('.')));
         let valid = named.filter(|it| !it.validity.has_expired(SystemTime::now()));
-        if let (None, Some(own)) = (valid, &self.own) {
-            return own.current().cert_resolver.resolve(hello);
+        if valid.is_none() {
+            let all = self.adopted.load();
+            let name = hello.server_name().unwrap_or_default();
+            let found = adopted::find(&all, name.trim_end_matches('.'));
+            let is_default = named.is_none() && self.own.is_none();
+            if let Some(found) = found.or(all.first().filter(|_| is_default)) {
+                return Some(found.certified.clone());
+            } else if let Some(own) = &self.own {
+                return own.current().cert_resolver.resolve(hello);
+            }
         }
         // A health check by IP address sends no name.
         let first = || {

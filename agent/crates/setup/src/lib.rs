@@ -13,6 +13,7 @@
 //! - `journal`: applies the steps to the `host`, and undoes them if the set-up fails or is interrupted.
 //! - `containers`: does that for a Compose project.
 //! - `recover`, `loader`: fill the node from a backup. `standby` does that for a standby site, once it is promoted.
+//! - `public`: keeps the site's own addresses working on every node.
 //! - `configure`, `uninstall`: later changes to the host, as further steps in the same journal, and its reversal.
 
 #[doc(hidden)]
@@ -43,6 +44,8 @@ pub mod plan;
 pub mod platform;
 #[doc(hidden)]
 pub mod preflight;
+#[doc(hidden)]
+pub mod public;
 #[doc(hidden)]
 pub mod reach;
 mod recover;

@@ -27,6 +27,7 @@ pub const FILE_DEFAULT: &str = "basic-agent.toml";
 pub(crate) const DATA_DIR_DEFAULT: &str = "basic-agent-data";
 
 /// The configuration of a node that is being set up.
+#[derive(Clone)]
 pub struct NewNode {
     /// The file.
     pub file: PathBuf,
@@ -105,6 +106,17 @@ impl NewNode {
         };
         let absolute = absolute_paths(&Config::load(&sources)?.settings())?;
         sources.flags.extend(absolute);
+        Ok(Self::new(file, Config::load(&sources)?))
+    }
+
+    /// The node whose file has exactly this text. Nothing is derived.
+    pub(crate) fn of_text(file: PathBuf, text: &str) -> Result<Self, Error> {
+        let copy = temporary(text).map_err(crate::error::about(&std::env::temp_dir()))?;
+        let sources = Sources {
+            file: Some(copy.path().to_owned()),
+            environment: Environment::default(),
+            flags: Vec::new(),
+        };
         Ok(Self::new(file, Config::load(&sources)?))
     }
 

@@ -53,7 +53,14 @@ pub struct Choices {
     /// The cluster's generation. Only a backup has it.
     #[doc(hidden)]
     pub generation: Generation,
+    /// The content of [`SITE_FILE`], if the app has a web server.
+    #[doc(hidden)]
+    pub site: Option<String>,
 }
+
+/// The file in the data directory in which the agent keeps a copy of its web server's configuration.
+#[doc(hidden)]
+pub const SITE_FILE: &str = "site.json";
 
 impl Choices {
     /// The keys of `[api]` that keep it as closed as the member's, with their values.
@@ -173,6 +180,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     };
     Ok(Choices {
         settings: text,
+        site: paths::if_present(fs::read_to_string(settings.node.data_dir.join(SITE_FILE)))?,
         files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
         keys: None,
         generation: Generation::default(),

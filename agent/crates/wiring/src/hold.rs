@@ -51,6 +51,21 @@ impl Holds {
         self.directories.is_none() && self.pages.is_none()
     }
 
+    /// Waits until the other nodes have the files that this node has closed, and a standby its commits since then.
+    ///
+    /// # Errors
+    /// The commits may be lost.
+    #[doc(hidden)]
+    pub async fn await_published(&self, since: Instant) -> Result<(), basic_sql::Error> {
+        if let Some(copying) = self.directories.as_ref().and_then(Directories::publish) {
+            copying.await;
+        }
+        match self.pages.as_ref().filter(|it| !it.is_durable(since)) {
+            Some(pages) => pages.hold(self.own.as_str(), since).await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns whether every serving node has the files.
     async fn hold_files(
         &self,

@@ -71,3 +71,6 @@ pub mod writer;
 pub use basic_agent_control::{clock, scrub};
 pub use tunnel::relay;
 pub use upstream::tls::{EncryptedAppError, tls_trusting};
+
+#[doc(hidden)]
+pub use tunnel::client::PortTunnels;

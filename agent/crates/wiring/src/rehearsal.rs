@@ -5,7 +5,8 @@ use toml_edit::{DocumentMut, Item};
 use crate::choices::named_files;
 
 /// Every other table stores, sends or runs something: backups, sinks, alerts, hooks, traces and jobs.
-const KEPT_TABLES: [&str; 17] = [
+const KEPT_TABLES: [&str; 18] = [
+    "public",
     "node",
     "peer",
     "gossip",
@@ -35,6 +36,10 @@ pub fn restrict(settings: &mut DocumentMut) {
         for key in ACME_KEYS {
             proxy.remove(key);
         }
+    }
+    // Its names lead to the cluster that it rehearses.
+    if let Some(public) = settings.get_mut("public").and_then(Item::as_table_like_mut) {
+        public.remove("names");
     }
     if let Some(services) = settings.get_mut("services").and_then(Item::as_table_mut) {
         services.retain(|_, service| {

@@ -248,7 +248,8 @@ pub async fn app(config: &Config) -> Result<Target, RunError> {
         AppUrl::Https(host) => {
             let addresses = resolve(host).await?;
             let tls_ca = config.app.tls_ca.as_deref();
-            tls::target(host, addresses, tls_ca)?
+            let name = tls::probed_name(&config.app);
+            tls::named(tls::target(host, addresses, tls_ca)?, name.as_deref())
         }
         AppUrl::Unix(file) => Target::Unix(file.as_path().into()),
     };
@@ -256,6 +257,28 @@ pub async fn app(config: &Config) -> Result<Target, RunError> {
         true => http2::target(app),
         false => app,
     })
+}
+
+/// Like [`app`], with the listeners of a web server whose ports the proxy has taken.
+///
+/// # Errors
+/// As for [`app`].
+#[doc(hidden)]
+pub async fn site(settings: &basic_agent_config::Settings) -> Result<Target, RunError> {
+    let app = app(settings).await?;
+    Ok(crate::upstream::entrances::target(app, settings)?)
+}
+
+/// A server of this host that speaks TLS. Its certificate is not verified.
+///
+/// # Errors
+/// TLS cannot be set up.
+#[doc(hidden)]
+pub fn local_tls(port: u16, name: Option<&str>) -> Result<Target, RunError> {
+    Ok(tls::on_loopback(
+        (std::net::Ipv4Addr::LOCALHOST, port).into(),
+        name,
+    )?)
 }
 
 /// The address of a plain HTTP/1.1 app that has exactly one, which other nodes may use directly.

@@ -11,7 +11,7 @@ from textwrap import dedent
 from harness.support import REPOSITORY, TIMEOUT
 
 OPERATOR = "ann"
-CONFIRMATIONS = {"Type yes to continue:": "yes", "[y/N]": "y"}
+CONFIRMATIONS = {"Type yes to continue:": "yes", "Type yes to test:": "yes", "[y/N]": "y"}
 
 
 class Page:

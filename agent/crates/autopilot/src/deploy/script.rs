@@ -91,8 +91,10 @@ pub(super) async fn run_update(
     limit: Duration,
 ) -> Result<(), String> {
     let own = data_dir.to_owned();
-    if let Ok(Err(error)) = spawn_blocking(move || update::forget_writes(&own)).await {
-        warn!(%error, "cannot forget where the previous update has written");
+    if let Ok(Err(error)) =
+        spawn_blocking(move || update::note_start(&own, SystemTime::now())).await
+    {
+        warn!(%error, "cannot note the start of an update");
     }
     note_end(data_dir, SystemTime::now() + limit + STOP_TIMEOUT).await;
     let outcome = run(command, data_dir, limit, pending()).await;

@@ -41,6 +41,9 @@ const REUSE_MAX: Duration = Duration::from_secs(600);
 const IDLE_RATIO: u32 = 100;
 /// How long a unit's settings are reused.
 const PLACES_REUSE: Duration = Duration::from_secs(300);
+/// The names of the web server's files begin with this, and an agent that compares them has this name itself. The names
+/// are absolute, so an older agent ignores them.
+const WEB_SERVER: &str = "/web server";
 /// The files that a finding names.
 const NAMED_MAX: usize = 3;
 
@@ -56,6 +59,8 @@ pub struct Parts {
     pub writer: Writer,
     /// During one, a difference is no fault.
     pub deployments: Arc<Deployments>,
+    /// Knows the web server's files, which are part of the app.
+    pub site: Arc<crate::site::SiteWatch>,
     /// Set while this node differs from the writer and another standby does not.
     pub is_worse_successor: Arc<AtomicBool>,
 }
@@ -223,12 +228,18 @@ impl Fingerprints {
         let names = BTreeSet::from_iter(one.keys().chain(other.keys()));
         // A file outside the app's directory that only one node knows may just have another path there.
         let is_comparable = |name: &String| {
-            Path::new(name).is_relative() || one.contains_key(name) && other.contains_key(name)
+            let known = if name.starts_with(WEB_SERVER) {
+                WEB_SERVER
+            } else {
+                name
+            };
+            Path::new(name).is_relative() || one.contains_key(known) && other.contains_key(known)
         };
         let differing = names
             .into_iter()
             .filter(|name| one.get(*name) != other.get(*name) && is_comparable(name));
-        let paths = differing.map(|name| directory.join(name));
+        let paths =
+            differing.map(|name| directory.join(name.strip_prefix(WEB_SERVER).unwrap_or(name)));
         paths
             .filter(|path| !dismissed.iter().any(|entry| path.starts_with(entry)))
             .collect()
@@ -275,6 +286,7 @@ impl Fingerprints {
             None => Images::default(),
         };
         let tasks = self.tasks.clone();
+        let site = self.parts.site.digests();
         // The scan keeps the lock, so that a caller's timeout does not start a second one.
         let scanning = spawn_blocking(move || {
             let scan = &mut *scan;
@@ -287,9 +299,13 @@ impl Fingerprints {
             let mut hashes = scan.scanner.scan(&places);
             let directory = places.directory.unwrap_or_default();
             images.add_to(&mut hashes, &directory, &loaded.settings().node.data_dir);
+            let named =
+                |(path, hash): (PathBuf, _)| (format!("{WEB_SERVER}{}", path.display()), hash);
+            hashes.extend(site.into_iter().map(named));
             // A node that knows no file of the app takes no part in the comparison.
             if !hashes.is_empty() {
                 tasks.add_to(&mut hashes);
+                hashes.insert(WEB_SERVER.to_owned(), blake3::hash(b""));
             }
             scan.hashes = Arc::new(hashes);
             scan.scanned_at = Some(Instant::now());
@@ -329,6 +345,11 @@ impl Monitored for Fingerprints {
                 (
                     "they have different [jobs] or [services], and one that the writer lacks runs nowhere",
                     "give every node the same [jobs] and [services], and restart its agent",
+                )
+            } else if self.parts.site.is_configuration(&files[0]) {
+                (
+                    "the hosts' web servers have different sites",
+                    "if the agent serves the site's ports, run `sudo basic-agent configure --public` on the writer, which copies its sites to all hosts; otherwise copy the file, and reload the web server. If it is meant to differ, add its path to [app] dismiss",
                 )
             } else {
                 (

@@ -46,7 +46,7 @@ impl Service {
     /// Lets this node be chosen as the writer again, although its container was failing when it last ran here.
     pub(crate) fn forget_container_failure(&self) {
         if self.container().is_some() {
-            self.update(|state| state.life.forget_failure());
+            self.forget_failure();
         }
     }
 

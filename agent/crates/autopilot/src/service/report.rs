@@ -131,7 +131,7 @@ impl Service {
         }
     }
 
-    fn last_lines(&self) -> Vec<String> {
+    pub(crate) fn last_lines(&self) -> Vec<String> {
         let lines = self.last_lines.borrow().clone();
         let shorten = |line: &String| logs::redact(line).chars().take(LINE_CHARS_MAX).collect();
         lines.iter().map(shorten).collect()

@@ -192,7 +192,9 @@ impl Service {
             .then(|| self.turn.try_lock().ok())
             .flatten();
         let Some(name) = self.unit() else {
-            let runs = turn.is_some() && self.is_port_taken().await;
+            // The agent itself listens at a port that it forwards.
+            let is_forwarded = self.ports.try_write().is_err();
+            let runs = turn.is_some() && !is_forwarded && self.is_port_taken().await;
             let cause = || format!("another process listens at {}", self.url());
             return Ok(runs.then(cause).map(Problem::RunsOnStandby));
         };

@@ -58,7 +58,17 @@ impl Contents {
 
     /// Adds the node's settings, with its secrets, so the backup must be encrypted.
     pub(super) fn add_settings(&mut self, loaded: &Loaded) {
-        let read = choices::for_recovery(loaded).and_then(|it| Ok(serde_json::to_string(&it)?));
+        let read = choices::for_recovery(loaded).and_then(|mut choices| {
+            // A recovery needs the settings more than it needs these files.
+            if serde_json::to_string(&choices)?.len() > SETTINGS_BYTES_MAX
+                && choices.site.take().is_some()
+            {
+                let cause = "with the settings, they exceed 1 MiB".to_owned();
+                self.omissions
+                    .push(Omission::failed("the web server's files", cause));
+            }
+            Ok(serde_json::to_string(&choices)?)
+        });
         let omission = match read {
             Ok(settings) if settings.len() <= SETTINGS_BYTES_MAX => {
                 self.notes.settings = Some(settings);

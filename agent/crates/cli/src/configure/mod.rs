@@ -21,7 +21,7 @@ use crate::output::{Output, shown};
 const DRAFT: &str = "basic-agent.toml";
 
 /// Flags of `configure`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct Configure {
     /// Set a key, such as deploy.update=/usr/local/bin/update or jobs.report.schedule=@daily. May be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
@@ -35,6 +35,10 @@ pub(super) struct Configure {
     /// Give all nodes this node's value of a key or a table, with this host's version of the files that it names.
     #[arg(long, value_name = "KEY")]
     copy: Vec<String>,
+    /// Make the site's own addresses work on every node, as `init --detect --public` does, and give all nodes this
+    /// host's sites of the web server. Run it on the writer, also after a change of those sites.
+    #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local"])]
+    public: bool,
     /// Change only this node.
     #[arg(long)]
     local: bool,
@@ -46,6 +50,15 @@ pub(super) struct Configure {
 }
 
 impl Configure {
+    /// `configure --public`, for another command that needs ports 80 and 443.
+    pub(super) fn public(credentials: CredentialArgs) -> Self {
+        Self {
+            public: true,
+            credentials,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn execute(
         self,
         environment: &Environment,
@@ -53,6 +66,9 @@ impl Configure {
     ) -> Result<(), CliError> {
         crate::init::log_decisions()?;
         let text = local::read()?;
+        if self.public {
+            return self.make_public(environment, output);
+        }
         if self
             .flags()
             .iter()
@@ -70,6 +86,37 @@ impl Configure {
             output.remark(format_args!("your version is kept in {}", kept.display()));
         }
         outcome
+    }
+
+    fn make_public(&self, environment: &Environment, output: &mut Output) -> Result<(), CliError> {
+        let agent = Installed::open(&self.credentials, environment)?;
+        let status = agent.writer()?;
+        if let Some(writer) = status.status.report.writer.filter(|_| !status.is_writer) {
+            return Err(failure(format!(
+                "run this on the writer, {}, where the app and its services can be examined. Nothing was changed",
+                shown(&writer)
+            )));
+        }
+        let Some(changes) = basic_agent_setup::public::changes(&agent.loaded, output)? else {
+            output.remark("the settings are unchanged");
+            return Ok(());
+        };
+        output.remark("note: while a host gives its ports to the agent, requests to that host fail for some seconds");
+        for change in changes.certificates.into_iter().chain([changes.addresses]) {
+            let rollout = Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
+            self.confirm(output)?;
+            rollout.run(output)?;
+        }
+        Ok(())
+    }
+
+    fn confirm(&self, output: &mut Output) -> Result<(), CliError> {
+        if !self.yes && stdin().is_terminal() && !output.confirms() {
+            return Err(failure(
+                "that was not confirmed. Nothing was changed".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     fn change(
@@ -107,11 +154,7 @@ impl Configure {
             own.id.clone_from(&shared.id);
         }
         let rollout = Rollout::plan(&agent, Some(own), shared, output)?;
-        if !self.yes && stdin().is_terminal() && !output.confirms() {
-            return Err(failure(
-                "that was not confirmed. Nothing was changed".to_owned(),
-            ));
-        }
+        self.confirm(output)?;
         rollout.run(output)?;
         if moved.is_none() || self.local {
             return Ok(());

@@ -61,10 +61,23 @@ impl Reader {
             .map(|entry| entry.0)
             .filter(|entry| !entry.is_empty())
             .collect();
+        self.application.ports = self.required(&app::PORTS);
+        let own_port = self.application.ports.first();
+        if let Some(first) =
+            own_port.filter(|_| launch.command.words().is_empty() && !self.has_container())
+        {
+            let expected = "possible without [app] unit, command or container, because the agent must know where the app runs";
+            self.refuse(app::PORTS.id(), first.port.to_string(), expected);
+        }
         self.application.jobs = self.tables(&job::JOBS, Self::job);
         self.application.services = self.tables(&service::SERVICES, Self::service);
         self.refuse_shared_names();
         launch
+    }
+
+    fn has_container(&self) -> bool {
+        let mut given = self.assignments.iter();
+        given.any(|it| it.key.id() == app::CONTAINER.id())
     }
 
     fn job(&mut self) -> JobSettings {
@@ -96,6 +109,7 @@ impl Reader {
             },
             run_on: self.required(&service::RUN_ON),
             health: self.optional(&service::HEALTH),
+            ports: self.required(&service::PORTS),
             process: self.process(&service::PROCESS),
         };
         let process = &settings.process;

@@ -44,6 +44,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &IGNORE,
     &WIPES,
     &DISMISS,
+    &PORTS,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -260,3 +261,5 @@ pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
     "web",
     "The app's service in the Compose project, in place of a command.",
 );
+
+pub(crate) static PORTS: Key<Vec<crate::ForwardedPort>> = super::public::forwarded("app");

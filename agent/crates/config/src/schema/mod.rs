@@ -21,6 +21,7 @@ pub(super) mod node;
 pub(super) mod peer;
 pub(super) mod process;
 pub(super) mod proxy;
+pub(super) mod public;
 pub(super) mod redis;
 pub(super) mod replication;
 mod route;
@@ -62,6 +63,7 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     traces::KEYS,
     deploy::KEYS,
     compose::KEYS,
+    public::KEYS,
 ];
 
 /// Every key outside the families.

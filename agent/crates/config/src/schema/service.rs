@@ -18,6 +18,7 @@ pub(crate) static SERVICES: Family = Family {
         &CONTAINER,
         &RUN_ON,
         &HEALTH,
+        &PORTS,
         &PROCESS.user,
         &PROCESS.working_dir,
         &PROCESS.environment_file,
@@ -62,6 +63,8 @@ pub(crate) static HEALTH: Key<WebhookUrl> = Key::new(
     },
     "A URL that is probed as often as the app. While it fails, this node's app counts as unhealthy.",
 );
+
+pub(crate) static PORTS: Key<Vec<crate::ForwardedPort>> = super::public::forwarded(TABLE);
 
 pub(crate) static PROCESS: ProcessKeys = ProcessKeys::of(TABLE);
 

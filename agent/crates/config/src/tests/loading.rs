@@ -301,7 +301,10 @@ fn every_key_of_the_schema_takes_effect_when_set() {
         [redis]\nurl = 'redis://localhost'\ndata_dir = 'r'\ncontainer = 'redis'\n\
         [compose]\ndirectory = '/srv'\nname = 'shop'\nfiles = ['a.yaml']\noverride_file = 'b.yaml'\n\
         command = ['docker-compose']\nengine = '/run/engine.sock'";
-    let files = [EVERY_KEY, detected, offsite, project]
+    let public = "[app]\nunit = 'shop'\nports = [2222]\n\
+        [public]\nports = [80, 443]\nnames = ['shop.example.org']\nserver = 'nginx'\nserver_unit = 'nginx'\n\
+        server_configuration = '/etc/nginx/nginx.conf'\nhttp_port = 9480\nhttps_port = 9443";
+    let files = [EVERY_KEY, detected, offsite, project, public]
         .map(|file| Given::nothing().file(file).load().unwrap());
     for key in KEYS {
         let is_set = files.iter().any(|loaded| {

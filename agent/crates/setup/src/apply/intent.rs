@@ -49,6 +49,9 @@ pub(crate) struct Intent {
     pub(crate) redis_dir: Option<PathBuf>,
     /// The plan's lines about what the agent does at its first start.
     pub(crate) first_start: Vec<String>,
+    /// The steps that write and check the web server's files, and the one that makes it use them.
+    pub(crate) site: Vec<Step>,
+    pub(crate) site_reload: Option<Step>,
     /// With `--recover`, the steps that fill the node.
     pub(crate) recovery: Vec<Step>,
     pub(crate) service: Option<ServiceIntent>,
@@ -130,6 +133,8 @@ impl Intent {
             version: None,
             redis_dir: plan.redis.as_ref().map(|it| it.data_dir.clone()),
             first_start: first_start_lines(request, node, later),
+            site: plan.site.early.clone(),
+            site_reload: plan.site.reload.clone(),
             recovery: recovery.transpose()?.unwrap_or_default(),
             service: service.map(|it| ServiceIntent {
                 files: it.files.clone(),

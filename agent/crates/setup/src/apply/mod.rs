@@ -60,10 +60,17 @@ pub fn prepare(
         crate::replaced::set_aside(data_dir.as_ref(), &mut transaction, output)?;
     }
     crate::uninstall::Kept::resume(&mut request)?;
+    plan::public::locate_app(&mut request)?;
     let (mut plan, mut node) = plan::decide(&request)?;
     let mut obstacles = std::mem::take(&mut plan.obstacles);
     if obstacles.is_empty() {
         node = plan::inventory::review(&request, &mut plan, node, output)?;
+    }
+    // The app is checked where it is now.
+    let present = node.settings.clone();
+    if obstacles.is_empty() {
+        let completed = plan::public::complete(&request, &mut plan, node.clone());
+        node = obstacles.note(completed).unwrap_or(node);
         add_notes(&mut plan, &node);
         plan.show(output);
     }
@@ -79,7 +86,7 @@ pub fn prepare(
     let later = left_for_first_start(&request, &plan, &node);
     let mut intent = Intent::of(&request, &plan, &node, service.as_ref(), &later)?;
     if request.checks {
-        obstacles.note(preflight::check_ports(settings, output));
+        obstacles.note(preflight::check_ports(&present, output));
         let contact = request.contact.as_ref();
         let survey = contact.map(|it| checks::cluster(it, settings, &mut obstacles, output));
         let survey = survey.transpose()?.unwrap_or_default();

@@ -56,6 +56,7 @@ pub(crate) fn plan(facts: &Facts, intent: &Intent) -> Result<Sequence, Vec<Refus
     server_steps.extend((!servers.units.is_empty()).then_some(Step::MaskUnits(servers)));
     sequence.add_or_leave(intent, Stage::Servers, server_steps);
 
+    sequence.add(Stage::Agent, intent.site_reload.clone());
     let lines = intent.first_start.clone();
     sequence.add(Stage::Agent, [Step::Task(Task::LeaveWork { lines })]);
     sequence.add(Stage::Agent, intent.recovery.iter().cloned());
@@ -109,6 +110,7 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
         steps.extend(service.files.early_steps(facts));
         steps.extend(service.tries_server.then_some(Step::Task(Task::TryServer)));
     }
+    steps.extend(intent.site.iter().cloned());
     steps
 }
 

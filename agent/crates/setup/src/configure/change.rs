@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::edits::Edit;
 use crate::error::{Error, Result, about, refuse};
+use crate::public::site::SiteFiles;
 
 /// A node that has missed more changes than this gets a finding about its settings instead.
 const RECORDS_MAX: usize = 64;
@@ -38,6 +39,13 @@ pub struct Change {
     pub(crate) owners: BTreeMap<PathBuf, NamedAccess>,
     /// A node's previous peer address and its new one, for the others' seeds.
     pub moved: Option<(String, String)>,
+    /// The web server's files, for `configure --public`.
+    pub(crate) site: Option<SiteFiles>,
+    /// New directories whose files are not merged. A node sets its own aside, and gets those of the first node.
+    pub(crate) replaced: Vec<PathBuf>,
+    /// This copy is for the node on which the change was made.
+    #[serde(skip)]
+    pub(crate) is_own: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -124,6 +132,14 @@ impl Change {
             .sort_by_key(|it| (it.path.clone(), it.is_argument));
         change.files.dedup_by_key(|it| it.path.clone());
         Ok(Self { edits, ..change })
+    }
+
+    /// The copy for the node on which it was made.
+    pub fn for_origin(&self) -> Self {
+        Self {
+            is_own: true,
+            ..self.clone()
+        }
     }
 
     /// When it was made, in milliseconds since the Unix epoch.

@@ -212,8 +212,9 @@ fn digests(settings: BTreeMap<Key, String>) -> BTreeMap<String, String> {
         match Vec::from_iter(key.iter().map(String::as_str))[..] {
             [.., last] if last.ends_with("_file") || last == "working_dir" => {}
             ["app", "directories", _] => drop(digests.insert(key.join("."), String::new())),
-            ["services", _, "run_on"]
-            | ["app", "run_on" | "ignore"]
+            ["services", _, "run_on" | "ports"]
+            | ["public", "ports" | "http_port" | "https_port"]
+            | ["app", "run_on" | "ignore" | "ports"]
             | ["database", "peer_authentication" | "exclude"]
             | ["gossip", "interval"]
             | [

@@ -18,8 +18,9 @@ use crate::host::real::RealHost;
 use crate::host::{Access, Enablement, Host, Work};
 use crate::journal::Transaction;
 use crate::node::{self, NewNode};
+use crate::public::install::{self, SiteSteps, Source};
 use crate::steps::{
-    CreateDirectory, Entry, Goal, Reason, Saved, Stage, Step, TakeUnits, TakenUnit, Task,
+    CreateDirectory, Entry, Goal, Reason, Saved, SetAside, Stage, Step, TakeUnits, TakenUnit, Task,
 };
 use crate::systemd::host_file::{self, Content, HostFile};
 use crate::systemd::service::{CONFIG, DROP_IN, Service};
@@ -59,10 +60,11 @@ pub fn read() -> Result<String> {
 /// Returns the lines of this host's plan, which has none if the host has the change already. It only reads.
 pub fn check(change: &Change) -> Result<Vec<String>> {
     let Planned { entries, notes, .. } = plan(change)?;
-    // The first step is there only for its undo, and describes the last.
-    let (marker, rest) = entries.split_at(entries.len().min(1));
+    // That step is there only for its undo, and describes the last.
+    let is_marker = |it: &&Entry| matches!(it.step, Step::Task(Task::Reconfigure { .. }));
+    let (marker, rest): (Vec<_>, Vec<_>) = entries.iter().partition(is_marker);
     Ok(rest
-        .iter()
+        .into_iter()
         .chain(marker)
         .flat_map(|it| it.step.action().describe())
         .chain(notes)
@@ -217,20 +219,72 @@ fn plan(change: &Change) -> Result<Planned> {
             mode,
         }));
     }
+    let is_new = |it: &&PathBuf| {
+        !change.is_own
+            && changed
+                .iter()
+                .flat_map(Edit::texts)
+                .any(|text| Path::new(&text) == *it)
+    };
+    let replaced = Vec::from_iter(change.replaced.iter().filter(is_new));
+    for directory in &replaced {
+        let saved =
+            directory.with_added_extension(format!("before-{}", basic_os::saved::timestamp()));
+        steps.extend((!host.list(directory)?.is_empty()).then(|| {
+            Step::SetAside(SetAside {
+                directory: (*directory).clone(),
+                saved: Some(saved),
+                failed: None,
+            })
+        }));
+    }
     steps.extend(files.iter().map(|it| it.step(&facts)));
     steps.extend(has_new_sandbox.then_some(Step::Task(Task::HandOverFiles)));
     let units = new_units(&mut host, &changed)?;
-    let entries = sequence(
-        steps,
-        units,
-        needs_restart || has_new_sandbox || has_new_input,
-    );
+    let restarts = needs_restart || has_new_sandbox || has_new_input;
+    let mut site = site_steps(change, &changed, &node)?;
+    let mut notes = std::mem::take(&mut site.notes);
+    if change.replaced.is_empty() {
+        notes.extend(merged_directories(&mut host, &changed)?);
+    }
     Ok(Planned {
+        entries: around(site, sequence(steps, units, restarts)),
         node,
         service,
-        entries,
-        notes: merged_directories(&mut host, &changed)?,
+        notes,
     })
+}
+
+/// Checks the ports that the change takes, and plans the web server's files.
+fn site_steps(change: &Change, changed: &[Edit], node: &NewNode) -> Result<SiteSteps> {
+    if changed.iter().any(|it| it.field() == "ports") {
+        install::check_ports(&node.settings)?;
+        if !node.settings.moved_ports().is_empty() {
+            crate::public::project::check_override(&node.settings)?;
+        }
+    }
+    let source = if change.is_own {
+        Source::Own
+    } else {
+        Source::Member
+    };
+    let site = change
+        .site
+        .as_ref()
+        .map(|it| install::plan(it, source, &node.settings));
+    Ok(site.transpose()?.unwrap_or_default())
+}
+
+/// The web server gives its ports up before the agent starts with them, and after a failure gets them back last.
+fn around(site: SiteSteps, mut entries: Vec<Entry>) -> Vec<Entry> {
+    let start = entries.iter().position(|it| it.stage == Stage::Agent);
+    let start = start.unwrap_or(entries.len());
+    entries.splice(start..start, site.reload.map(|it| it.at(Stage::Agent)));
+    entries.splice(
+        ..0,
+        site.early.into_iter().map(|it| it.at(Stage::Preparation)),
+    );
+    entries
 }
 
 /// A host may have files of its own in a new directory: uploads from its time as the writer, or an outdated copy.

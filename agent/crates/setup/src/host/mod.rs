@@ -7,6 +7,7 @@ pub(crate) mod real;
 #[cfg(test)]
 pub(crate) mod recorded;
 mod tasks;
+mod web_server;
 
 use std::path::Path;
 

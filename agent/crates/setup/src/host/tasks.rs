@@ -16,6 +16,7 @@ use basic_os::{atomic, paths};
 
 use super::Host as _;
 use super::real::RealHost;
+use super::web_server;
 use crate::apply::{checks, verify};
 use crate::containers::{self, ProjectTakeover};
 use crate::error::{Error, Result, about};
@@ -141,8 +142,14 @@ pub(super) fn perform(
             verify::service(settings, work.began, *goal, &work.known, work.output)
         }
         Task::ReloadAgent => activate(host, false),
+        Task::ReloadWebServer {
+            unit,
+            local,
+            is_managed,
+        } => web_server::reload(host, unit, local, !is_managed),
         Task::ConfirmStopped(_)
         | Task::Reconfigure { .. }
+        | Task::RestoreWebServer { .. }
         | Task::Protect { .. }
         | Task::ManageData(_) => Ok(()),
     }
@@ -195,6 +202,9 @@ pub(super) fn revert(
         }
         // The reason for a failed set-up may keep this from working too, and the server must run again all the same.
         (Task::ManageData(data), _) => Ok(note_failure(release_data(host, data))),
+        (Task::RestoreWebServer { unit, public }, _) => {
+            web_server::restore(host, unit, public).map(done)
+        }
         (Task::Reconfigure { restarts }, _) => activate(host, *restarts).map(done),
         _ => Ok(Vec::new()),
     }

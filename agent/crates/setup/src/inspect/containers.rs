@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::time::SystemTime;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, MountPoint, PROJECT_LABEL, Summary};
 use basic_agent_compose::server::Server;
@@ -19,6 +19,7 @@ use super::sockets::{self, Address};
 use super::unmanaged::configure;
 use super::{mounted, unmanaged};
 use crate::inventory::Entry;
+use crate::public::listeners::Listener;
 
 /// The database servers in the containers of this host.
 pub(crate) fn servers() -> Vec<(Service, Process)> {
@@ -64,6 +65,7 @@ pub(crate) struct Report {
     pub(super) open: Vec<Finding>,
     /// The mounts that are not open.
     pub(crate) entries: Vec<Entry>,
+    pub(super) listeners: Vec<Listener>,
 }
 
 impl Report {
@@ -93,7 +95,10 @@ pub(super) async fn examine(
     }
     let own = BTreeSet::from_iter(running.iter().flat_map(|(_, it)| it.addresses()));
     let project = compose.project().await?;
-    let mut report = Report::default();
+    let mut report = Report {
+        listeners: Listener::of_project(&project, settings),
+        ..Report::default()
+    };
     let mut findings = mounted::uncovered_volumes(compose, settings).await?;
     let is_cache =
         |name: &str| (project.services.get(name)).is_some_and(|it| it.product() == MEMCACHED);
@@ -197,7 +202,7 @@ fn neighbor(container: &Summary, network: &str) -> Finding {
     let fact = format!(
         "the container {name} shares a network with the app, and is not part of the cluster"
     );
-    Finding::warning(Code::DataDiffers, fact)
+    Finding::warning(Kind::StateNotReplicated, fact)
         .cause("it stays on this host with its data when the app moves, and it cannot reach the app on another host")
         .subject(name)
         .evidence(format!("it is on the network {network}, but not in the app's Compose project"))

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding as ReleasedFinding;
 use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
 use http::header::HOST;
@@ -30,6 +31,8 @@ use super::{containers, crontab, names, unmanaged, update};
 use crate::inventory::code::Code;
 use crate::inventory::covered::Covered;
 use crate::inventory::{Class, Clues, Entry, Evidence, Inventory, Scope};
+use crate::public::listeners::{Listener, Owner};
+use crate::public::web::is_infrastructure;
 use crate::systemd::units::{property, unit_of};
 use basic_agent_config::Installation;
 
@@ -149,9 +152,9 @@ impl Inspector {
     ///
     /// # Errors
     /// Why the app cannot be inspected.
-    pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
+    pub fn inspect(&mut self) -> Result<Vec<ReleasedFinding>, Hidden> {
         self.sample()?;
-        Ok(self.findings())
+        Ok(Finding::strip(self.findings()))
     }
 
     /// Looks at the app's processes or containers.
@@ -264,6 +267,45 @@ impl Inspector {
         self.known.iter().chain(&self.siblings)
     }
 
+    /// The TCP ports of the app and its services.
+    pub(crate) fn listeners(&self) -> Vec<Listener> {
+        let mut listeners = self.project.listeners.clone();
+        let sockets = if self.known.is_some() {
+            sockets::tcp()
+        } else {
+            Vec::new()
+        };
+        for (owner, known) in self.owned() {
+            listeners.extend(Listener::of_processes(&owner, &known.app.family, &sockets));
+        }
+        listeners
+    }
+
+    /// Where the app and its services accept connections, also in the file system.
+    pub(crate) fn addresses(&self) -> Vec<sockets::Address> {
+        let processes = self.owned().flat_map(|(_, it)| &it.app.family);
+        let inodes = Vec::from_iter(processes.flat_map(Process::sockets));
+        let own = sockets::streams()
+            .into_iter()
+            .filter(|it| it.is_listening && inodes.contains(&it.inode));
+        let published = self.project.listeners.iter().map(Listener::socket_address);
+        own.filter_map(|it| it.local).chain(published).collect()
+    }
+
+    /// The programs that the agent runs, each with its table in the settings.
+    fn owned(&self) -> impl Iterator<Item = (Owner, &Known)> {
+        let services = self.siblings.iter().filter_map(|known| {
+            let unit = known.app.main.unit()?;
+            let (name, _) = self
+                .settings
+                .services
+                .iter()
+                .find(|(_, it)| it.unit() == Some(&unit))?;
+            Some((Owner::Service(name.clone()), known))
+        });
+        self.known.iter().map(|it| (Owner::App, it)).chain(services)
+    }
+
     /// Their accounts.
     pub(crate) fn accounts(&self) -> Vec<Account> {
         let mut accounts = Vec::from_iter(self.programs().filter_map(|it| it.account.clone()));
@@ -291,7 +333,13 @@ impl Inspector {
         };
         let account = self.installation.user.as_deref().and_then(Account::find);
         Scope {
-            units: self.settings.units().into_iter().map(service_of).collect(),
+            units: self
+                .settings
+                .units()
+                .into_iter()
+                .filter(|it| !is_infrastructure(it, &self.settings))
+                .map(service_of)
+                .collect(),
             users: account.map(|it| it.user).into_iter().collect(),
             agent_unit: Process::current()
                 .and_then(|it| it.unit())
@@ -477,6 +525,11 @@ impl Inspector {
         let unit = self.settings.process.unit.as_deref();
         let probe = self.settings.app.probe_options();
         let host = probe.headers.get(HOST).and_then(|it| it.to_str().ok());
-        App::find_for(&self.settings.app.url, unit, host).map(Known::new)
+        let app = App::find_for(&self.settings.app.url, unit, host)?;
+        // A standby's agent listens at the app's port itself, if that is forwarded.
+        if app.main.pid == std::process::id() && !self.settings.ports.is_empty() {
+            return Err(Hidden::NotRunning);
+        }
+        Ok(Known::new(app))
     }
 }

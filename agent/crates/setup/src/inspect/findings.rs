@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use basic_agent_api_types::exact::{self, Kind};
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::Finding as ReleasedFinding;
 use basic_agent_config::{DatabaseSettings, Settings};
 
 use super::service::{Connection, Service};
 use super::sockets::Address;
 use super::unmanaged;
-use crate::inventory;
 
 /// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.
 const CONFLICTS: &str = "conflicts";
@@ -84,27 +83,18 @@ pub(super) fn is_configured(settings: &Settings, connection: &Connection) -> boo
 }
 
 /// Whether `[app] dismiss` names a finding's subject, or a directory above it.
-pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
+pub fn is_dismissed(finding: &ReleasedFinding, dismissed: &[String]) -> bool {
     let subject = Path::new(finding.subject.as_deref().unwrap_or_default());
     dismissed.iter().any(|entry| subject.starts_with(entry))
 }
 
-/// Adds the kinds to an inspection's findings, which have the released type.
-pub(super) fn with_kinds(findings: Vec<Finding>) -> Vec<exact::Finding> {
-    let with_kind = |finding: Finding| {
-        let kind = match finding.subject.as_deref() {
-            _ if finding.cause == unmanaged::CAUSE => Kind::TaskUnmanaged,
-            _ if finding.cause == inventory::CODE_CAUSE => Kind::CodeReplicated,
-            Some(CONFLICTS | LOCKS) => Kind::AppExpectsOneCopy,
-            _ => Kind::StateNotReplicated,
-        };
-        exact::Finding::named(kind, finding)
-    };
-    findings.into_iter().map(with_kind).collect()
+/// A sign that an app which runs on all nodes expects to be alone.
+pub fn recurring_conflicts(directory: &str, count: u64) -> ReleasedFinding {
+    conflicts(directory, count).released
 }
 
-/// A sign that an app which runs on all nodes expects to be alone.
-pub fn recurring_conflicts(directory: &str, count: u64) -> Finding {
+/// Like [`recurring_conflicts`], with its kind.
+pub(super) fn conflicts(directory: &str, count: u64) -> Finding {
     let evidence = format!(
         "{count} files in {directory} were changed on several nodes at once in the last day"
     );
@@ -121,7 +111,7 @@ pub(super) fn expects_to_be_alone(lock: &Path) -> Finding {
 
 fn alone() -> Finding {
     Finding::warning(
-        Code::DataDiffers,
+        Kind::AppExpectsOneCopy,
         "the app runs on all nodes, but seems to expect to be alone",
     )
     .cause("its copies can accept changes that contradict each other")
@@ -133,7 +123,7 @@ pub(super) fn open_store(path: &Path) -> Finding {
         "the app's embedded store {} is not replicated reliably",
         path.display()
     );
-    Finding::warning(Code::DataDiffers, fact)
+    Finding::warning(Kind::StateNotReplicated, fact)
         .cause("its files are copied while they change, so a failover can lose its last writes or find it corrupt")
         .subject(path.display())
         .evidence("the app keeps it open for writing")
@@ -142,7 +132,7 @@ pub(super) fn open_store(path: &Path) -> Finding {
 
 pub(super) fn attributes(example: &Path) -> Finding {
     let finding = Finding::warning(
-        Code::DataDiffers,
+        Kind::StateNotReplicated,
         "the extended attributes of the app's files are not replicated",
     )
     .cause("other nodes and backups get only the files' content, owner, mode and time")
@@ -153,8 +143,11 @@ pub(super) fn attributes(example: &Path) -> Finding {
 }
 
 pub(crate) fn unreplicated(what: String) -> Finding {
-    Finding::warning(Code::DataDiffers, format!("{what} is not replicated"))
-        .cause("no setting covers it, so other nodes and a failover do not have it")
+    Finding::warning(
+        Kind::StateNotReplicated,
+        format!("{what} is not replicated"),
+    )
+    .cause("no setting covers it, so other nodes and a failover do not have it")
 }
 
 pub(crate) fn with_dismissal(finding: Finding) -> Finding {

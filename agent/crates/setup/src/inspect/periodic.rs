@@ -9,8 +9,8 @@ use super::coverage::Inspector;
 use super::findings;
 use crate::inventory::observer::Observer;
 use crate::inventory::{self, Class, Scope};
-use basic_agent_api_types::exact::Finding;
-use basic_agent_api_types::finding::Finding as ReleasedFinding;
+use crate::public::listeners::Listener;
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::rfc3339;
 use basic_agent_backup::unreplicated;
@@ -45,7 +45,16 @@ pub struct Inspections {
     settings: watch::Receiver<Loaded>,
     directories: Option<Directories>,
     /// Nothing is dismissed here, so that a reload takes effect at once.
-    last: watch::Sender<Inspection>,
+    last: watch::Sender<Report>,
+    listeners: watch::Sender<Vec<Listener>>,
+}
+
+/// An [`Inspection`] whose findings have their kinds. Its own lists of findings are empty.
+#[derive(Clone, Debug, Default)]
+struct Report {
+    inspection: Inspection,
+    findings: Vec<Finding>,
+    dismissed: Vec<Finding>,
 }
 
 impl Inspections {
@@ -60,7 +69,14 @@ impl Inspections {
             settings,
             directories,
             last: watch::Sender::default(),
+            listeners: watch::Sender::default(),
         })
+    }
+
+    /// The ports of the app and its services, as last seen.
+    #[doc(hidden)]
+    pub fn listeners(&self) -> watch::Receiver<Vec<Listener>> {
+        self.listeners.subscribe()
     }
 
     /// Returns only if an inspection panics.
@@ -89,6 +105,7 @@ impl Inspections {
             };
             worker = returned;
             self.last.send_replace(inspection);
+            self.listeners.send_replace(worker.listeners.clone());
             if is_due {
                 // One slow inspection, such as the first, which asks systemd about every unit, delays no other.
                 let took = began.elapsed();
@@ -138,16 +155,27 @@ impl Inspections {
     /// The last result as JSON, with the kinds of its findings.
     #[doc(hidden)]
     pub fn exact_report(&self) -> Value {
-        let report = self.report();
-        let mut body = json!(report);
-        body["findings"] = json!(findings::with_kinds(report.findings));
-        body["dismissed"] = json!(findings::with_kinds(report.dismissed));
+        let report = self.current();
+        let mut body = json!(report.inspection);
+        body["findings"] = json!(report.findings);
+        body["dismissed"] = json!(report.dismissed);
         body
     }
 
     /// The last result.
     pub fn report(&self) -> Inspection {
-        let mut inspection = self.last.borrow().clone();
+        let Report {
+            mut inspection,
+            findings,
+            dismissed,
+        } = self.current();
+        inspection.findings = Finding::strip(findings);
+        inspection.dismissed = Finding::strip(dismissed);
+        inspection
+    }
+
+    fn current(&self) -> Report {
+        let mut report = self.last.borrow().clone();
         let settings = self.settings.borrow().settings();
         let directories = self.directories.iter().flat_map(Directories::status);
         let worst = directories.max_by_key(|directory| directory.recent_conflicts);
@@ -155,16 +183,15 @@ impl Inspections {
             .filter(|it| {
                 settings.run_on == RunOn::All && it.recent_conflicts >= RECURRING_CONFLICTS
             })
-            .map(|it| findings::recurring_conflicts(&it.path, it.recent_conflicts));
-        (inspection.dismissed, inspection.findings) =
-            (inspection.findings.drain(..).chain(conflicts))
-                .map(|finding| finding.about(&self.node))
-                .partition(|finding| findings::is_dismissed(finding, &settings.dismiss));
-        inspection.findings.truncate(FINDINGS_MAX);
-        for entry in &mut inspection.inventory {
+            .map(|it| findings::conflicts(&it.path, it.recent_conflicts));
+        (report.dismissed, report.findings) = (report.findings.drain(..).chain(conflicts))
+            .map(|finding| finding.about(&self.node))
+            .partition(|finding| findings::is_dismissed(finding, &settings.dismiss));
+        report.findings.truncate(FINDINGS_MAX);
+        for entry in &mut report.inspection.inventory {
             inventory::apply_dismissals(entry, &settings.dismiss);
         }
-        inspection
+        report
     }
 }
 
@@ -179,7 +206,8 @@ struct Worker {
     /// Why the last sample has failed.
     hidden: Option<Hidden>,
     /// The last findings about what runs beside the app.
-    beside: Vec<ReleasedFinding>,
+    beside: Vec<Finding>,
+    listeners: Vec<Listener>,
 }
 
 impl Worker {
@@ -201,17 +229,18 @@ impl Worker {
             is_sampled: false,
             hidden: None,
             beside: Vec::new(),
+            listeners: Vec::new(),
         }
     }
 
-    fn inspect(&mut self, samples: bool, dismissed: &[String]) -> Inspection {
+    fn inspect(&mut self, samples: bool, dismissed: &[String]) -> Report {
         self.inspector.inventory.lock().set_dismissed(dismissed);
         if samples {
             self.sample();
         }
         let mut inspection = Inspection::default();
-        inspection.findings = self.inspector.findings();
-        inspection.findings.extend(self.beside.iter().cloned());
+        let mut findings = self.inspector.findings();
+        findings.extend(self.beside.iter().cloned());
         inspection.inventory = self.inspector.entries();
         inspection.skipped = self.hidden.as_ref().map(Hidden::to_string);
         inspection.next = self
@@ -233,7 +262,11 @@ impl Worker {
         });
         inspection.at = Some(rfc3339(SystemTime::now()));
         self.inspector.inventory.lock().save();
-        inspection
+        Report {
+            inspection,
+            findings,
+            dismissed: Vec::new(),
+        }
     }
 
     fn is_watched(&self) -> bool {
@@ -247,6 +280,7 @@ impl Worker {
         self.is_sampled = true;
         self.hidden = inspector.sample().err();
         self.beside = inspector.unmanaged();
+        self.listeners = inspector.listeners();
         if self.hidden == Some(Hidden::Container) {
             self.beside.extend(inspector.beside_container());
         }
@@ -259,14 +293,16 @@ impl Worker {
 
 impl Monitored for Inspections {
     fn exact_findings(&self) -> Vec<Finding> {
-        findings::with_kinds(self.report().findings)
+        self.current().findings
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let mut report = self.report();
-        report
-            .findings
-            .retain(|it| it.cause != inventory::CODE_CAUSE);
+        let Report {
+            inspection: report,
+            mut findings,
+            ..
+        } = self.current();
+        findings.retain(|it| Kind::named(&it.kind) != Some(Kind::CodeReplicated));
         encoder.flag(
             "app_inspected",
             "Whether the last attempt to inspect the app succeeded.",
@@ -275,7 +311,7 @@ impl Monitored for Inspections {
         encoder.gauge(
             "app_unreplicated",
             "Findings about state of the app that no setting covers.",
-            report.findings.len(),
+            findings.len(),
         )
     }
 }

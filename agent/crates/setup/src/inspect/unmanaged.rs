@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Settings;
 
 use super::crontab::Line;
@@ -11,8 +11,7 @@ use super::neighbors::Neighbor;
 use super::units::Unit;
 use crate::systemd::units::property;
 
-/// It tells these findings from the inspection's others.
-pub(super) const CAUSE: &str =
+const CAUSE: &str =
     "it runs on each host that has it, whichever is the writer, and does not move in a failover";
 
 /// The setting that lets the agent run a unit.
@@ -105,5 +104,9 @@ pub(super) fn findings(
 }
 
 pub(super) fn outside(what: String) -> Finding {
-    Finding::warning(Code::DataDiffers, format!("{what} runs outside the agent")).cause(CAUSE)
+    Finding::warning(
+        Kind::TaskUnmanaged,
+        format!("{what} runs outside the agent"),
+    )
+    .cause(CAUSE)
 }

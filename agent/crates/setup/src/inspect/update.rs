@@ -11,20 +11,31 @@ use basic_os::{atomic, paths};
 
 /// The transient unit in which a deployment's scripts run.
 pub const UNIT: &str = "basic-agent-deploy.service";
-/// Both are in the data directory.
+/// These are in the data directory.
+const START_FILE: &str = "update-start.json";
 const FILE: &str = "update-end.json";
 const WRITES_FILE: &str = "update-writes.json";
 
-/// Forgets where the previous update has written. It blocks.
-pub fn forget_writes(data_dir: &Path) -> io::Result<()> {
+/// Notes when an update script begins, and forgets where the previous one has written. It blocks.
+pub fn note_start(data_dir: &Path, time: SystemTime) -> io::Result<()> {
+    atomic::replace(&data_dir.join(START_FILE), &serde_json::to_vec(&time)?)?;
     paths::if_present(std::fs::remove_file(data_dir.join(WRITES_FILE))).map(drop)
 }
 
 /// Notes that a script has written a file in a replicated directory. Returns whether it is the first there.
-pub(crate) fn note_replicated(data_dir: &Path, directory: &Path, file: &Path) -> io::Result<bool> {
+pub(crate) fn note_replicated(
+    data_dir: &Path,
+    directory: &Path,
+    file: &Path,
+    time: SystemTime,
+) -> io::Result<bool> {
     let mut writes = replicated(data_dir)?;
-    // A migration runs in the same unit after the update has ended, and it may well change the app's files.
-    if writes.contains_key(directory) || !changes(data_dir)(file) {
+    let start = paths::if_present(paths::read(data_dir.join(START_FILE)))?;
+    let start: Option<SystemTime> = start.map(|it| serde_json::from_slice(&it)).transpose()?;
+    // A migration runs in the same unit after the update has ended, and it may well change the app's files. The watcher's
+    // report of that can arrive during the next update, which takes the deployment back.
+    let is_by_update = start.is_some_and(|it| it <= time) && changes(data_dir)(file);
+    if writes.contains_key(directory) || !is_by_update {
         return Ok(false);
     }
     writes.insert(directory.to_owned(), file.to_owned());

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::exact::{Finding, Kind};
 use tracing::warn;
 
 use super::Inventory;
@@ -11,8 +11,7 @@ use crate::inspect::findings::unreplicated;
 use crate::inspect::unmanaged::{advice_for_directory, configure};
 use crate::inspect::update;
 
-/// It tells the findings about replicated code from the inspection's others.
-pub(crate) const CODE_CAUSE: &str =
+const CODE_CAUSE: &str =
     "a change on one host reaches all others within seconds, so a broken release breaks every node";
 const NARROW: &str = "in [app] directories, replace it with the directories that hold the app's data, with `sudo basic-agent configure`";
 
@@ -68,7 +67,7 @@ impl Inventory {
     /// A warning for each replicated directory that holds the app's code, or to which the last deployment has written.
     pub(crate) fn code_findings(&self) -> Vec<Finding> {
         let warning = |directory: &Path, fact: String| {
-            Finding::warning(Code::DataDiffers, fact)
+            Finding::warning(Kind::CodeReplicated, fact)
                 .cause(CODE_CAUSE)
                 .subject(format!("code:{}", directory.display()))
         };

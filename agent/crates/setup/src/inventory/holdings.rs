@@ -100,15 +100,17 @@ pub(super) fn suspects<'a>(
         .collect()
 }
 
-/// Whether a file that some process of root's has just written is worth a warning.
+/// Whether a file that an unknown process of root's has just written is worth a warning.
 #[cfg(target_os = "linux")]
-pub(super) fn may_be_roots_data(file: &Path) -> bool {
+pub(super) fn may_be_roots_data(file: &Path, is_installing_packages: bool) -> bool {
     let mut directories = file
         .ancestors()
         .skip(1)
         .take_while(|it| !names::is_shared(it));
-    !names::is_code(file)
-        && (!is_managed(file) || directories.any(|it| names::means_uploads(file_name(it))))
+    let is_of_package = is_installing_packages
+        && is_managed(file)
+        && !directories.any(|it| names::means_uploads(file_name(it)));
+    !names::is_code(file) && !is_of_package && personal(file).is_none()
 }
 
 fn is_managed(file: &Path) -> bool {

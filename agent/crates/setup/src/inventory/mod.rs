@@ -18,6 +18,8 @@ pub(crate) mod covered;
 mod findings;
 mod holdings;
 mod ledger;
+#[cfg(target_os = "linux")]
+mod links;
 mod mounts;
 pub(crate) mod observer;
 mod protocol;
@@ -44,7 +46,6 @@ use tracing::{debug, warn};
 use crate::inspect::{names, roots, update};
 use code::{Code, Proof};
 use covered::Covered;
-pub(crate) use findings::CODE_CAUSE;
 pub(crate) use holdings::Clues;
 pub(crate) use ledger::Evidence;
 use ledger::Ledger;
@@ -140,10 +141,12 @@ impl Inventory {
             file,
             by,
             is_deployment,
+            time,
         } = write;
         if is_deployment {
             let directory = self.covered.directory_of_file(&file);
-            let noted = directory.map(|it| update::note_replicated(&self.data_dir, it, &file));
+            let noted =
+                directory.map(|it| update::note_replicated(&self.data_dir, it, &file, time));
             return noted.transpose().unwrap_or_else(|error| {
                 warn!(%error, "cannot note that a deployment has written to a replicated directory");
                 None

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
 
+use super::protocol::Doubt;
 use super::scan::Scan;
 use super::watch::{State, Watch};
 use super::{Clues, Inventory, Scope};
@@ -87,15 +88,19 @@ impl Observer {
             return;
         }
         if let Some(watch) = self.watch.as_ref().filter(|_| is_watched) {
-            clues.started = watch.take_unclear();
-            if clues.started.is_none() && !is_full {
+            let unclear = watch.take_unclear();
+            if unclear.is_none() && !is_full {
                 return;
             }
+            clues.started = unclear
+                .filter(|(_, doubt)| *doubt == Doubt::Any)
+                .map(|(since, _)| since);
+            accounts.retain(|it| is_full || it.user != 0 || clues.started.is_some());
         }
         let (inventory, changed) = (self.inventory.clone(), self.changed.clone());
         let scanning = move || {
             let began = Instant::now();
-            scan(&inventory, &accounts, &clues, is_full);
+            scan(&inventory, &accounts, &clues, is_full, is_watched);
             changed.notify_one();
             let cost = cpu_time().unwrap_or_else(|| began.elapsed());
             let pause = cost * if is_full { 0 } else { RESCAN_IDLE_RATIO };
@@ -165,10 +170,20 @@ impl Observer {
     }
 }
 
-fn scan(inventory: &Mutex<Inventory>, accounts: &[Account], clues: &Clues, is_full: bool) {
+fn scan(
+    inventory: &Mutex<Inventory>,
+    accounts: &[Account],
+    clues: &Clues,
+    is_full: bool,
+    is_watched: bool,
+) {
     let covered = inventory.lock().covered.clone();
     let is_systems = |path: &Path| {
-        path.starts_with("/usr") || names::is_system(path) && !path.starts_with("/etc")
+        if path.starts_with("/usr") {
+            // With the watcher a shorter scan is rare, and must find what that has missed.
+            return !is_watched;
+        }
+        names::is_system(path) && !path.starts_with("/etc")
     };
     let is_skipped = |path: &Path| covered.trees_contain(path) || !is_full && is_systems(path);
     let scans = Vec::from_iter(accounts.iter().map(|it| Scan::of(it, &is_skipped)));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ pub(super) enum Report {
     },
     Write(Write),
     /// The app may have stored a file whose name or whose writer is not known, and only a scan can tell.
-    Unclear,
+    Unclear(Doubt),
     /// The kernel's queue has overflowed.
     Missed,
     /// This host does not let it watch, as in most containers. It exits.
@@ -56,10 +56,21 @@ pub(super) struct Write {
     /// The unit or the program, in words.
     pub(super) by: String,
     pub(super) is_deployment: bool,
+    /// When the file was closed, which may be [`HOLD`] ago.
+    pub(super) time: SystemTime,
 }
 
 pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     socket.write_all(&line)
+}
+
+/// Whose files a scan must look for. Root owns so many that it is scanned for only if nothing else tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Doubt {
+    /// Those of the app's own accounts.
+    Accounts,
+    /// Root's too, if a part of the app runs as root.
+    Any,
 }

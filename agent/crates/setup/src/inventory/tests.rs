@@ -83,6 +83,7 @@ impl Disk {
             file: self.top.join(file),
             by,
             is_deployment,
+            time: std::time::SystemTime::now(),
         })
     }
 }
@@ -241,7 +242,12 @@ fn only_an_update_that_writes_to_a_replicated_directory_is_reported() {
     let mut inventory = disk.inventory("app.directories = [\"TOP/site\"]\napp.ignore = [\"/lib\"]");
     assert!(!disk.report(&mut inventory, "site/migrated.png", true));
     let hour = std::time::Duration::from_secs(3600);
-    update::note_end(&data_dir, std::time::SystemTime::now() + hour).unwrap();
+    let now = std::time::SystemTime::now();
+    update::note_end(&data_dir, now + 2 * hour).unwrap();
+    // A migration's write is reported late, when the next update has begun.
+    update::note_start(&data_dir, now + hour).unwrap();
+    assert!(!disk.report(&mut inventory, "site/migrated.png", true));
+    update::note_start(&data_dir, now).unwrap();
     assert!(!disk.report(&mut inventory, "site/lib/a.py", true));
     assert!(disk.report(&mut inventory, "site/app.py", true));
     assert!(
@@ -249,7 +255,7 @@ fn only_an_update_that_writes_to_a_replicated_directory_is_reported() {
             .evidence
             .ends_with("site/app.py")
     );
-    update::forget_writes(&data_dir).unwrap();
+    update::note_start(&data_dir, now).unwrap();
     assert!(inventory.code_findings().is_empty());
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use super::Inventory;
-use super::protocol::{Report, Scope, send};
+use super::protocol::{Doubt, Report, Scope, send};
 use crate::systemd::service::run;
 
 const UNIT: &str = "basic-agent-watch.service";
@@ -43,7 +43,7 @@ pub(crate) struct Watch {
     state: Mutex<State>,
     link: Mutex<Link>,
     /// Since when there may have been writes that only a scan can find.
-    unclear_since: Mutex<Option<SystemTime>>,
+    unclear_since: Mutex<Option<(SystemTime, Doubt)>>,
 }
 
 /// Whether the app's writes are watched.
@@ -100,7 +100,7 @@ impl Watch {
     }
 
     /// The caller must scan for what has been written since the returned time.
-    pub(crate) fn take_unclear(&self) -> Option<SystemTime> {
+    pub(super) fn take_unclear(&self) -> Option<(SystemTime, Doubt)> {
         self.unclear_since.lock().take()
     }
 
@@ -108,10 +108,12 @@ impl Watch {
         self.unclear_since.lock().is_some()
     }
 
-    fn note_unclear(&self) {
+    fn note_unclear(&self, doubt: Doubt) {
         // The watcher reports a write some seconds after it.
         let since = SystemTime::now() - 2 * super::protocol::HOLD;
-        self.unclear_since.lock().get_or_insert(since);
+        let mut unclear = self.unclear_since.lock();
+        let (_, known) = unclear.get_or_insert((since, doubt));
+        *known = doubt.max(*known);
         self.changed.notify_one();
     }
 
@@ -141,7 +143,7 @@ impl Watch {
             };
             self.link.lock().socket = None;
             warn!(cause, "the app's writes are not watched");
-            self.note_unclear();
+            self.note_unclear(Doubt::Any);
             self.set_state(State::Unwatched(cause));
             if began.elapsed() > BACKOFF_MAX {
                 backoff = BACKOFF_MIN;
@@ -187,10 +189,11 @@ impl Watch {
                 }
                 (Report::Missed, State::Watching { refused, .. }) => {
                     warn!("the watcher has fallen behind, and has missed some writes");
-                    self.note_unclear();
+                    self.note_unclear(Doubt::Any);
                     self.set_state(State::Watching { since, refused });
                 }
-                (Report::Unclear | Report::Missed, _) => self.note_unclear(),
+                (Report::Unclear(doubt), _) => self.note_unclear(doubt),
+                (Report::Missed, _) => self.note_unclear(Doubt::Any),
             }
         }
         Err(io::Error::other("the watcher has stopped"))

@@ -6,25 +6,25 @@
 //!
 //! The watcher only listens, so it never delays a write. It exits when the agent closes the socket.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 
-use super::holdings;
 use super::ledger::as_text;
 use super::mounts::Mounts;
-use super::protocol::{HOLD, Report, Scope, Write, send};
+use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
 use super::suggest::{self, Harmless};
+use super::{holdings, links};
 use crate::inspect::process::Process;
 use crate::inspect::service::Service;
 use crate::inspect::{names, update};
@@ -40,6 +40,12 @@ const CONCLUSIVE_COST: u32 = 16;
 /// The files of one directory that are reported in a period.
 const REPORTS_MAX: u32 = 4;
 const HELD_MAX: usize = 512;
+/// The directory entries that the searches for hard links may read in one period, and how many they may save up.
+const LINK_BUDGET: usize = 20_000;
+const LINK_BUDGET_MAX: usize = 1_000_000;
+/// A package's scripts write all over the system, in processes that exit at once. They run this long after one of these.
+const PACKAGE_MANAGERS: [&str; 4] = ["dpkg", "dpkg-deb", "dpkg-trigger", "rpm"];
+const INSTALLATION_TIME: Duration = Duration::from_secs(60);
 /// How soon a new file system is watched.
 const MOUNT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -54,8 +60,12 @@ struct Watcher {
     /// What the directories have spent of their budgets.
     spent: HashMap<PathBuf, u32>,
     has_muted: bool,
-    /// Whether [`Report::Unclear`] has been sent in this period.
-    is_unclear: bool,
+    /// The widest [`Report::Unclear`] that has been sent in this period.
+    doubt: Option<Doubt>,
+    link_budget: usize,
+    mount_points: HashSet<PathBuf>,
+    /// When a package manager was last started.
+    installed: Option<Instant>,
     /// By the directory, and by whether the file is a log or the like. Those must not use up the reports of data.
     report_counts: HashMap<(PathBuf, bool), u32>,
     held: VecDeque<Held>,
@@ -116,7 +126,10 @@ impl Watcher {
             started: Default::default(),
             spent: HashMap::new(),
             has_muted: false,
-            is_unclear: false,
+            doubt: None,
+            link_budget: LINK_BUDGET_MAX,
+            mount_points: HashSet::new(),
+            installed: None,
             report_counts: HashMap::new(),
             held: VecDeque::new(),
             refused: None,
@@ -149,7 +162,7 @@ impl Watcher {
                 Ok(events) => events.iter().try_for_each(|it| self.handle(it))?,
                 Err(Errno::EAGAIN | Errno::EINTR) => {}
                 // The kernel drops an event whose file it cannot open.
-                Err(_) => self.report_unclear()?,
+                Err(_) => self.report_unclear(Doubt::Any)?,
             }
         }
     }
@@ -181,7 +194,9 @@ impl Watcher {
 
     fn mark_file_systems(&mut self) -> io::Result<()> {
         let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
-        let points = Mounts::read()?.writable;
+        let mounts = Mounts::read()?;
+        self.mount_points = mounts.points.into_iter().collect();
+        let points = mounts.writable;
         let mut refused = Vec::new();
         for point in &points {
             let mark = |mask| self.group.mark(flags, mask, AT_FDCWD, Some(point));
@@ -209,7 +224,8 @@ impl Watcher {
         self.started[0].clear();
         self.report_counts.clear();
         self.spent.clear();
-        self.is_unclear = false;
+        self.doubt = None;
+        self.link_budget = (self.link_budget + LINK_BUDGET).min(LINK_BUDGET_MAX);
         if std::mem::take(&mut self.has_muted) {
             // This removes the marks of directories and files, and leaves those of file systems.
             let flush = MarkFlags::FAN_MARK_FLUSH;
@@ -228,6 +244,10 @@ impl Watcher {
             let process = Process::of(event.pid().cast_unsigned());
             let writer = process.and_then(|it| writer_of(&it, &self.scope));
             self.started[0].extend(writer.map(|it| (event.pid(), it)));
+            let is_installer = |it: PathBuf| PACKAGE_MANAGERS.contains(&names::file_name(&it));
+            if self.scope.has_root && path_of(descriptor).is_ok_and(is_installer) {
+                self.installed = Some(Instant::now());
+            }
         }
         if !event.mask().contains(MaskFlags::FAN_CLOSE_WRITE) {
             return Ok(());
@@ -241,7 +261,7 @@ impl Watcher {
         let is_foreign = matches!(writer, Some(None));
         let is_harmless = || suggest::of_file(&path, &BTreeSet::new()).is_some();
         if self.is_covered(&path) && !is_deployment
-            || is_foreign && (self.is_unclear || is_harmless())
+            || is_foreign && (self.doubt.is_some() || is_harmless())
         {
             return Ok(());
         }
@@ -251,6 +271,9 @@ impl Watcher {
         };
         let is_accounts = self.scope.users.contains(&owner);
         let is_servers = self.scope.server_users.contains(&owner) && !is_accounts;
+        let is_installing = self
+            .installed
+            .is_some_and(|it| it.elapsed() < INSTALLATION_TIME);
         let exited = |name: &str| Writer {
             name: name.to_owned(),
             kind: WriterKind::App,
@@ -261,9 +284,12 @@ impl Watcher {
             }
             Some(Some(writer)) => writer,
             // A person has run something as the app's account, which may be a release or an import of data.
-            Some(None) if is_accounts => return self.report_unclear(),
+            Some(None) if is_accounts => return self.report_unclear(Doubt::Accounts),
             None if is_accounts => exited("a process of the app's account"),
-            None if owner == 0 && self.scope.has_root && holdings::may_be_roots_data(&path) => {
+            None if owner == 0
+                && self.scope.has_root
+                && holdings::may_be_roots_data(&path, is_installing) =>
+            {
                 exited("a short process of root's, which may have been the app's,")
             }
             _ => return Ok(()),
@@ -337,11 +363,12 @@ impl Watcher {
         is_in(&self.scope.covered) && !is_in(&self.scope.uncovered)
     }
 
-    fn report_unclear(&mut self) -> io::Result<()> {
-        if std::mem::replace(&mut self.is_unclear, true) {
+    fn report_unclear(&mut self, doubt: Doubt) -> io::Result<()> {
+        if self.doubt >= Some(doubt) {
             return Ok(());
         }
-        send(self.agent.get_ref(), &Report::Unclear)
+        self.doubt = Some(doubt);
+        send(self.agent.get_ref(), &Report::Unclear(doubt))
     }
 
     fn report_held(&mut self, now: Instant) -> io::Result<()> {
@@ -359,17 +386,26 @@ impl Watcher {
 
     fn report(&mut self, held: &Held) -> io::Result<()> {
         let (Ok(metadata), Ok(file)) = (held.file.metadata(), path_of(held.file.as_fd())) else {
-            return self.report_unclear();
+            return self.report_unclear(Doubt::Any);
         };
-        let is_deployment = held.writer.kind == WriterKind::Deployment;
-        // A hard link gives a file a name that no event shows. Some apps publish their files that way.
         let is_unlinked = file.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
-        if metadata.nlink() > u64::from(!is_unlinked) && !is_deployment {
-            self.report_unclear()?;
+        let has_other_names = metadata.nlink() > u64::from(!is_unlinked);
+        let mut names = Vec::from_iter((!is_unlinked).then(|| file.clone()));
+        // A hard link gives a file a name that no event shows. Some apps publish their files that way.
+        if has_other_names && held.writer.kind != WriterKind::Deployment {
+            match links::find(&file, &metadata, &self.mount_points, &mut self.link_budget) {
+                Some(all) => names = all,
+                None => self.report_unclear(Doubt::Any)?,
+            }
         }
-        if is_unlinked {
-            return Ok(());
-        }
+        names
+            .into_iter()
+            .try_for_each(|it| self.report_name(it, held))
+    }
+
+    fn report_name(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
+        let writer = &held.writer;
+        let is_deployment = writer.kind == WriterKind::Deployment;
         if self.is_covered(&file) != is_deployment {
             return Ok(());
         }
@@ -382,8 +418,9 @@ impl Watcher {
         }
         let write = Write {
             file: as_text(&file).to_owned(),
-            by: held.writer.name.clone(),
+            by: writer.name.clone(),
             is_deployment,
+            time: SystemTime::now() - held.since.elapsed(),
         };
         send(self.agent.get_ref(), &Report::Write(write))
     }

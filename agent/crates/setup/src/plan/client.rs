@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basic_agent_config::{AppUrl, Config, Sources};
 use basic_agent_wiring::settings;
-use basic_balancer::Target;
+use basic_balancer::{Entrance, Target};
 use http::HeaderMap;
 use http::header::HOST;
 use tokio::runtime::{Builder, Runtime};
@@ -52,13 +52,22 @@ impl Client {
         })
     }
 
+    /// A client of the app at another address, with the headers of its probes.
+    pub(crate) fn of_url(url: &str, config: &Config) -> Result<Self> {
+        Ok(Self {
+            headers: config.app.probe_options().headers,
+            timeout: TIMEOUT,
+            ..Self::of_service(url)?
+        })
+    }
+
     /// The `Host` header, unless it is the URL's.
     pub(super) fn host(&self) -> Option<&str> {
         self.headers.get(HOST)?.to_str().ok()
     }
 
     /// `None` restores the URL's.
-    pub(super) fn set_host(&mut self, host: Option<&str>) {
+    pub(crate) fn set_host(&mut self, host: Option<&str>) {
         self.headers.remove(HOST);
         if let Some(value) = host.and_then(|host| host.parse().ok()) {
             self.headers.insert(HOST, value);
@@ -69,8 +78,10 @@ impl Client {
         let host = self.url.host_port().map(ToString::to_string);
         let host = host.unwrap_or_else(|| self.target.host());
         let headers = self.headers.clone();
+        let name = self.host().and_then(|it| it.split(':').next());
+        let named = name.and_then(|it| self.target.at(&Entrance::Tls(it.into())));
         self.runtime.block_on(fetch::get_with(
-            &self.target,
+            named.as_ref().unwrap_or(&self.target),
             &host,
             path,
             headers,

@@ -19,6 +19,8 @@ use crate::containers::ProjectTakeover;
 use crate::error::Obstacles;
 use crate::inventory::scan::Scans;
 use crate::node::DATA_DIR_DEFAULT;
+use crate::public::install::SiteSteps;
+use crate::public::listeners::Listener;
 use crate::{Operator, shown};
 
 pub(crate) struct Plan {
@@ -49,6 +51,12 @@ pub(crate) struct Plan {
     pub(crate) front_page_works: bool,
     /// The decisions that have failed. The others are still made, so that all refusals are shown at once.
     pub(crate) obstacles: Obstacles,
+    /// The ports of the app and its services.
+    pub(super) listeners: Vec<Listener>,
+    /// What changes for the web server.
+    pub(crate) site: SiteSteps,
+    /// The owner of each directory of certificates, which is not the app's account.
+    pub(super) stores: BTreeMap<PathBuf, String>,
     pub(super) scans: Scans,
     /// The places that the app can write to and that are not replicated, each with the reason.
     pub(super) left_out: BTreeMap<PathBuf, String>,
@@ -91,6 +99,9 @@ impl Plan {
             in_unit: None,
             front_page_works: false,
             obstacles: Obstacles::default(),
+            listeners: Vec::new(),
+            site: SiteSteps::default(),
+            stores: BTreeMap::new(),
             scans: Scans::new(request.is_service),
             left_out: BTreeMap::new(),
             found: Vec::new(),
@@ -106,7 +117,10 @@ impl Plan {
 
     /// The user who gets a directory that is missing here.
     pub(crate) fn owner_of(&self, directory: &Path) -> Option<&str> {
-        let user = self.installation.user.as_ref();
+        let user = self
+            .stores
+            .get(directory)
+            .or(self.installation.user.as_ref());
         user.or(self.owners.get(directory)).map(String::as_str)
     }
 
@@ -190,6 +204,11 @@ impl Plan {
         let why = why.to_string();
         debug!(topic, what, why, "decided");
         self.found.push(Found { topic, what, why });
+    }
+
+    /// Drops the lines about a decision that a later one has replaced.
+    pub(super) fn forget(&mut self, topic: &str) {
+        self.found.retain(|it| it.topic != topic);
     }
 
     /// Shows `[app] run_on`.

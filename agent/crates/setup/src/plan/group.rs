@@ -360,7 +360,7 @@ fn stores(plan: &Plan, request: &Request, observed: &Observed) -> Vec<Address> {
 }
 
 /// A timer's service must not start at boot either.
-fn take_over(plan: &mut Plan, unit: &str) {
+pub(super) fn take_over(plan: &mut Plan, unit: &str) {
     if unit.ends_with(".timer") {
         let service = Some(units::property(unit, "Unit")).filter(|it| !it.is_empty());
         plan.service_units

@@ -1,12 +1,20 @@
 //! Finds a request that tells whether the app works.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use basic_agent_config::AppConfig;
+use http::StatusCode;
 
 use super::client::Client;
 use super::decisions::Plan;
 use super::observe::Observed;
 use super::recipe::Recipe;
 use super::{Request, Result, refuse};
+use crate::inspect::process::Process;
+use crate::inspect::roots::entries;
 use crate::inspect::sockets::Address;
 
 const PATHS: [&str; 12] = [
@@ -23,6 +31,7 @@ const PATHS: [&str; 12] = [
     "/ping",
     "/api/ping",
 ];
+const STRONGER: &str = "give a path that queries it with --app-health";
 const NAMES_MAX: usize = 8;
 const MISSING: &str = "/basic-agent-no-such-page";
 
@@ -134,19 +143,7 @@ pub(super) fn decide(
     if request.has("app.health") || request.has("app.probe") {
         return Ok(());
     }
-    // A single-page app serves its page at every path.
-    let works = |path: &&str| client.get(path).is_ok_and(|it| it.status.is_success());
-    let is_page = |path: &&str| {
-        client.get(path).is_ok_and(|it| {
-            it.header("content-type")
-                .is_some_and(|kind| kind.starts_with("text/html"))
-        })
-    };
-    let has_every_path = works(&MISSING);
-    let usual = PATHS
-        .into_iter()
-        .filter(|path| !(has_every_path && is_page(path)));
-    if let Some(path) = recipe.health().into_iter().chain(usual).find(works) {
+    if let Some(path) = usual_path(client, recipe.health()) {
         plan.set("app", "health", path);
         plan.found("health", format!("GET {path}"), "it succeeds");
         return Ok(());
@@ -180,7 +177,100 @@ pub(super) fn decide(
     plan.found(
         "health",
         "GET /",
-        format!("it returns {status}, and the app has no usual health path"),
+        verdict(status, "the app has no usual health path"),
     );
     Ok(())
+}
+
+/// The first of the `preferred` path and the usual ones that succeeds.
+pub(crate) fn usual_path<'a>(client: &Client, preferred: Option<&'a str>) -> Option<&'a str> {
+    // A single-page app serves its page at every path.
+    let works = |path: &&str| client.get(path).is_ok_and(|it| it.status.is_success());
+    let is_page = |path: &&str| {
+        client.get(path).is_ok_and(|it| {
+            it.header("content-type")
+                .is_some_and(|kind| kind.starts_with("text/html"))
+        })
+    };
+    let has_every_path = works(&MISSING);
+    let usual = PATHS
+        .into_iter()
+        .filter(|path| !(has_every_path && is_page(path)));
+    preferred.into_iter().chain(usual).find(works)
+}
+
+/// Whether the health check of `app` passes through `client`.
+pub(crate) fn passes(client: &Client, app: &AppConfig) -> bool {
+    client
+        .get(app.health.as_str())
+        .is_ok_and(|it| app.probe_options().accepts(it.status))
+}
+
+/// The plan's reason for a health check with this response, which was chosen for `cause`.
+pub(crate) fn verdict(status: StatusCode, cause: &str) -> String {
+    if status.is_success() {
+        format!("it returns {status}, and {cause}")
+    } else {
+        format!(
+            "it returns {status}, and {cause}. That is a weak check, which passes even if the app cannot use its database; {STRONGER}"
+        )
+    }
+}
+
+/// Notes a health check that the database server takes no part in.
+///
+/// A server's threads wake up for each query, which /proc counts. Other clients can only make a check look stronger.
+pub(super) fn check_strength(
+    plan: &mut Plan,
+    request: &Request,
+    client: &Client,
+    observed: &Observed,
+) {
+    const REQUESTS: u64 = 20;
+    let path = request
+        .value("app.health")
+        .or(plan.get("app", "health"))
+        .map(str::to_owned);
+    let servers = Vec::from_iter(
+        observed
+            .servers
+            .iter()
+            .filter(|it| it.service.is_sql())
+            .map(|it| it.process.pid),
+    );
+    let Some(path) =
+        path.filter(|_| !servers.is_empty() && plan.get("database", "data_dir").is_some())
+    else {
+        return;
+    };
+    let before = wake_ups(&servers);
+    let began = Instant::now();
+    let succeeds = |_: &u64| {
+        began.elapsed() < Duration::from_secs(3)
+            && client.get(&path).is_ok_and(|it| it.status.is_success())
+    };
+    let sent = (0..REQUESTS).take_while(succeeds).count() as u64;
+    let increase = |(thread, count): (PathBuf, u64)| {
+        count.saturating_sub(before.get(&thread).copied().unwrap_or(0))
+    };
+    let woken: u64 = wake_ups(&servers).into_iter().map(increase).sum();
+    // A redirect has been called weak already.
+    if sent == REQUESTS && !before.is_empty() && woken < sent {
+        plan.note(format!("the health check GET {path} is weak: it passes without a query, so also on a host whose app cannot use the database; {STRONGER}"));
+    }
+}
+
+/// How often each thread of these servers has waited.
+fn wake_ups(servers: &[u32]) -> BTreeMap<PathBuf, u64> {
+    let all = Process::all();
+    let processes = servers.iter().flat_map(|it| Process::family(*it, &all));
+    let threads = processes.flat_map(|it| entries(format!("/proc/{}/task", it.pid).as_ref()));
+    let count = |thread: PathBuf| {
+        let status = std::fs::read_to_string(thread.join("status")).ok()?;
+        let value = status
+            .lines()
+            .find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;
+        Some((thread, value.trim().parse().ok()?))
+    };
+    threads.filter_map(count).collect()
 }

@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::exact::Finding;
 use parking_lot::Mutex;
 use toml_edit::{Array, InlineTable};
 
@@ -31,6 +31,7 @@ struct Preview {
     /// Without the dismissed ones.
     findings: Vec<Finding>,
     hidden: Option<Hidden>,
+    listeners: Vec<crate::public::listeners::Listener>,
     inventory: Arc<Mutex<Inventory>>,
     /// An account of the app whose files cannot be told from other programs'.
     shared_account: Option<String>,
@@ -60,6 +61,7 @@ pub(crate) fn review(
         plan.secrets
             .push(file.map_err(|it| crate::Error::Other(Box::new(it)))?);
     }
+    plan.listeners.clone_from(&preview.listeners);
     list_left_out(plan, &preview.entries);
     list_open(plan, &preview);
     for scan in plan.scans.all() {
@@ -112,6 +114,7 @@ impl Preview {
             entries,
             findings,
             hidden,
+            listeners: inspector.listeners(),
             inventory: inspector.inventory,
             shared_account: shared.map(|it| it.name),
         }

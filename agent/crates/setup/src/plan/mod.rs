@@ -5,6 +5,7 @@
 //! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines.
 //! - `compose`: all of that for a Compose project.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
+//! - `public`: adds the site's own addresses and its web server.
 //! - `inventory`: shows what those settings leave out, and asks about the open places.
 //! - `decisions`: what was decided, and why.
 
@@ -18,11 +19,12 @@ mod decisions;
 mod directories;
 mod follow;
 mod group;
-mod health;
+pub(crate) mod health;
 pub(crate) mod inventory;
 pub(crate) mod launch;
 mod listen;
 mod observe;
+pub(crate) mod public;
 mod recipe;
 mod redis;
 mod server;
@@ -62,6 +64,7 @@ pub struct Request {
     pub file: PathBuf,
     pub flags: Vec<FlagValue>,
     pub is_service: bool,
+    pub is_public: bool,
     pub is_confirmed: bool,
     pub checks: bool,
     pub origin: Origin,
@@ -147,7 +150,7 @@ fn check_project(node: &NewNode) -> Result<()> {
     let Some(finding) = left.next() else {
         return Ok(());
     };
-    let subject = quoted(finding.subject.unwrap_or_default().as_ref());
+    let subject = quoted(finding.subject.as_deref().unwrap_or_default().as_ref());
     Err(refuse(
         format!("{}: {}", finding.fact, finding.evidence),
         format!(
@@ -211,6 +214,9 @@ fn first_node(request: &Request) -> Result<Plan> {
     };
     decide_placement(&mut plan, request, &recipe, observed.as_ref(), has_redis);
     plan.attempt(|plan| database::decide(plan, request, observed.as_ref()));
+    if let Some(observed) = &observed {
+        health::check_strength(&mut plan, request, &client, observed);
+    }
     if let Some((observed, group)) = observed.as_ref().zip(group) {
         let siblings = plan.attempt(|plan| group.decide(plan, request, observed));
         let siblings = siblings.unwrap_or_default();

@@ -5,9 +5,11 @@
 //! if the step was never applied, was cut short, or has been undone before.
 //!
 //! - `files`, `units`: the steps on the host's files and units.
+//! - `site`: those on a web server's files.
 //! - `task`: the larger pieces of work, which the host carries out as a whole.
 
 mod files;
+mod site;
 mod task;
 mod units;
 
@@ -20,6 +22,7 @@ pub(crate) use files::{
     AppendText, CRONTAB_PREFIX, ClaimDirectory, CommentOut, CreateDirectory, Retire, Saved,
     SetAside, WriteFile,
 };
+pub(crate) use site::{EditSite, FileEdit, ReturnPorts};
 pub(crate) use task::{Goal, ManagedData, Project, Task};
 pub(crate) use units::{
     Barrier, EnableAgent, MaskUnits, MaskedUnit, StartUnits, TakeUnits, TakenUnit,
@@ -36,6 +39,8 @@ pub(crate) enum Step {
     SetAside(SetAside),
     Retire(Retire),
     CommentOut(CommentOut),
+    EditSite(EditSite),
+    ReturnPorts(ReturnPorts),
     TakeUnits(TakeUnits),
     MaskUnits(MaskUnits),
     StartUnits(StartUnits),
@@ -130,6 +135,8 @@ impl Step {
             Self::SetAside(step) => step,
             Self::Retire(step) => step,
             Self::CommentOut(step) => step,
+            Self::EditSite(step) => step,
+            Self::ReturnPorts(step) => step,
             Self::TakeUnits(step) => step,
             Self::MaskUnits(step) => step,
             Self::StartUnits(step) => step,

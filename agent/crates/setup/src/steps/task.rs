@@ -65,6 +65,18 @@ pub(crate) enum Task {
     },
     /// Does nothing. Its undo makes the data that of plain servers again.
     ManageData(ManagedData),
+    /// Does nothing. Its undo makes the web server use its previous files again, with the `public` ports that it has now.
+    RestoreWebServer {
+        unit: String,
+        public: Vec<u16>,
+    },
+    /// Makes the web server use its new files, and waits until it listens on the `local` ports. One that `is_managed` by
+    /// the agent is not started.
+    ReloadWebServer {
+        unit: String,
+        local: Vec<u16>,
+        is_managed: bool,
+    },
     StartAgent,
     AwaitAgent(Goal),
     ReloadAgent,
@@ -151,6 +163,11 @@ impl Action for Task {
             Self::TryServer => {
                 vec!["run a scratch database server as a trial, before anything stops".to_owned()]
             }
+            Self::ReloadWebServer {
+                unit,
+                is_managed: false,
+                ..
+            } => vec![format!("reload {unit}")],
             Self::ReloadAgent => vec!["reload the agent".to_owned()],
             Self::Reconfigure { restarts: true } => vec!["restart the agent".to_owned()],
             Self::StopProcess { process, .. } => {

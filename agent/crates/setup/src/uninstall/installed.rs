@@ -13,7 +13,7 @@ use crate::containers::command_line;
 use crate::error::{Result, about, refuse};
 use crate::node::{NewNode, line};
 use crate::plan::{AgentAccount, administrator_in};
-use crate::steps::{ManagedData, Project, Retire, Role};
+use crate::steps::{ManagedData, Project, Retire, ReturnPorts, Role};
 use crate::systemd::units;
 
 const STANDBY_SETTINGS: &str = "/etc/basic-agent/uninstalled-standby.toml";
@@ -32,6 +32,7 @@ pub(super) struct Installed {
     /// The scheduled jobs: a name for each, and the last word of its command, which is a crontab line's script.
     pub(super) jobs: Vec<(String, String)>,
     pub(super) retired: Vec<Retire>,
+    pub(super) web_server: Option<ReturnPorts>,
     /// What the operator should know in any case.
     pub(super) notes: Vec<String>,
 }
@@ -78,6 +79,7 @@ impl Installed {
                 .collect(),
             notes: notes(settings, &data_dir, role),
             retired,
+            web_server: crate::public::install::return_ports(settings)?,
         })
     }
 }
@@ -107,10 +109,17 @@ fn retired(node: &NewNode, data_dir: PathBuf, role: Role) -> Vec<Retire> {
 }
 
 fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<String> {
-    let mut notes = vec![format!(
-        "the proxy at {} closes, and so do its ports for HTTPS. Send visitors to the app of the one remaining server, which on this host is at {}",
-        settings.proxy.listen, settings.app.url
-    )];
+    let proxy = settings.proxy.listen;
+    let mut notes = vec![if settings.is_public() {
+        format!(
+            "the site's own ports go back to their programs, and the proxy at {proxy} closes, with any certificate that the agent has ordered. Point the site's DNS records to the one remaining server only"
+        )
+    } else {
+        format!(
+            "the proxy at {proxy} closes, and so do its ports for HTTPS. Send visitors to the app of the one remaining server, which on this host is at {}",
+            settings.app.url
+        )
+    }];
     let is_mysql = settings
         .database
         .url()

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use basic_balancer::{
-    ChangeFlag, Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way,
+    ChangeFlag, Connect, Connecting, ConnectingFlagged, Entrance, HttpVersion, Stream, Target, Way,
 };
 use basic_membership::{Member, NodeId};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-use super::connection::{self, APP_TLS, MARKS, REASON, STREAMS};
+use super::connection::{self, APP_TLS, MARKS, PORT, REASON, STREAMS};
 use super::marks::Marked;
 use super::stream::Tunnel;
 use crate::peers::connect_to;
@@ -57,9 +57,13 @@ impl Tunnels {
 
     /// The tunnel to `member`'s app. The same one is returned for as long as it is in use.
     pub(crate) fn to(&mut self, member: &Member) -> Target {
-        let name = format!("the agent of {} at {}", member.id, member.peer);
+        Target::Via(Way::new(name_of(member), self.client(member)))
+    }
+
+    fn client(&mut self, member: &Member) -> Arc<TunnelClient> {
+        let name = name_of(member);
         let known = self.known.get(&name).and_then(Weak::upgrade);
-        let client = known.unwrap_or_else(|| {
+        known.unwrap_or_else(|| {
             let client = Arc::new(TunnelClient {
                 connector: self.connector.clone(),
                 runtime: self.runtime.clone(),
@@ -70,10 +74,73 @@ impl Tunnels {
                 is_tls: AtomicBool::default(),
             });
             self.known.retain(|_, known| known.strong_count() > 0);
-            self.known.insert(name.clone(), Arc::downgrade(&client));
+            self.known.insert(name, Arc::downgrade(&client));
             client
-        });
-        Target::Via(Way::new(name, client))
+        })
+    }
+}
+
+fn name_of(member: &Member) -> String {
+    format!("the agent of {} at {}", member.id, member.peer)
+}
+
+/// Connects to the forwarded ports of other nodes.
+pub struct PortTunnels {
+    /// With the client of each node, which keeps its connection open.
+    state: parking_lot::Mutex<(Tunnels, HashMap<NodeId, Arc<TunnelClient>>)>,
+}
+
+impl PortTunnels {
+    /// The connections run on the current runtime.
+    pub fn new(connector: Connector) -> Self {
+        let tunnels = Tunnels::new(connector, Handle::current());
+        Self {
+            state: parking_lot::Mutex::new((tunnels, HashMap::new())),
+        }
+    }
+
+    /// Succeeds only once the service on `member` has accepted.
+    pub async fn connect(&self, member: &Member, port: u16) -> io::Result<Box<dyn Stream>> {
+        let client = {
+            let (tunnels, kept) = &mut *self.state.lock();
+            let client = tunnels.client(member);
+            kept.insert(member.id.clone(), client.clone());
+            client
+        };
+        let mut request = connection::request(HttpVersion::Http1);
+        request.headers_mut().insert(PORT, port.into());
+        let (tunnel, headers) = client.request(request, &[]).await?;
+        if !headers.contains_key(PORT) {
+            let message = format!("the agent of {} is too old to forward ports", member.id);
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+        }
+        Ok(Box::new(tunnel))
+    }
+}
+
+/// Connects to one listener of another node's web server.
+struct Entering {
+    client: Arc<TunnelClient>,
+    entrance: Entrance,
+}
+
+impl Connect for Entering {
+    fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+        Box::pin(async move {
+            let mut request = connection::request(version);
+            connection::set_entrance(&mut request, &self.entrance);
+            let (tunnel, _) = self.client.request(request, &[]).await?;
+            Ok(Box::new(tunnel) as Box<dyn Stream>)
+        })
+    }
+
+    fn connect_flagged(&self) -> ConnectingFlagged<'_> {
+        self.client.request_marked(&[], Some(&self.entrance))
+    }
+
+    fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
+        let is_short = request.len() <= EARLY_BYTES_MAX;
+        is_short.then(|| self.client.request_marked(request, Some(&self.entrance)))
     }
 }
 
@@ -159,10 +226,17 @@ impl TunnelClient {
         Ok((tunnel, headers))
     }
 
-    fn request_marked<'c>(&'c self, early: &'c [u8]) -> ConnectingFlagged<'c> {
+    fn request_marked<'c>(
+        &'c self,
+        early: &'c [u8],
+        entrance: Option<&'c Entrance>,
+    ) -> ConnectingFlagged<'c> {
         Box::pin(async move {
             let mut request = connection::request(HttpVersion::Http1);
             request.headers_mut().insert(MARKS, HeaderValue::from(1));
+            if let Some(entrance) = entrance {
+                connection::set_entrance(&mut request, entrance);
+            }
             let (tunnel, headers) = self.request(request, early).await?;
             let flag = headers.contains_key(MARKS).then(ChangeFlag::default);
             let stream: Box<dyn Stream> = match flag.clone() {
@@ -183,12 +257,21 @@ impl Connect for TunnelClient {
     }
 
     fn connect_flagged(&self) -> ConnectingFlagged<'_> {
-        self.request_marked(&[])
+        self.request_marked(&[], None)
     }
 
     /// An app that closes its connection after each response would otherwise cost two round trips.
     fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
-        (request.len() <= EARLY_BYTES_MAX).then(|| self.request_marked(request))
+        (request.len() <= EARLY_BYTES_MAX).then(|| self.request_marked(request, None))
+    }
+
+    fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
+        let name = format!("the web server of {}", self.node);
+        let entering = Entering {
+            client: self,
+            entrance: entrance.clone(),
+        };
+        Some(Target::Via(Way::new(name, Arc::new(entering))))
     }
 
     fn scheme(&self) -> Scheme {

@@ -1,6 +1,6 @@
 //! Multiplexes byte streams over one HTTP/2 connection between agents.
 //!
-//! Each stream is opened with CONNECT (RFC 9113, 8.5) and can only target the app.
+//! Each stream is opened with CONNECT (RFC 9113, 8.5). It can only target the app, or a port in the node's own settings.
 //!
 //! A stalled stream does not block others, because the connection window covers all stream windows. Each stalled
 //! stream uses up to [`WINDOW`] plus [`SEND_BUFFER_BYTES`] of data.
@@ -9,7 +9,7 @@
 //! limits are off here. The peer is an authenticated agent, which only passes on what its clients do, so a few clients
 //! could otherwise end the streams of all others. [`super::stream`] bounds the memory of small frames instead.
 
-use basic_balancer::HttpVersion;
+use basic_balancer::{Entrance, HttpVersion};
 use bytes::Bytes;
 use h2::{client, server};
 use http::{HeaderValue, Method, Request, Uri};
@@ -38,6 +38,11 @@ const ALPN: &str = "alpn";
 pub(super) const APP_TLS: &str = "app-tls";
 /// A request header that accepts [`super::marks`], and a response header that announces them.
 pub(super) const MARKS: &str = "marks";
+/// A request header for a web server with separate listeners: `plain`, or `tls` and the host's name.
+const ENTRANCE: &str = "entrance";
+/// A request header that asks for a forwarded port in place of the app. The response repeats it, because an older
+/// agent ignores it and connects to the app.
+pub(super) const PORT: &str = "port";
 /// The response header that explains why the app is unreachable.
 pub(super) const REASON: &str = "reason";
 
@@ -100,4 +105,22 @@ pub(super) fn version_of<T>(request: &Request<T>) -> HttpVersion {
     } else {
         HttpVersion::Http1
     }
+}
+
+pub(super) fn set_entrance<T>(request: &mut Request<T>, entrance: &Entrance) {
+    let value = match entrance {
+        Entrance::Plain => HeaderValue::from_static("plain"),
+        // A name that is too long for DNS is no site's.
+        Entrance::Tls(name) => HeaderValue::try_from(format!("tls {name}"))
+            .ok()
+            .filter(|_| name.len() < 256)
+            .unwrap_or(HeaderValue::from_static("tls")),
+    };
+    request.headers_mut().insert(ENTRANCE, value);
+}
+
+pub(super) fn entrance_of<T>(request: &Request<T>) -> Option<Entrance> {
+    let value = request.headers().get(ENTRANCE)?.to_str().ok()?;
+    let name = value.strip_prefix("tls").map(str::trim);
+    Some(name.map_or(Entrance::Plain, |name| Entrance::Tls(name.into())))
 }

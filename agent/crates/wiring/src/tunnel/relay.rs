@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use basic_balancer::{Claim, HttpVersion, ResourceBudget, Stream, Target};
+use basic_balancer::{Claim, Connecting, ResourceBudget, Stream, Target};
 use basic_writer::Threads;
 use bytes::Bytes;
 use h2::RecvStream;
@@ -31,7 +31,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{self, APP_TLS, MARKS, REASON};
+use super::connection::{self, APP_TLS, MARKS, PORT, REASON};
 use super::marks::Marker;
 use super::stream::Tunnel;
 use crate::hold::Holds;
@@ -50,6 +50,10 @@ const IDLE_TIMEOUT_STOPPING: Duration = Duration::from_millis(500);
 /// The timeout for a peer's HTTP/2 handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Connects to the service of this node that has a forwarded port.
+#[doc(hidden)]
+pub type LocalPorts = Arc<dyn Fn(u16) -> Connecting<'static> + Send + Sync>;
+
 /// Gives other nodes' proxies access to the local app.
 pub struct Relay {
     app: Target,
@@ -59,6 +63,7 @@ pub struct Relay {
     stopping: watch::Receiver<bool>,
     threads_max: Option<NonZeroUsize>,
     holds: Arc<OnceLock<Arc<Holds>>>,
+    ports: Option<LocalPorts>,
 }
 
 impl Relay {
@@ -73,6 +78,7 @@ impl Relay {
             stopping,
             threads_max: None,
             holds: Arc::default(),
+            ports: None,
         }
     }
 
@@ -96,6 +102,14 @@ impl Relay {
     #[must_use]
     pub fn with_holds(mut self, holds: Option<Arc<Holds>>) -> Self {
         self.holds = Arc::new(holds.map(OnceLock::from).unwrap_or_default());
+        self
+    }
+
+    /// Lets the peers reach this node's forwarded ports too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_ports(mut self, ports: LocalPorts) -> Self {
+        self.ports = Some(ports);
         self
     }
 
@@ -170,14 +184,15 @@ impl Relay {
         request: Request<RecvStream>,
         mut respond: SendResponse<Bytes>,
     ) {
-        let version = connection::version_of(&request);
+        let port = request.headers().get(PORT).cloned();
+        let connecting = self.connect(&request);
         let descriptor = Claim::descriptor(Arc::clone(&self.resources));
         let connected = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(_) if descriptor.is_none() => {
                 let reason = "no file descriptor is left".to_owned();
                 Err((StatusCode::SERVICE_UNAVAILABLE, reason))
             }
-            Ok(permit) => match self.connect(version).await {
+            Ok(permit) => match connecting.await {
                 Ok(app) => Ok((app, permit)),
                 Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),
             },
@@ -198,6 +213,9 @@ impl Relay {
         if self.app.scheme() == Scheme::HTTPS {
             response.headers_mut().insert(APP_TLS, HeaderValue::from(1));
         }
+        if let Some(port) = port {
+            response.headers_mut().insert(PORT, port);
+        }
         let holds = (self.holds.get()).filter(|_| request.headers().contains_key(MARKS));
         let marker = holds.map(|holds| Marker::new(holds.clone()));
         if marker.is_some() {
@@ -213,11 +231,29 @@ impl Relay {
         }
     }
 
-    async fn connect(&self, version: HttpVersion) -> Result<Box<dyn Stream>, String> {
+    fn connect(
+        &self,
+        request: &Request<RecvStream>,
+    ) -> impl Future<Output = Result<Box<dyn Stream>, String>> + use<> {
+        let version = connection::version_of(request);
+        let listener = connection::entrance_of(request).and_then(|it| self.app.at(&it));
+        let app = listener.unwrap_or_else(|| self.app.clone());
+        let port = request.headers().get(PORT);
+        let port = port.map(|it| it.to_str().ok().and_then(|it| it.parse().ok()));
+        let ports = self.ports.clone();
+        let connecting = async move {
+            match (port, ports) {
+                (None, _) => app.connect(version).await,
+                (Some(Some(port)), Some(ports)) => ports(port).await,
+                (Some(_), _) => Err(io::Error::other("it does not forward that port")),
+            }
+        };
         let limit = self.connect_timeout;
-        match timeout(limit, self.app.connect(version)).await {
-            Ok(connected) => connected.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no connection within {limit:?}")),
+        async move {
+            match timeout(limit, connecting).await {
+                Ok(connected) => connected.map_err(|error| error.to_string()),
+                Err(_) => Err(format!("no connection within {limit:?}")),
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use basic_balancer::{Connect, Connecting, Entrance, HttpVersion, Stream, Target, Way};
 use basic_os::paths;
 use http::uri::Scheme;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -30,7 +30,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use tokio_rustls::TlsConnector;
 
 use super::dns::Addresses;
-use basic_agent_config::HostPort;
+use basic_agent_config::{AppConfig, HostPort, HttpUrl};
 use basic_agent_http::system_roots::{NoRoots, system_roots};
 use basic_agent_peer::configure;
 
@@ -66,11 +66,14 @@ pub enum EncryptedAppError {
 }
 
 /// Connects to the local app over TLS.
+#[derive(Clone)]
 struct TlsApp {
     addresses: Arc<Addresses>,
     /// Its certificate is not verified, which is safe only on loopback.
     unverified: bool,
     name: ServerName<'static>,
+    /// As in `[app] url`.
+    host: String,
     http1: TlsConnector,
     http2: TlsConnector,
 }
@@ -109,11 +112,41 @@ pub(crate) fn target(
         addresses,
         unverified,
         name: ServerName::try_from(host.host().to_owned())?,
+        host: host.to_string(),
         http1: speaking(HttpVersion::Http1),
         http2: speaking(HttpVersion::Http2),
     };
-    let way = Way::new(format!("https://{host}"), Arc::new(app));
-    Ok(Target::Via(way.with_host(host.to_string())))
+    Ok(app.into_target())
+}
+
+impl TlsApp {
+    fn into_target(self) -> Target {
+        let host = self.host.clone();
+        Target::Via(Way::new(format!("https://{host}"), Arc::new(self)).with_host(host))
+    }
+}
+
+/// The target for a server of this host. It asks for the site `name` unless a request names another.
+pub(crate) fn on_loopback(
+    address: std::net::SocketAddr,
+    name: Option<&str>,
+) -> Result<Target, EncryptedAppError> {
+    let url = HttpUrl::of_listener(address);
+    let server = target(url.host_port(), Addresses::fixed(vec![address]), None)?;
+    Ok(named(server, name))
+}
+
+/// Makes a target ask for the site `name` in its handshakes. Caddy has no certificate for an address.
+pub(crate) fn named(target: Target, name: Option<&str>) -> Target {
+    let named = name.and_then(|name| target.at(&Entrance::Tls(name.into())));
+    named.unwrap_or(target)
+}
+
+/// `[app] probe_host` without its port.
+pub(crate) fn probed_name(app: &AppConfig) -> Option<String> {
+    let headers = app.probe_options().headers;
+    let host = http::uri::Authority::try_from(headers.get(http::header::HOST)?.as_bytes()).ok()?;
+    Some(host.host().to_owned())
 }
 
 /// Client settings that trust the certificates in `file`, and those that they have signed.
@@ -148,6 +181,19 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, Encrypte
 }
 
 impl Connect for TlsApp {
+    /// A certificate that is verified must be valid for the name in the settings, so that name stays.
+    fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
+        let (Entrance::Tls(name), true) = (entrance, self.unverified) else {
+            return None;
+        };
+        let name = rustls::pki_types::DnsName::try_from(name.to_string()).ok()?;
+        let named = Self {
+            name: ServerName::DnsName(name),
+            ..Self::clone(&self)
+        };
+        Some(named.into_target())
+    }
+
     fn scheme(&self) -> Scheme {
         Scheme::HTTPS
     }

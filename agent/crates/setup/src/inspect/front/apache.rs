@@ -14,19 +14,34 @@ const LAYOUTS: [(&str, &str); 3] = [
 ];
 
 pub(super) fn sites_of(master: &Process) -> Vec<Site> {
+    let (root, file) = layout(master);
+    sites(&file, &root, master.has_loaded(&["/libphp"]))
+}
+
+/// The server's root, and its main file.
+pub(crate) fn layout(master: &Process) -> (PathBuf, PathBuf) {
     let usual = LAYOUTS
         .into_iter()
         .find(|(root, file)| Path::new(root).join(file).exists());
     let (root, file) = usual.unwrap_or_default();
     let root = option(master, "-d").unwrap_or_else(|| PathBuf::from(root));
-    let file = option(master, "-f").unwrap_or_else(|| PathBuf::from(file));
-    sites(&root.join(file), &root, master.has_loaded(&["/libphp"]))
+    let file = root.join(option(master, "-f").unwrap_or_else(|| PathBuf::from(file)));
+    (root, file)
 }
 
 /// With `has_php_module`, the packages' handlers for PHP-FPM are switched off.
 pub(super) fn sites(file: &Path, root: &Path, has_php_module: bool) -> Vec<Site> {
     let configuration = directives::read(file, root, parse);
-    let outer = flatten(&configuration, |it| it.name == "virtualhost");
+    let sites = sites_in(&configuration.directives, has_php_module);
+    sites.into_iter().map(|(_, site)| site).collect()
+}
+
+/// Each site with its virtual host, which a server that has only one site may lack.
+pub(crate) fn sites_in(
+    configuration: &[Directive],
+    has_php_module: bool,
+) -> Vec<(Option<&Directive>, Site)> {
+    let outer = flatten(configuration, |it| it.name == "virtualhost");
     let common = Vec::from_iter(outer.iter().copied().filter(|it| it.name != "servername"));
     let mut sites = Vec::new();
     for host in outer.iter().filter(|it| it.name == "virtualhost") {
@@ -34,13 +49,14 @@ pub(super) fn sites(file: &Path, root: &Path, has_php_module: bool) -> Vec<Site>
             .words
             .iter()
             .map(|it| it.rsplit(':').next()?.parse().ok());
-        sites.push(Site {
+        let site = Site {
             ports: ports.collect::<Option<_>>().unwrap_or_default(),
             ..site(&[host.inner(), common.clone()].concat(), has_php_module)
-        });
+        };
+        sites.push((Some(*host), site));
     }
     if sites.is_empty() {
-        sites.push(site(&outer, has_php_module));
+        sites.push((None, site(&outer, has_php_module)));
     }
     sites
 }
@@ -71,16 +87,16 @@ fn site(directives: &[&Directive], has_php_module: bool) -> Site {
     site
 }
 
-pub(super) fn parse(text: &str) -> Vec<Directive> {
+pub(crate) fn parse(text: &str) -> Vec<Directive> {
     let mut tree = Tree::default();
     for line in text.replace("\\\r\n", " ").replace("\\\n", " ").lines() {
         let line = line.trim();
         if line.starts_with("</") {
             tree.close();
         } else if let Some(section) = line.strip_prefix('<') {
-            tree.open(words(section.trim_end_matches('>')));
+            tree.open(Directive::new(words(section.trim_end_matches('>'))));
         } else if !line.is_empty() && !line.starts_with('#') {
-            tree.add(words(line));
+            tree.add(Directive::new(words(line)));
         }
     }
     tree.finish()

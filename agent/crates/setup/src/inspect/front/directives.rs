@@ -1,8 +1,10 @@
 //! A configuration as a tree of directives, with the files that it includes.
 
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
-use crate::inspect::files::small_text;
+use super::text::Text;
 use crate::inspect::roots::{entries, matching};
 
 const FILES_MAX: usize = 1000;
@@ -10,12 +12,28 @@ const INCLUDE_DEPTH_MAX: usize = 8;
 const BLOCK_DEPTH_MAX: usize = 32;
 
 #[derive(Debug, Default)]
-pub(super) struct Directive {
+pub(crate) struct Directive {
     /// In lower case.
-    pub(super) name: String,
-    pub(super) words: Vec<String>,
+    pub(crate) name: String,
+    pub(crate) words: Vec<String>,
     /// The directives of its block, or of the files that it includes.
-    pub(super) block: Vec<Directive>,
+    pub(crate) block: Vec<Directive>,
+    pub(crate) file: PathBuf,
+    /// Where each of `words` stands in the file's text. Only nginx's parser sets this.
+    pub(crate) spans: Vec<Range<usize>>,
+    /// Where its block begins, if it has one. Only nginx's parser sets this.
+    pub(crate) body: Option<usize>,
+}
+
+/// A configuration with all that it includes.
+#[derive(Debug, Default)]
+pub(crate) struct Read {
+    pub(crate) directives: Vec<Directive>,
+    pub(crate) files: BTreeMap<PathBuf, Text>,
+    /// The directories in which a new file would be included.
+    pub(crate) directories: BTreeSet<PathBuf>,
+    /// Why files are left out.
+    pub(crate) errors: Vec<String>,
 }
 
 /// Builds the tree of one file. It tolerates blocks that do not match.
@@ -29,20 +47,23 @@ struct Reader<'a> {
     base: &'a Path,
     parse: fn(&str) -> Vec<Directive>,
     files_left: usize,
+    read: Read,
 }
 
 /// Reads a file and those that it includes, whose paths are relative to `base`.
-pub(super) fn read(file: &Path, base: &Path, parse: fn(&str) -> Vec<Directive>) -> Vec<Directive> {
+pub(crate) fn read(file: &Path, base: &Path, parse: fn(&str) -> Vec<Directive>) -> Read {
     let mut reader = Reader {
         base,
         parse,
         files_left: FILES_MAX,
+        read: Read::default(),
     };
-    reader.file(file, 0)
+    reader.read.directives = reader.file(file, 0);
+    reader.read
 }
 
 /// The directives and all below them, in their order, but nothing in a block for which `skips` holds.
-pub(super) fn flatten(directives: &[Directive], skips: fn(&Directive) -> bool) -> Vec<&Directive> {
+pub(crate) fn flatten(directives: &[Directive], skips: fn(&Directive) -> bool) -> Vec<&Directive> {
     let mut all = Vec::new();
     for directive in directives {
         all.push(directive);
@@ -54,34 +75,34 @@ pub(super) fn flatten(directives: &[Directive], skips: fn(&Directive) -> bool) -
 }
 
 impl Directive {
-    fn new(mut words: Vec<String>) -> Self {
+    pub(super) fn new(mut words: Vec<String>) -> Self {
         let name = words.drain(..words.len().min(1)).collect::<String>();
         Self {
             name: name.to_ascii_lowercase(),
             words,
-            block: Vec::new(),
+            ..Self::default()
         }
     }
 
     /// Empty if there is none at that place.
-    pub(super) fn word(&self, place: usize) -> &str {
+    pub(crate) fn word(&self, place: usize) -> &str {
         self.words.get(place).map_or("", String::as_str)
     }
 
     /// All directives below it.
-    pub(super) fn inner(&self) -> Vec<&Self> {
+    pub(crate) fn inner(&self) -> Vec<&Self> {
         flatten(&self.block, |_| false)
     }
 }
 
 impl Tree {
-    pub(super) fn add(&mut self, words: Vec<String>) {
-        self.push(Directive::new(words));
+    pub(super) fn add(&mut self, directive: Directive) {
+        self.push(directive);
     }
 
-    pub(super) fn open(&mut self, words: Vec<String>) {
+    pub(super) fn open(&mut self, directive: Directive) {
         if self.open.len() < BLOCK_DEPTH_MAX {
-            self.open.push(Directive::new(words));
+            self.open.push(directive);
         }
     }
 
@@ -109,10 +130,14 @@ impl Tree {
 impl Reader<'_> {
     fn file(&mut self, path: &Path, depth: usize) -> Vec<Directive> {
         if self.files_left == 0 || depth > INCLUDE_DEPTH_MAX {
+            let limits =
+                format!("the limit is {FILES_MAX} files, included {INCLUDE_DEPTH_MAX} levels deep");
+            self.read.errors = vec![format!("{} is not read, because {limits}", path.display())];
             return Vec::new();
         }
         self.files_left -= 1;
         if path.is_dir() {
+            self.read.directories.insert(path.to_owned());
             let mut files = entries(path);
             files.sort();
             return files
@@ -120,21 +145,36 @@ impl Reader<'_> {
                 .flat_map(|it| self.file(it, depth + 1))
                 .collect();
         }
-        let mut directives = (self.parse)(&small_text(path));
-        self.include(&mut directives, depth);
+        let text = match Text::read(path) {
+            Ok(text) => text,
+            Err(error) => {
+                self.read
+                    .errors
+                    .push(format!("cannot read {}: {error}", path.display()));
+                return Vec::new();
+            }
+        };
+        let mut directives = (self.parse)(&text.text);
+        self.read.files.insert(path.to_owned(), text);
+        self.include(&mut directives, path, depth);
         directives
     }
 
-    fn include(&mut self, directives: &mut [Directive], depth: usize) {
+    fn include(&mut self, directives: &mut [Directive], file: &Path, depth: usize) {
         for directive in directives {
+            file.clone_into(&mut directive.file);
             if matches!(&*directive.name, "include" | "includeoptional") {
-                let files = matching(&self.base.join(directive.word(0)));
+                let pattern = self.base.join(directive.word(0));
+                self.read
+                    .directories
+                    .extend(pattern.parent().map(Path::to_owned));
+                let files = matching(&pattern);
                 directive.block = files
                     .iter()
                     .flat_map(|it| self.file(it, depth + 1))
                     .collect();
             } else {
-                self.include(&mut directive.block, depth);
+                self.include(&mut directive.block, file, depth);
             }
         }
     }

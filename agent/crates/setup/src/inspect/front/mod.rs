@@ -2,16 +2,19 @@
 //!
 //! The files are read directly. `nginx -T` would open the server's logs for writing, which an inspection must not.
 //!
-//! - `directives`: the tree that both formats have, with included files.
-//! - `nginx`, `apache`: their syntax, and their sites.
+//! - `directives`: the tree that all formats have, with included files.
+//! - `nginx`, `apache`, `caddy`: their syntax, and their sites.
+//! - `text`: a file in any encoding.
 //! - [`pool`]: the accounts of PHP-FPM.
 
-mod apache;
-mod directives;
-mod nginx;
+pub(crate) mod apache;
+pub(crate) mod caddy;
+pub(crate) mod directives;
+pub(crate) mod nginx;
 pub(crate) mod pool;
 #[cfg(test)]
 mod tests;
+pub(crate) mod text;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -55,14 +58,14 @@ pub(crate) struct Front {
 
 /// A `server` of nginx, or a virtual host of Apache.
 #[derive(Clone, Debug, Default)]
-struct Site {
+pub(crate) struct Site {
     /// Empty for any.
-    ports: Vec<u16>,
-    is_default: bool,
-    names: Vec<String>,
-    roots: Vec<PathBuf>,
-    aliases: Vec<PathBuf>,
-    upstreams: Vec<Address>,
+    pub(crate) ports: Vec<u16>,
+    pub(crate) is_default: bool,
+    pub(crate) names: Vec<String>,
+    pub(crate) roots: Vec<PathBuf>,
+    pub(crate) aliases: Vec<PathBuf>,
+    pub(crate) upstreams: Vec<Address>,
 }
 
 impl Front {
@@ -139,7 +142,7 @@ impl Front {
 }
 
 impl Site {
-    fn has_app(&self) -> bool {
+    pub(crate) fn has_app(&self) -> bool {
         !self.upstreams.is_empty() || self.has_php()
     }
 

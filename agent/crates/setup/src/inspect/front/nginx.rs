@@ -22,6 +22,12 @@ const PASSES: [&str; 5] = [
 ];
 
 pub(super) fn sites_of(master: &Process) -> Vec<Site> {
+    main_file(master)
+        .map(|file| sites(&file))
+        .unwrap_or_default()
+}
+
+pub(crate) fn main_file(master: &Process) -> Option<PathBuf> {
     let prefix = option(master, "-p").unwrap_or_default();
     let given = option(master, "-c").map(|file| {
         master
@@ -36,20 +42,25 @@ pub(super) fn sites_of(master: &Process) -> Vec<Site> {
             .map(PathBuf::from)
             .find(|it| it.exists())
     };
-    given
-        .or_else(usual)
-        .map(|file| sites(&file))
-        .unwrap_or_default()
+    given.or_else(usual)
 }
 
 pub(super) fn sites(file: &Path) -> Vec<Site> {
     let configuration = directives::read(file, file.parent().unwrap_or(file), parse);
-    let all = flatten(&configuration, |it| {
-        matches!(&*it.name, "server" | "upstream" | "stream")
+    let sites = sites_in(&configuration.directives);
+    sites.into_iter().map(|(_, site)| site).collect()
+}
+
+/// Each site with its block.
+pub(crate) fn sites_in(configuration: &[Directive]) -> Vec<(&Directive, Site)> {
+    let all = flatten(configuration, |it| {
+        matches!(&*it.name, "server" | "upstream" | "stream" | "mail")
     });
     let groups = Vec::from_iter(all.iter().copied().filter(|it| it.name == "upstream"));
     let servers = all.iter().filter(|it| it.name == "server");
-    servers.map(|server| site(server, &groups)).collect()
+    servers
+        .map(|server| (*server, site(server, &groups)))
+        .collect()
 }
 
 fn site(server: &Directive, groups: &[&Directive]) -> Site {
@@ -92,36 +103,49 @@ fn upstreams(target: &str, groups: &[&Directive]) -> Vec<Address> {
     servers.filter_map(|it| local_address(it.word(0))).collect()
 }
 
-pub(super) fn parse(text: &str) -> Vec<Directive> {
+pub(crate) fn parse(text: &str) -> Vec<Directive> {
     let mut tree = Tree::default();
     let mut words = Vec::new();
+    let mut spans = Vec::new();
     let mut word = String::new();
-    let mut chars = text.chars();
-    while let Some(c) = chars.next() {
+    let mut start = 0;
+    let mut chars = text.char_indices();
+    while let Some((at, c)) = chars.next() {
+        if word.is_empty() {
+            start = at;
+        }
+        let mut rest = chars.by_ref().map(|(_, c)| c);
         match c {
-            '\\' => word.extend(chars.next()),
-            '#' if word.is_empty() => drop(chars.find(|it| *it == '\n')),
+            '\\' => word.extend(rest.next()),
+            '#' if word.is_empty() => drop(rest.find(|it| *it == '\n')),
             '"' | '\'' if word.is_empty() => {
-                while let Some(inner) = chars.next().filter(|it| *it != c) {
+                while let Some(inner) = rest.next().filter(|it| *it != c) {
                     word.extend(if inner == '\\' {
-                        chars.next()
+                        rest.next()
                     } else {
                         Some(inner)
                     });
                 }
             }
             // As in `${name}`.
-            '{' if word.ends_with('$') => word.extend(chars.by_ref().take_while(|it| *it != '}')),
+            '{' if word.ends_with('$') => word.extend(rest.take_while(|it| *it != '}')),
             ';' | '{' | '}' | ' ' | '\t' | '\r' | '\n' => {
-                words.extend(Some(take(&mut word)).filter(|it| !it.is_empty()));
+                if !word.is_empty() {
+                    words.push(take(&mut word));
+                    spans.push(start..at);
+                }
+                if c.is_whitespace() {
+                    continue;
+                }
+                let directive = Directive {
+                    spans: spans.drain(..).skip(1).collect(),
+                    body: (c == '{').then_some(at + 1),
+                    ..Directive::new(take(&mut words))
+                };
                 match c {
-                    ';' => tree.add(take(&mut words)),
-                    '{' => tree.open(take(&mut words)),
-                    '}' => {
-                        words.clear();
-                        tree.close();
-                    }
-                    _ => {}
+                    ';' => tree.add(directive),
+                    '{' => tree.open(directive),
+                    _ => tree.close(),
                 }
             }
             _ => word.push(c),

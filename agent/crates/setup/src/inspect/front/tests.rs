@@ -104,5 +104,6 @@ proptest! {
     fn no_input_makes_the_parsers_panic(text in "[a{}<>/;#$\"' \\\\\n梁]{0,200}") {
         nginx::parse(&text);
         apache::parse(&text);
+        caddy::sites_in(&caddy::parse(&text));
     }
 }

@@ -1,0 +1,50 @@
+//! `/v1/addresses` and `/v1/writer/proofs`: whether the site works wherever the writer is.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The ports at which clients reach the app on this host.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct AddressList {
+    /// In the order of their ports.
+    pub items: Vec<AddressStatus>,
+}
+
+/// One TCP port.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct AddressStatus {
+    /// Its number.
+    pub port: u16,
+    /// Whose it is, in words.
+    pub owner: String,
+    /// Whether it works on every node. Otherwise it stops working on this host when the writer moves away.
+    pub on_every_node: bool,
+}
+
+/// What `handover --test` has shown.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ProofList {
+    /// The node that accepts writes now.
+    pub writer: Option<String>,
+    /// One for each node that could become the writer.
+    pub items: Vec<Proof>,
+    /// Why a test could not give the role back to the node that had it before.
+    pub return_error: Option<String>,
+}
+
+/// The last test of one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Proof {
+    /// Its id.
+    pub node: String,
+    /// When it was last tested. `null` if it never was.
+    pub at: Option<String>,
+    /// How many pages were compared with the writer's.
+    pub pages: u32,
+    /// Why it has failed. It is empty for a node that is proven.
+    pub causes: Vec<String>,
+}

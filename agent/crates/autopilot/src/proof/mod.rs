@@ -1,0 +1,329 @@
+//! `handover --test`: makes each standby the writer in turn, and shows that the site works there.
+//!
+//! A standby may never have run the app, so nothing else shows that it can. The node that gets the command takes a
+//! baseline from the writer, has each standby `visit` the role, and at the end gives the role back.
+//!
+//! - `host`: what is compared before the role moves.
+//! - `pages`: the pages that are compared afterwards.
+
+mod host;
+mod pages;
+mod visit;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::public::{Proof, ProofList};
+use basic_agent_api_types::rfc3339;
+use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::records::{RecordError, Records, Table};
+use basic_agent_control::rpc::Rpc;
+use basic_agent_wiring::writer::Writer;
+use basic_membership::{Cluster, Member, MemberState};
+use basic_sql::{Code, Error};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use self::host::HostFacts;
+use self::pages::{Page, Visitor};
+use crate::backup_service::Flusher;
+use crate::deploy::Deployments;
+use crate::ports::Forwarder;
+use crate::site::SiteWatch;
+use crate::supervisor::Supervisor;
+
+/// The keys are the nodes.
+const TABLE: Table = Table::new("agent.state.proofs");
+const BASELINE: &str = "proof.baseline.1";
+const VISIT: &str = "proof.visit.1";
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A visit's own limits add up to less.
+const VISIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a node may take to qualify as the writer. One that has just had the role must be in sync again first.
+const QUALIFY_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What the test works with.
+pub struct Parts {
+    /// The health check and the names can be reloaded.
+    pub settings: watch::Receiver<Loaded>,
+    /// The membership.
+    pub cluster: Cluster,
+    /// Reaches the other nodes.
+    pub rpc: Rpc,
+    /// Keeps the results.
+    pub records: Records,
+    /// Moves the role.
+    pub writer: Writer,
+    /// Completes the continuous backup before that.
+    pub flusher: Flusher,
+    /// Runs this node's app and services.
+    pub supervisor: Arc<Supervisor>,
+    /// Knows their other ports.
+    pub forwarder: Arc<Forwarder>,
+    /// Knows the web server's files.
+    pub site: Arc<SiteWatch>,
+    /// A deployment moves the writer too.
+    pub deployments: Arc<Deployments>,
+}
+
+/// This node's part in the tests, and their results.
+pub struct Proofs {
+    parts: Parts,
+    /// Held while this node coordinates a test.
+    coordinating: Mutex<()>,
+    /// Held while this node is tested.
+    visiting: Mutex<()>,
+}
+
+/// How the site is on the writer.
+#[derive(Serialize, Deserialize)]
+struct Baseline {
+    host: HostFacts,
+    pages: Vec<Page>,
+}
+
+impl Proofs {
+    /// Also begins to serve other agents' calls.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        let this = Arc::new(Self {
+            parts,
+            coordinating: Mutex::default(),
+            visiting: Mutex::default(),
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(BASELINE, move |()| {
+            let this = asked.upgrade();
+            async move { this.ok_or("the agent is stopping")?.baseline().await }
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(VISIT, move |baseline: Baseline| {
+            let this = asked.upgrade();
+            async move {
+                let this = this.ok_or("the agent is stopping")?;
+                // A task of its own goes on if the caller disconnects.
+                let visiting = tokio::spawn(async move { this.prove(&baseline).await });
+                visiting.await.map_err(|error| error.to_string())?
+            }
+        });
+        this
+    }
+
+    /// The last result of each node.
+    pub fn list(&self) -> Result<ProofList, RecordError> {
+        let mut list = ProofList {
+            writer: self.writer(),
+            ..ProofList::default()
+        };
+        for member in self.candidates() {
+            let node = member.id.to_string();
+            let known = self.parts.records.get(TABLE, &node)?;
+            list.items.push(known.unwrap_or(Proof {
+                node,
+                ..Proof::default()
+            }));
+        }
+        Ok(list)
+    }
+
+    /// Tests `only` that standby, or else all. The result lists those. Dropping the future does not end the test.
+    pub async fn test(self: Arc<Self>, only: Option<String>) -> Result<ProofList, Error> {
+        let testing = tokio::spawn(async move { self.coordinate(only.as_deref()).await });
+        let panicked = |error: tokio::task::JoinError| Error::new(Code::Invalid, error.to_string());
+        testing.await.map_err(panicked)?
+    }
+
+    async fn coordinate(&self, only: Option<&str>) -> Result<ProofList, Error> {
+        let refusal =
+            |code, text: &str, next: &str| Error::new(code, text.to_owned()).next(next.to_owned());
+        let turn = self.coordinating.try_lock().ok();
+        if turn.is_none() || self.parts.deployments.is_in_progress() {
+            let text = "a deployment or another test is running";
+            return Err(refusal(
+                Code::Busy,
+                text,
+                "repeat the command when it has ended",
+            ));
+        }
+        let mut standbys = self.candidates();
+        let writer = self.writer();
+        let first = standbys
+            .iter()
+            .position(|it| Some(it.id.as_str()) == writer.as_deref());
+        let Some(first) = first.map(|index| standbys.remove(index)) else {
+            return Err(refusal(
+                Code::NoWriter,
+                "this cluster has no writer",
+                "see `basic-agent status`",
+            ));
+        };
+        standbys.retain(|it| only.is_none_or(|id| it.id.as_str() == id));
+        if standbys.is_empty() {
+            let text = only.map_or("the cluster has no standby".to_owned(), |id| {
+                format!("{id} is no standby")
+            });
+            return Err(refusal(
+                Code::NotFound,
+                &text,
+                "`basic-agent members` lists the nodes",
+            ));
+        }
+        let rpc = &self.parts.rpc;
+        let baseline = rpc
+            .call::<Baseline>(&first, BASELINE, &(), BASELINE_TIMEOUT)
+            .await;
+        let baseline = baseline.map_err(|error| {
+            let text = format!(
+                "the site cannot be examined on the writer {}: {error}",
+                first.id
+            );
+            refusal(
+                Code::Invalid,
+                &text,
+                "see `basic-agent status`; the writer has not moved",
+            )
+        })?;
+        let mut list = ProofList::default();
+        for standby in standbys {
+            let visited = rpc.call(&standby, VISIT, &baseline, VISIT_TIMEOUT).await;
+            list.items.push(visited.unwrap_or_else(|error| Proof {
+                node: standby.id.to_string(),
+                causes: vec![format!("it could not be tested: {error}")],
+                ..Proof::default()
+            }));
+        }
+        list.return_error = self.move_writer(first.id.as_str()).await.err();
+        list.writer = self.writer();
+        Ok(list)
+    }
+
+    async fn baseline(&self) -> Result<Baseline, String> {
+        let settings = self.settings();
+        let app = Visitor::of_app(&settings, &self.parts.supervisor.context.app);
+        let pages = app.survey().await?;
+        if pages.iter().all(|it| it.status >= 500) {
+            return Err("all of its pages fail there".to_owned());
+        }
+        let host = self.host_facts(&settings).await?;
+        Ok(Baseline { host, pages })
+    }
+
+    async fn prove(&self, baseline: &Baseline) -> Result<Proof, String> {
+        let _turn = self
+            .visiting
+            .try_lock()
+            .map_err(|_| "it is being tested already")?;
+        let causes = self.visit(baseline).await.err().unwrap_or_default();
+        info!(?causes, "this node was tested as the writer");
+        let proof = Proof {
+            node: self.own_id().to_owned(),
+            at: Some(rfc3339(SystemTime::now())),
+            pages: u32::try_from(baseline.pages.len()).unwrap_or(u32::MAX),
+            causes,
+        };
+        if let Err(error) = self.parts.records.put(TABLE, &proof.node, &proof).await {
+            warn!(%error, "cannot record the result of the test");
+        }
+        Ok(proof)
+    }
+
+    /// Hands the role to `node` by a vote, as soon as that node qualifies.
+    async fn move_writer(&self, node: &str) -> Result<(), String> {
+        let writer = &self.parts.writer;
+        let deadline = Instant::now() + QUALIFY_MAX;
+        loop {
+            let present = self.writer();
+            if present.as_deref() == Some(node) {
+                return Ok(());
+            }
+            let moving = async {
+                writer.successor(Some(node))?;
+                if let Some(present) = &present
+                    && let Err(error) = self.parts.flusher.flush_on(present).await
+                {
+                    warn!(%error, "the writer has not completed the continuous backup before a test");
+                }
+                writer.hand_over(node).await
+            };
+            match moving.await {
+                Ok(()) => return Ok(()),
+                Err(error) if Instant::now() >= deadline => return Err(error.message),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn host_facts(&self, settings: &Settings) -> Result<HostFacts, String> {
+        let site_files = self.parts.site.digests_now().await.into_keys().collect();
+        let facts = HostFacts::gather(settings, site_files).await;
+        facts.map_err(|error| format!("a command cannot be run as the app: {error}"))
+    }
+
+    /// The nodes with a copy of the data, also those that are down.
+    fn candidates(&self) -> Vec<Member> {
+        let has_data = |it: &&Member| {
+            it.state != MemberState::Removed && !it.metadata.labels.contains_key(WITNESS_LABEL)
+        };
+        self.parts
+            .cluster
+            .members()
+            .iter()
+            .filter(has_data)
+            .cloned()
+            .collect()
+    }
+
+    fn settings(&self) -> Settings {
+        self.parts.settings.borrow().settings()
+    }
+
+    fn writer(&self) -> Option<String> {
+        self.parts.writer.status().status.report.writer
+    }
+
+    fn own_id(&self) -> &str {
+        self.parts.cluster.identity().id.as_str()
+    }
+
+    /// A store that cannot be read has a finding of its own.
+    fn own_proof(&self) -> Option<Proof> {
+        self.parts.records.get(TABLE, self.own_id()).ok()?
+    }
+}
+
+impl Monitored for Proofs {
+    fn exact_findings(&self) -> Vec<Finding> {
+        let failed = self.own_proof().filter(|it| !it.causes.is_empty());
+        let finding = |Proof {
+                           node, at, causes, ..
+                       }| {
+            Finding::warning(Kind::StandbyUnproven, format!("{node} has failed its test as the writer, so the site may not work after a failover"))
+                .about(&node)
+                .cause(causes.join("; "))
+                .evidence(format!("`basic-agent handover --test` at {}", at.unwrap_or_default()))
+                .next(format!("correct that on {node}, and run `basic-agent handover --test {node}`"))
+        };
+        Vec::from_iter(failed.map(finding))
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let proven = self.own_proof().filter(|it| it.causes.is_empty());
+        let time = proven.and_then(|it| it.at?.parse::<jiff::Timestamp>().ok());
+        encoder.gauge(
+            "proven_timestamp_seconds",
+            "When this node has passed `handover --test`; 0 if it never was tested, or has failed its last test.",
+            time.map_or(0, jiff::Timestamp::as_second),
+        )
+    }
+}
+
+impl fmt::Debug for Proofs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Proofs").finish_non_exhaustive()
+    }
+}

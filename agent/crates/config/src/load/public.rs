@@ -1,0 +1,58 @@
+//! Reads `[public]`.
+
+use std::collections::BTreeSet;
+
+use super::reader::Reader;
+use crate::public::{PublicConfig, WebServerConfig};
+use crate::schema::{app, public as keys};
+
+impl Reader {
+    /// Call it after the app and the services have been read.
+    pub(super) fn public(&mut self) -> PublicConfig {
+        let ports = self.required(&keys::PORTS);
+        let names = self.required(&keys::NAMES);
+        let kind = self.optional(&keys::SERVER);
+        let unit = self.optional(&keys::SERVER_UNIT);
+        let configuration = self.optional(&keys::SERVER_CONFIGURATION);
+        let http_port = self.optional(&keys::HTTP_PORT);
+        let https_port = self.optional(&keys::HTTPS_PORT);
+        let server = match (kind, unit.zip(configuration)) {
+            (Some(kind), Some((unit, configuration))) => Some(WebServerConfig {
+                kind,
+                unit: unit.0,
+                configuration,
+                http_port,
+                https_port,
+            }),
+            (Some(kind), None) => {
+                let expected = "possible without server_unit and server_configuration";
+                self.refuse(keys::SERVER.id(), kind.key().to_owned(), expected);
+                None
+            }
+            (None, _) => None,
+        };
+        self.refuse_repeated_ports(&ports);
+        PublicConfig {
+            ports,
+            names: names.into_iter().map(|it| it.0).collect(),
+            server,
+        }
+    }
+
+    fn refuse_repeated_ports(&mut self, of_proxy: &[u16]) {
+        let services = self.application.services.values();
+        let forwarded = services.flat_map(|it| &it.ports);
+        let forwarded = forwarded.chain(&self.application.ports);
+        let mut all = forwarded.map(|it| it.port).chain(of_proxy.iter().copied());
+        let mut seen = BTreeSet::new();
+        if let Some(port) = all.find(|it| *it == 0 || !seen.insert(*it)) {
+            let key = if of_proxy.contains(&port) {
+                keys::PORTS.id()
+            } else {
+                app::PORTS.id()
+            };
+            let expected = "a port that [public], [app] and the services name only once";
+            self.refuse(key, port.to_string(), expected);
+        }
+    }
+}

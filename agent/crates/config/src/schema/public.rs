@@ -1,0 +1,85 @@
+//! The keys of `[public]`.
+
+use std::path::PathBuf;
+
+use crate::application::Unit;
+use crate::https::Domain;
+use crate::key::{AnyKey, Initial, Key, KeyId};
+use crate::public::{ForwardedPort, WebServerKind};
+
+pub(super) static KEYS: &[&dyn AnyKey] = &[
+    &PORTS,
+    &NAMES,
+    &SERVER,
+    &SERVER_UNIT,
+    &SERVER_CONFIGURATION,
+    &HTTP_PORT,
+    &HTTPS_PORT,
+];
+
+const fn id(name: &'static str) -> KeyId {
+    KeyId {
+        table: "public",
+        name,
+    }
+}
+
+/// The key `ports` of the app or of a service.
+pub(super) const fn forwarded(table: &'static str) -> Key<Vec<ForwardedPort>> {
+    Key::new(
+        KeyId {
+            table,
+            name: "ports",
+        },
+        Initial::Default(""),
+        "Further TCP ports of it, such as [2222]. A node on which it does not run forwards their connections to one on which it does.",
+    )
+}
+
+pub(crate) static PORTS: Key<Vec<u16>> = Key::new(
+    id("ports"),
+    Initial::Default(""),
+    "Ports at which the proxy serves the site on all addresses, such as [80, 443]. `--public` sets this table.",
+);
+
+pub(crate) static NAMES: Key<Vec<Domain>> = Key::new(
+    id("names"),
+    Initial::Default(""),
+    "The site's names. `status` warns if their DNS records lead to no live node, or to only one.",
+);
+
+pub(crate) static SERVER: Key<WebServerKind> = Key::new(
+    id("server"),
+    Initial::Unset { example: "nginx" },
+    "The web server whose ports the agent has taken: nginx, apache or caddy.",
+);
+
+pub(crate) static SERVER_UNIT: Key<Unit> = Key::new(
+    id("server_unit"),
+    Initial::Unset {
+        example: "nginx.service",
+    },
+    "That server's systemd service.",
+);
+
+pub(crate) static SERVER_CONFIGURATION: Key<PathBuf> = Key::new(
+    id("server_configuration"),
+    Initial::Unset {
+        example: "/etc/nginx/nginx.conf",
+    },
+    "That server's main configuration file. The proxy serves the certificates that it names.",
+);
+
+pub(crate) static HTTP_PORT: Key<u16> = Key::new(
+    id("http_port"),
+    Initial::Unset { example: "9480" },
+    "The loopback port at which that server listens in place of port 80.",
+)
+.within(1, u16::MAX);
+
+pub(crate) static HTTPS_PORT: Key<u16> = Key::new(
+    id("https_port"),
+    Initial::Unset { example: "9443" },
+    "The loopback port at which that server listens in place of port 443.",
+)
+.within(1, u16::MAX);

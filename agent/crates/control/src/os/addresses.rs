@@ -1,0 +1,34 @@
+//! This host's own IP addresses.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+/// The address at which one socket accepts the clients of `port` on all of the host's addresses.
+pub fn any(port: u16) -> SocketAddr {
+    let only_ipv6 = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only");
+    if only_ipv6.is_ok_and(|text| text.trim() == "0") {
+        (Ipv6Addr::UNSPECIFIED, port).into()
+    } else {
+        (Ipv4Addr::UNSPECIFIED, port).into()
+    }
+}
+
+/// Only this host's own addresses can be bound.
+pub fn is_own(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_ok()
+}
+
+/// An IPv4 address of this host other than loopback: the one that leads to `near`, or else to the internet.
+pub fn outward(near: IpAddr) -> Option<Ipv4Addr> {
+    /// It is reserved for documentation (RFC 5737), and only selects the default route.
+    const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+    let source = |destination: IpAddr| {
+        // Connecting a UDP socket sends nothing.
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        socket.connect((destination, 9)).ok()?;
+        match socket.local_addr().ok()?.ip() {
+            IpAddr::V4(own) if !own.is_loopback() => Some(own),
+            _ => None,
+        }
+    };
+    source(near).or_else(|| source(ELSEWHERE.into()))
+}

@@ -1,0 +1,61 @@
+//! Reloads a web server, and checks the result. nginx and Apache report a failed reload only in their logs.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::Host as _;
+use super::real::RealHost;
+use crate::error::{Error, Result};
+use crate::public::server::{holders, kind_of, listening};
+
+const LISTEN_MAX: Duration = Duration::from_secs(20);
+/// An agent that has restarted with its previous settings keeps the ports of the one before until it is ready.
+const RELEASE_MAX: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the server listens on `ports`. A server that does not run is left alone, unless `starts` is set.
+pub(super) fn reload(
+    host: &mut RealHost<'_, '_>,
+    unit: &str,
+    ports: &[u16],
+    starts: bool,
+) -> Result<()> {
+    if !starts && !host.unit(unit)?.is_running {
+        return Ok(());
+    }
+    host.run(&["systemctl", "reload-or-restart", "--", unit])?;
+    let is_open = |port: &u16| !listening(&[*port]).is_empty();
+    if wait(LISTEN_MAX, || ports.iter().all(is_open)) {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "{unit} does not listen on the ports {ports:?} after a reload\n  next: see its error log, and `journalctl -u {unit}`"
+    )))
+}
+
+/// Gives the server the `public` ports again, once the agent has let go of them.
+pub(super) fn restore(host: &mut RealHost<'_, '_>, unit: &str, public: &[u16]) -> Result<()> {
+    let are_free = || {
+        let own = holders(public)
+            .into_iter()
+            .filter(|(_, it)| kind_of(it).is_some());
+        own.count() == listening(public).len()
+    };
+    if !wait(RELEASE_MAX, are_free) {
+        return Err(Error::Failed(format!(
+            "{unit} cannot have the ports {public:?} again, because another program has them"
+        )));
+    }
+    reload(host, unit, public, false)
+}
+
+fn wait(limit: Duration, is_done: impl Fn() -> bool) -> bool {
+    let began = Instant::now();
+    while !is_done() {
+        if began.elapsed() > limit {
+            return false;
+        }
+        sleep(POLL_INTERVAL);
+    }
+    true
+}

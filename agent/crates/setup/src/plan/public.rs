@@ -1,0 +1,124 @@
+//! Adds the site's own addresses and its web server to a plan whose other decisions are made.
+//!
+//! Those decisions examine the app where it is now, so the settings change only afterwards.
+
+use basic_agent_config::{HttpUrl, Settings};
+use basic_agent_wiring::choices::Choices;
+
+use super::decisions::Plan;
+use super::{Origin, Request, Result, group};
+use crate::configure::edits;
+use crate::error::Error;
+use crate::node::{NewNode, flag};
+use crate::public::install::{self, Source};
+use crate::public::site::SiteFiles;
+use crate::public::{decide, project};
+
+/// With `init --public`, the site's own ports replace the default address of the app.
+pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
+    if !request.is_public || !matches!(request.origin, Origin::App) {
+        return Ok(());
+    }
+    let port = |url: &str| HttpUrl::parse_api(url).map_or(0, |it| it.host_port().port());
+    let address = decide::first_address(request.value("app.url").map(port))?;
+    request
+        .flags
+        .extend(address.map(|url| flag("--app-url", url)));
+    Ok(())
+}
+
+/// Returns the node with its final settings.
+pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) -> Result<NewNode> {
+    let site = match &request.origin {
+        Origin::App if request.is_public => {
+            let file = edits::parse(&node.loaded.to_file())?;
+            let decided = decide::decide(&node.settings, &plan.installation, file)?;
+            for (topic, what, why) in decided.found {
+                if topic == "health" {
+                    plan.forget(topic);
+                }
+                plan.found(topic, what, why);
+            }
+            decided.notes.into_iter().for_each(|it| plan.note(it));
+            decided
+                .units
+                .iter()
+                .for_each(|it| group::take_over(plan, it));
+            node = NewNode::of_text(node.file, &decided.settings.to_string())?;
+            decided.site.map(|it| (it, Source::Own))
+        }
+        Origin::App => {
+            if let Some(ports) = decide::left_behind(&node.settings, &plan.listeners) {
+                plan.note(format!(
+                    "{ports}: visitors get errors there whenever another host is the writer. Send them to the proxy's port, or give --public to keep those ports working on every node"
+                ));
+            }
+            None
+        }
+        Origin::Cluster(choices) => followed(request, plan, choices, &node.settings)?,
+        Origin::Backup(recovery) => followed(request, plan, &recovery.choices, &node.settings)?,
+    };
+    install::check_ports(&node.settings)?;
+    if let Some((site, source)) = site {
+        plan.stores.clone_from(&site.stores);
+        plan.site = install::plan(&site, source, &node.settings)?;
+        std::mem::take(&mut plan.site.notes)
+            .into_iter()
+            .for_each(|it| plan.note(it));
+    }
+    Ok(node)
+}
+
+/// The cluster's web server, if this host is to get its files.
+fn followed(
+    request: &Request,
+    plan: &mut Plan,
+    choices: &Choices,
+    settings: &Settings,
+) -> Result<Option<(SiteFiles, Source)>> {
+    let has_server = settings.public.server.is_some();
+    if has_server && !request.is_service {
+        return Err(super::refuse(
+            "the cluster has its web server's ports, which takes a change of this host's server",
+            "add --service",
+        ));
+    } else if has_server && choices.site.is_none() && request.recovery().is_some() {
+        plan.note("the backup lacks the web server's files. Give this host's server the sites, and then run `sudo basic-agent configure --public`");
+    } else if has_server && choices.site.is_none() {
+        return Err(super::refuse(
+            "the cluster has not sent its web server's files",
+            "see `basic-agent status` there, and repeat the command",
+        ));
+    }
+    if !settings.moved_ports().is_empty() {
+        project::check_override(settings)?;
+    }
+    let forwarded = settings.forwarded_ports().map(|it| it.port);
+    let ports = Vec::from_iter(
+        settings
+            .public
+            .ports
+            .iter()
+            .copied()
+            .chain(forwarded)
+            .map(|it| it.to_string()),
+    );
+    if !ports.is_empty() {
+        plan.found(
+            "port",
+            ports.join(" "),
+            "as in the cluster; open them in this host's firewall",
+        );
+    }
+    // With an address of its own, this host's app may be behind anything.
+    let is_wanted = has_server || request.is_service && !request.has("app.url");
+    let site = choices
+        .site
+        .as_deref()
+        .filter(|_| is_wanted)
+        .map(SiteFiles::parse)
+        .transpose();
+    let site = site.map_err(|error| Error::Failed(error.to_string()))?;
+    let lacks_code = choices.version.is_some() || request.recovery().is_some();
+    Ok(site.map(|it| (it, Source::Joining { lacks_code })))
+}

@@ -1,0 +1,223 @@
+//! What a web server's files say about its sites, its ports and its certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::WebServerKind;
+
+use super::server::{HTTP, HTTPS, Moved, WebServer};
+use crate::inspect::front::directives::{self, Directive, Read, flatten};
+use crate::inspect::front::text::Text;
+use crate::inspect::front::{Site, apache, caddy, nginx};
+use crate::inspect::names::file_name;
+
+/// The directives that name a key, a certificate or a list of passwords.
+const SECRETS: [&str; 11] = [
+    "auth_basic_user_file",
+    "authgroupfile",
+    "authuserfile",
+    "ssl_certificate",
+    "ssl_certificate_key",
+    "ssl_dhparam",
+    "ssl_trusted_certificate",
+    "sslcacertificatefile",
+    "sslcertificatechainfile",
+    "sslcertificatefile",
+    "sslcertificatekeyfile",
+];
+
+#[derive(Debug)]
+pub(super) struct Configuration {
+    pub(super) server: WebServer,
+    pub(super) read: Read,
+    pub(super) sites: Vec<HostedSite>,
+}
+
+#[derive(Debug)]
+pub(super) struct HostedSite {
+    pub(super) site: Site,
+    /// The file that defines it.
+    pub(super) file: PathBuf,
+    pub(super) certificate: Option<CertificateFiles>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct CertificateFiles {
+    /// The site's own comes first.
+    pub(super) chain: Vec<PathBuf>,
+    pub(super) key: PathBuf,
+}
+
+impl Configuration {
+    pub(super) fn read(server: &WebServer) -> Self {
+        let parse = match server.kind {
+            WebServerKind::Nginx => nginx::parse,
+            WebServerKind::Apache => apache::parse,
+            WebServerKind::Caddy => caddy::parse,
+        };
+        let read = directives::read(&server.configuration, server.root(), parse);
+        let all = &read.directives;
+        let blocks = match server.kind {
+            WebServerKind::Nginx => with_blocks(nginx::sites_in(all)),
+            WebServerKind::Apache => apache::sites_in(all, modules(all).contains("php_module")),
+            WebServerKind::Caddy => with_blocks(caddy::sites_in(all)),
+        };
+        let common = common(all);
+        let hosted = |(block, site): (Option<&Directive>, Site)| {
+            let own = block.map(Directive::inner).unwrap_or_default();
+            HostedSite {
+                site,
+                file: block.map_or(&server.configuration, |it| &it.file).clone(),
+                certificate: certificate(&own, server.root())
+                    .or_else(|| certificate(&common, server.root())),
+            }
+        };
+        let sites = blocks.into_iter().map(hosted).collect();
+        Self {
+            server: server.clone(),
+            sites,
+            read,
+        }
+    }
+
+    /// Every directive, except nginx's for other protocols.
+    pub(super) fn directives(&self) -> Vec<&Directive> {
+        flatten(&self.read.directives, |it| {
+            matches!(&*it.name, "stream" | "mail")
+        })
+    }
+
+    /// The directives with one of these names.
+    pub(super) fn named<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = &'a Directive> {
+        self.directives()
+            .into_iter()
+            .filter(|it| names.contains(&&*it.name))
+    }
+
+    /// The directives that apply to all sites.
+    pub(super) fn common(&self) -> Vec<&Directive> {
+        common(&self.read.directives)
+    }
+
+    /// Apache's modules, by their names in `LoadModule`.
+    pub(super) fn modules(&self) -> BTreeSet<String> {
+        modules(&self.read.directives)
+    }
+
+    /// The files that belong to the host's own packages are left out, and so are those for other protocols than HTTP.
+    pub(super) fn files(&self) -> BTreeMap<&Path, &Text> {
+        let used = BTreeSet::from_iter(self.directives().into_iter().map(|it| &*it.file));
+        let files = self.read.files.iter().map(|(path, text)| (&**path, text));
+        files
+            .filter(|(path, _)| used.contains(path) && !is_of_modules(path))
+            .collect()
+    }
+
+    /// The keys, certificates and lists of passwords that it names.
+    pub(super) fn secrets(&self) -> BTreeSet<PathBuf> {
+        let named = self.named(&SECRETS).map(|it| it.word(0));
+        let fixed = named.filter(|it| !it.is_empty() && !it.contains('$'));
+        fixed.map(|it| self.server.root().join(it)).collect()
+    }
+
+    /// The sites of a public port, whether or not that has moved.
+    pub(super) fn sites_on(&self, port: u16, moved: Moved) -> impl Iterator<Item = &HostedSite> {
+        let local = if port == HTTP {
+            moved.http
+        } else {
+            moved.https
+        };
+        let is_on = move |it: &&HostedSite| {
+            let ports = &it.site.ports;
+            ports.contains(&port) || ports.contains(&local) || ports.is_empty()
+        };
+        self.sites.iter().filter(is_on)
+    }
+
+    /// The sites of both public ports, those with TLS first. One that has both ports comes twice.
+    pub(super) fn public_sites(&self, moved: Moved) -> impl Iterator<Item = &HostedSite> {
+        self.sites_on(HTTPS, moved)
+            .chain(self.sites_on(HTTP, moved))
+    }
+
+    /// The `listen` directives of ports 80 and 443, each with its port.
+    pub(super) fn public_listens(&self) -> Vec<(u16, &Directive)> {
+        let all = flatten(&self.read.directives, |_| false);
+        let listens = all.into_iter().filter(|it| it.name == "listen");
+        let ports = listens.map(|it| (super::rewrite::split_address(it.word(0)).1, it));
+        ports
+            .filter_map(|(port, it)| Some((port.filter(|it| [HTTP, HTTPS].contains(it))?, it)))
+            .collect()
+    }
+
+    /// A place for a new file whose directives apply to all sites.
+    pub(super) fn drop_in(&self, name: &str) -> Option<PathBuf> {
+        let scope = match self.server.kind {
+            WebServerKind::Nginx => &self.named(&["http"]).next()?.block,
+            _ => &self.read.directives,
+        };
+        let includes = scope.iter().filter(|it| it.name.starts_with("include"));
+        let patterns = includes.map(|it| self.server.root().join(it.word(0)));
+        let open =
+            patterns.filter(|it| matches!(file_name(it), "*" | "*.conf") && !is_of_modules(it));
+        // A directory for sites would do too, but an operator does not expect the file there.
+        let best =
+            open.min_by_key(|it| !it.parent().is_some_and(|it| file_name(it).contains("conf")))?;
+        Some(best.with_file_name(name))
+    }
+}
+
+impl HostedSite {
+    /// Its first name, or else its file.
+    pub(super) fn title(&self) -> String {
+        let name = self.site.names.first().cloned();
+        name.unwrap_or_else(|| self.file.display().to_string())
+    }
+}
+
+fn with_blocks(sites: Vec<(&Directive, Site)>) -> Vec<(Option<&Directive>, Site)> {
+    sites
+        .into_iter()
+        .map(|(block, site)| (Some(block), site))
+        .collect()
+}
+
+fn common(all: &[Directive]) -> Vec<&Directive> {
+    flatten(all, |it| {
+        matches!(&*it.name, "server" | "virtualhost" | "stream" | "mail")
+    })
+}
+
+fn modules(all: &[Directive]) -> BTreeSet<String> {
+    let loads = flatten(all, |_| false)
+        .into_iter()
+        .filter(|it| it.name == "loadmodule");
+    // The agent's own file loads what it needs.
+    let loads = loads.filter(|it| file_name(&it.file) != super::rewrite::DROP_IN);
+    loads.map(|it| it.word(0).to_owned()).collect()
+}
+
+fn is_of_modules(path: &Path) -> bool {
+    let directory = path.parent().map(file_name).unwrap_or_default();
+    matches!(
+        directory,
+        "mods-enabled" | "modules-enabled" | "conf.modules.d"
+    ) || path.starts_with("/usr/share")
+}
+
+/// Of several certificates, as for two kinds of keys, the first is taken.
+fn certificate(directives: &[&Directive], root: &Path) -> Option<CertificateFiles> {
+    let path = |names: &[&str]| {
+        let found = directives.iter().find(|it| names.contains(&&*it.name))?;
+        Some(root.join(found.word(0)))
+    };
+    let leaf = path(&["ssl_certificate", "sslcertificatefile"])?;
+    Some(CertificateFiles {
+        key: path(&["ssl_certificate_key", "sslcertificatekeyfile"])
+            .unwrap_or_else(|| leaf.clone()),
+        chain: [leaf]
+            .into_iter()
+            .chain(path(&["sslcertificatechainfile"]))
+            .collect(),
+    })
+}

@@ -1,0 +1,380 @@
+//! Plans the steps that give this host a web server's files, and those that give the server its ports back.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Settings, WebServerKind};
+use basic_os::atomic::directory_of;
+
+use super::configuration::Configuration;
+use super::rewrite::{self, DROP_IN, certbot};
+use super::server::{self, HTTP, HTTPS, Moved, WebServer};
+use super::site::{SiteFile, SiteFiles};
+use crate::apply::facts::Facts;
+use crate::error::{Error, Obstacles, Refusal, Result, about, refuse};
+use crate::host::real::RealHost;
+use crate::host::{Access, Host, Kind};
+use crate::inspect::front::text::Text;
+use crate::inspect::names::{self, file_name};
+use crate::steps::{EditSite, FileEdit, ReturnPorts, Step, Task};
+
+/// In the server's directory. It keeps the files that this host had in place of the cluster's.
+const KEPT: &str = "before-basic-agent";
+
+/// Whose files they are.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Source {
+    /// This host's, with the changes for the ports.
+    Own,
+    /// Those of the cluster that this host joins or recovers. With `lacks_code`, a deployment is yet to install the app.
+    Joining { lacks_code: bool },
+    /// Another member's. The cluster replicates the certificates already.
+    Member,
+}
+
+/// What changes for the web server.
+#[derive(Debug, Default)]
+pub(crate) struct SiteSteps {
+    /// These write and check its files, while it goes on serving with the previous ones.
+    pub(crate) early: Vec<Step>,
+    /// This makes it use them.
+    pub(crate) reload: Option<Step>,
+    pub(crate) notes: Vec<String>,
+}
+
+struct Planner<'a> {
+    host: RealHost<'static, 'static>,
+    facts: Facts,
+    site: &'a SiteFiles,
+    source: Source,
+    edit: EditSite,
+    notes: Vec<String>,
+}
+
+/// `settings` are those that the node will have.
+pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Result<SiteSteps> {
+    let server = &site.server;
+    let mut planner = Planner {
+        host: RealHost::default(),
+        facts: Facts::default(),
+        site,
+        source,
+        edit: EditSite::new(server.name(), server.check_command()),
+        notes: Vec::new(),
+    };
+    if !server.configuration.is_file() || !planner.host.unit(&server.unit)?.is_loaded {
+        let what = format!(
+            "the cluster's site is served by {}, and this host lacks {} or {}",
+            server.name(),
+            server.unit,
+            server.configuration.display()
+        );
+        return Err(refuse(
+            what,
+            "install it as on the other hosts; its sites are copied",
+        ));
+    }
+    let own = Configuration::read(server);
+    if let Some(error) = own.read.errors.first() {
+        return Err(refuse(error.clone(), "correct that"));
+    }
+    let has_site = own
+        .sites
+        .iter()
+        .any(|it| super::site::leads_to_app(it, settings));
+    if site.moved.is_none() && has_site {
+        planner.compare()?;
+    } else {
+        let mut obstacles = Obstacles::default();
+        obstacles.extend(planner.lacks(&own, settings));
+        for file in &site.files {
+            obstacles.note(planner.install(file));
+        }
+        obstacles.check()?;
+    }
+    if let Some(moved) = site.moved {
+        planner.disable_other_sites(&own)?;
+        planner.tell_certbot(moved)?;
+    }
+    planner.finish(settings)
+}
+
+impl Planner<'_> {
+    /// A host that has the site keeps its files, unless the agent has the server's ports.
+    fn compare(&mut self) -> Result<()> {
+        for file in self.site.files.iter().filter(|it| it.defines_site) {
+            if self
+                .read(&file.path)?
+                .is_none_or(|(own, _)| own != file.text)
+            {
+                self.notes.push(format!(
+                    "{} is missing here, or differs from the cluster's. {} needs the same sites on every host",
+                    file.path.display(),
+                    self.site.server.name()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// What the sites need, and cannot be copied.
+    fn lacks(&mut self, own: &Configuration, settings: &Settings) -> Vec<Refusal> {
+        let mut refusals = Vec::new();
+        let modules = own.modules();
+        let missing = self.site.modules.difference(&modules);
+        let missing = Vec::from_iter(missing.map(|it| it.trim_end_matches("_module"))).join(" ");
+        if !missing.is_empty() {
+            refusals.push(Refusal::new(
+                format!("Apache lacks modules here that it has in the cluster: {missing}"),
+                format!("install their packages, and run `a2enmod {missing}`"),
+            ));
+        }
+        for (root, site) in self.site.roots.iter().filter(|(root, _)| !root.exists()) {
+            let what = format!(
+                "the site {site} serves {}, which this host lacks",
+                root.display()
+            );
+            let is_dismissed = settings.dismiss.iter().any(|it| root.starts_with(it));
+            if is_dismissed
+                || self.site.moved.is_none()
+                || self.source == (Source::Joining { lacks_code: true })
+            {
+                self.notes.push(what);
+            } else {
+                let next = "copy it here. If the site's visitors or editors change it, add it to the cluster's [app] directories instead";
+                refusals.push(Refusal::new(what, next));
+            }
+        }
+        refusals
+    }
+
+    fn install(&mut self, file: &SiteFile) -> Result<()> {
+        let path = &file.path;
+        let own = self.read(path)?;
+        let is_replicated = self.site.stores.keys().any(|it| path.starts_with(it));
+        let access = match (own, self.source) {
+            (None, Source::Member) if is_replicated => {
+                let what = format!(
+                    "{} has not been replicated to this host yet",
+                    path.display()
+                );
+                return Err(refuse(
+                    what,
+                    "repeat the command when `basic-agent status` is well",
+                ));
+            }
+            (None, _) => Access {
+                mode: file.access.mode,
+                owner: Some(file.access.resolve(path)?),
+            },
+            (Some((own, _)), _) if own == file.text || is_replicated => return Ok(()),
+            (Some((own, access)), _) => {
+                let Some(moved) = self.site.moved else {
+                    return Ok(());
+                };
+                let server = &self.site.server;
+                let moved = own.map(|it| {
+                    rewrite::to_loopback(server.kind, it, *path == server.configuration, moved)
+                });
+                if moved != file.text && self.source != Source::Own && !path.ends_with(DROP_IN) {
+                    self.write(&self.kept(path), own, access)?;
+                }
+                access
+            }
+        };
+        self.write(path, file.text.clone(), access)
+    }
+
+    /// A site that only this host has, such as the package's welcome page, would take ports and names from the others.
+    fn disable_other_sites(&mut self, own: &Configuration) -> Result<()> {
+        let files = BTreeSet::from_iter(own.sites.iter().map(|it| &it.file));
+        for path in files
+            .into_iter()
+            .filter(|it| self.site.files.iter().all(|file| file.path != **it))
+        {
+            let kept = self.kept(path);
+            self.facts
+                .find_missing(&mut self.host, directory_of(&kept))?;
+            self.edit.disabled.push((path.clone(), kept));
+        }
+        Ok(())
+    }
+
+    /// The other hosts get the file with the certificates.
+    fn tell_certbot(&mut self, moved: Moved) -> Result<()> {
+        let directory = Path::new(certbot::DIRECTORY);
+        if self.source != Source::Own || !self.site.stores.contains_key(directory) {
+            return Ok(());
+        }
+        let path = directory.join(certbot::OPTIONS);
+        let (own, access) = self
+            .read(&path)?
+            .unwrap_or((Text::default(), Access::PUBLIC));
+        let text = own.map(|it| certbot::to_loopback(it, moved));
+        if text == own {
+            return Ok(());
+        }
+        self.write(&path, text, access)
+    }
+
+    fn finish(self, settings: &Settings) -> Result<SiteSteps> {
+        let server = &self.site.server;
+        let mut steps = SiteSteps {
+            notes: self.notes,
+            ..SiteSteps::default()
+        };
+        let moved = settings.public.server.iter();
+        let local =
+            Vec::from_iter(moved.flat_map(|it| it.http_port.into_iter().chain(it.https_port)));
+        let is_open = |port: &u16| !server::listening(&[*port]).is_empty();
+        let is_managed = settings.units().contains(&server.unit.as_str());
+        // The operator may have edited this host's own files, and expects them to take effect as on the other hosts.
+        let is_current = self.edit.is_empty() && self.source != Source::Own;
+        if is_current && (is_managed || local.iter().all(is_open)) {
+            return Ok(steps);
+        }
+        let holders = server::holders(&[HTTP, HTTPS]).into_iter();
+        let held =
+            holders.filter(|(_, it)| server::kind_of(it).is_some() && self.site.moved.is_some());
+        let public = Vec::from_iter(BTreeSet::from_iter(held.map(|(port, _)| port)));
+        let unit = server.unit.clone();
+        steps.early = vec![
+            Step::Task(Task::RestoreWebServer {
+                unit: unit.clone(),
+                public,
+            }),
+            Step::EditSite(self.edit),
+        ];
+        // The agent starts the app's own unit anew.
+        let is_app = settings.process.unit.as_ref() == Some(&unit);
+        steps.reload = (!is_app).then_some(Step::Task(Task::ReloadWebServer {
+            unit,
+            local,
+            is_managed,
+        }));
+        Ok(steps)
+    }
+
+    fn read(&mut self, path: &Path) -> Result<Option<(Text, Access)>> {
+        let target = self.target(path)?;
+        Ok(self
+            .host
+            .read(&target)?
+            .map(|(bytes, access)| (Text::decode(bytes), access)))
+    }
+
+    /// A file in `sites-enabled` is usually a link, which must stay one.
+    fn target(&mut self, path: &Path) -> Result<PathBuf> {
+        if self.host.look(path)? == Some(Kind::Link) && path.exists() {
+            return path.canonicalize().map_err(about(path));
+        }
+        Ok(path.to_owned())
+    }
+
+    fn write(&mut self, path: &Path, text: Text, access: Access) -> Result<()> {
+        let path = self.target(path)?;
+        // Two links may lead to one file.
+        if self.edit.files.iter().any(|it| it.path == path) {
+            return Ok(());
+        }
+        self.facts
+            .find_missing(&mut self.host, directory_of(&path))?;
+        let edit = FileEdit {
+            before: self.read(&path)?,
+            after: Some((text, access)),
+            created: self.facts.missing(directory_of(&path)),
+            path,
+        };
+        self.edit.files.push(edit);
+        Ok(())
+    }
+
+    fn kept(&self, path: &Path) -> PathBuf {
+        let directory = file_name(directory_of(path));
+        self.site
+            .server
+            .root()
+            .join(KEPT)
+            .join(format!("{directory}.{}", file_name(path)))
+    }
+}
+
+/// Refuses a port that the agent or the web server is to have, if another program has it.
+pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
+    let server = settings.public.server.as_ref();
+    let local = server
+        .into_iter()
+        .flat_map(|it| it.http_port.into_iter().chain(it.https_port));
+    let forwarded = settings
+        .forwarded_ports()
+        .flat_map(|it| it.local.into_iter().chain([it.port]));
+    let ports = Vec::from_iter(
+        local
+            .chain(forwarded)
+            .chain(settings.public.ports.iter().copied()),
+    );
+    let units = settings.units();
+    let launches_commands =
+        settings.process.unit.is_none() && !settings.launch.command.words().is_empty();
+    let mut refusals = Vec::new();
+    for (port, process) in std::collections::BTreeMap::from_iter(server::holders(&ports)) {
+        let is_expected = process.name == "basic-agent"
+            || server.is_some_and(|it| server::kind_of(&process) == Some(it.kind))
+            || settings.compose.is_some() && names::CONTAINER_TOOLS.contains(&&*process.name)
+            || process
+                .unit()
+                .is_some_and(|it| units.contains(&it.as_str()))
+            || launches_commands && settings.ports.iter().any(|it| it.port == port);
+        if !is_expected {
+            refusals.push(Refusal::new(
+                format!("the site needs port {port}, which {process} has"),
+                "stop and disable that program, or give it another port",
+            ));
+        }
+    }
+    if refusals.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::from_refusals(refusals))
+    }
+}
+
+/// For `uninstall`. `None` unless the agent has a web server's ports.
+pub(crate) fn return_ports(settings: &Settings) -> Result<Option<ReturnPorts>> {
+    let Some((server, moved)) = WebServer::of(settings).zip(Moved::of(settings)) else {
+        return Ok(None);
+    };
+    // The server may have been removed from this host.
+    if !server.configuration.exists() {
+        return Ok(None);
+    }
+    let configuration = Configuration::read(&server);
+    if let Some(error) = configuration.read.errors.first() {
+        return Err(refuse(
+            error.clone(),
+            "correct that, and repeat the command",
+        ));
+    }
+    let mut files = BTreeSet::new();
+    // A site that is disabled now may be enabled again.
+    let available = crate::inspect::roots::entries(&server.root().join("sites-available"));
+    for path in configuration
+        .read
+        .files
+        .keys()
+        .chain(&available)
+        .filter(|it| it.is_file())
+    {
+        files.insert(path.canonicalize().map_err(about(path))?);
+    }
+    let certbot = Path::new(certbot::DIRECTORY);
+    let mut of_certbot = crate::inspect::roots::entries(&certbot.join(certbot::RENEWALS));
+    of_certbot.push(certbot.join(certbot::OPTIONS));
+    of_certbot.retain(|it| it.is_file() && server.kind != WebServerKind::Caddy);
+    Ok(Some(ReturnPorts {
+        server,
+        moved,
+        files: Vec::from_iter(files),
+        of_certbot,
+    }))
+}

@@ -1,0 +1,202 @@
+//! The TCP ports of the app and its services, and which of the site's addresses work on every node.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use basic_agent_api_types::public::AddressStatus;
+use basic_agent_compose::project::Project;
+use basic_agent_config::{AppUrl, RunOn, Settings};
+
+use super::configuration::Configuration;
+use super::server::{HTTP, HTTPS};
+use super::site::leads_to_app;
+use crate::inspect::front::local_address;
+use crate::inspect::names;
+use crate::inspect::process::Process;
+use crate::inspect::sockets::{Address, Socket};
+
+/// From here on, the kernel chooses a port anew at each start, so no client relies on it.
+const EPHEMERAL_MIN: u16 = 32768;
+
+/// A port of the app or of a service.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Listener {
+    pub(super) owner: Owner,
+    pub(super) address: SocketAddr,
+    /// The port inside the container, if the engine publishes this one.
+    pub(super) target: Option<u16>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Owner {
+    App,
+    /// Its name in `[services]`.
+    Service(String),
+}
+
+/// One of the site's addresses on this host.
+#[derive(Debug, PartialEq)]
+pub(crate) struct SiteAddress {
+    pub(crate) status: AddressStatus,
+    /// It is a web server's port 80 or 443, to which the site's name certainly leads.
+    pub(super) is_entry: bool,
+}
+
+impl Owner {
+    /// The path of its table in the settings.
+    pub(super) fn table(&self) -> Vec<&str> {
+        match self {
+            Self::App => vec!["app"],
+            Self::Service(name) => vec!["services", name],
+        }
+    }
+
+    pub(super) fn runs_on_all(&self, settings: &Settings) -> bool {
+        let run_on = match self {
+            Self::App => Some(settings.run_on),
+            Self::Service(name) => settings.services.get(name).map(|it| it.run_on),
+        };
+        run_on == Some(RunOn::All)
+    }
+
+    pub(super) fn container<'a>(&self, settings: &'a Settings) -> Option<&'a str> {
+        match self {
+            Self::App => settings.compose.as_ref()?.app.as_deref(),
+            Self::Service(name) => settings.services.get(name)?.container(),
+        }
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::App => f.write_str("the app"),
+            Self::Service(name) => write!(f, "the service {name}"),
+        }
+    }
+}
+
+impl Listener {
+    /// The ports of some processes among all `sockets`. A web server's ports follow from its files instead.
+    pub(crate) fn of_processes(
+        owner: &Owner,
+        processes: &[Process],
+        sockets: &[Socket],
+    ) -> Vec<Self> {
+        let own = processes
+            .iter()
+            .filter(|it| !names::WEB_SERVERS.contains(&&*it.name));
+        let inodes = HashSet::<u64>::from_iter(own.flat_map(Process::sockets));
+        let listener = |socket: &Socket| match socket.local {
+            Some(Address::Ip(address)) if socket.is_listening && inodes.contains(&socket.inode) => {
+                Some(Self {
+                    owner: owner.clone(),
+                    address,
+                    target: None,
+                })
+            }
+            _ => None,
+        };
+        let all = sockets.iter().filter_map(listener);
+        all.filter(|it| it.address.port() < EPHEMERAL_MIN).collect()
+    }
+
+    /// The fixed TCP ports that a project's files publish for the app and the services.
+    pub(crate) fn of_project(project: &Project, settings: &Settings) -> Vec<Self> {
+        let services = settings.services.keys().cloned().map(Owner::Service);
+        let mut all = Vec::new();
+        for owner in [Owner::App].into_iter().chain(services) {
+            let service = owner
+                .container(settings)
+                .and_then(|it| project.services.get(it));
+            for port in service
+                .into_iter()
+                .flat_map(|it| &it.ports)
+                .filter(|it| it.is_tcp())
+            {
+                let ip = port.host_ip.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+                all.extend(port.port().map(|number| Self {
+                    owner: owner.clone(),
+                    address: SocketAddr::new(ip, number),
+                    target: Some(port.target),
+                }));
+            }
+        }
+        all
+    }
+
+    pub(crate) fn socket_address(&self) -> Address {
+        Address::Ip(self.address)
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.address.port()
+    }
+}
+
+/// The address of an app on this host.
+pub(super) fn address_of(url: &AppUrl) -> Option<Address> {
+    match url {
+        AppUrl::Unix(path) => Some(Address::Unix(path.clone())),
+        _ => local_address(&url.host_port()?.to_string()),
+    }
+}
+
+/// The ports that clients on other hosts can use. `server` is the host's web server, if it has one. No IO.
+pub(super) fn addresses(
+    settings: &Settings,
+    listeners: &[Listener],
+    server: Option<&Configuration>,
+) -> Vec<SiteAddress> {
+    let mut all = BTreeMap::new();
+    let mut add = |port: u16, owner: String, on_every_node: bool, is_entry: bool| {
+        let status = AddressStatus {
+            port,
+            owner,
+            on_every_node,
+        };
+        all.entry(port).or_insert(SiteAddress { status, is_entry });
+    };
+    let front = server.map_or("the app", |it| it.server.name());
+    for port in &settings.public.ports {
+        add(*port, front.to_owned(), true, true);
+    }
+    let services = settings
+        .services
+        .iter()
+        .map(|(name, it)| (Owner::Service(name.clone()), &it.ports));
+    for (owner, ports) in services.chain([(Owner::App, &settings.ports)]) {
+        for port in ports.iter().filter(|it| !it.is_loopback) {
+            add(port.port, owner.to_string(), true, false);
+        }
+    }
+    if let Some(server) = server.filter(|it| it.sites.iter().any(|it| leads_to_app(it, settings))) {
+        let is_public =
+            |host: &str| !host.starts_with("127.") && host != "[::1]" && host != "localhost";
+        let listens = server.public_listens().into_iter();
+        let listens =
+            listens.filter(|(_, it)| is_public(super::rewrite::split_address(it.word(0)).0));
+        let mut ports = Vec::from_iter(listens.map(|(port, _)| port));
+        let of_sites = server.sites.iter().flat_map(|it| &it.site.ports);
+        if server.server.kind == basic_agent_config::WebServerKind::Caddy {
+            ports.extend(of_sites.filter(|it| [HTTP, HTTPS].contains(it)));
+        } else {
+            // Apache's packages listen on port 443 only if its module is loaded.
+            ports.retain(|port| *port == HTTP || of_sites.clone().any(|it| it == port));
+        }
+        for port in ports {
+            add(port, front.to_owned(), settings.run_on == RunOn::All, true);
+        }
+    }
+    for listener in listeners.iter().filter(|it| !it.address.ip().is_loopback()) {
+        let is_entry = [HTTP, HTTPS].contains(&listener.port()) || listener.target == Some(HTTPS);
+        add(
+            listener.port(),
+            listener.owner.to_string(),
+            listener.owner.runs_on_all(settings),
+            is_entry,
+        );
+    }
+    all.into_values().collect()
+}

@@ -1,0 +1,86 @@
+//! `--public`: keeps the addresses at which clients reached the first host working on every node.
+//!
+//! | On the host | Becomes |
+//! |---|---|
+//! | nginx or Apache on ports 80 and 443 | The server moves to loopback, and the proxy takes both ports with its certificates |
+//! | Caddy, or a container with TLS | It moves to loopback and runs on the writer. Every node forwards the ports to it |
+//! | Another port of the app or a service | Every other node forwards it |
+//!
+//! - `server`, `configuration`: which web server the host has, and what its files say.
+//! - `rewrite`: moves that server's ports in the text of its files, and back. No IO.
+//! - `listeners`: the other ports, and which of all addresses work only on one host.
+//! - `decide`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
+//! - `site`, `install`: the server's files as they travel to another host, and the steps that put them there.
+//! - [`watch`], `dns`: follow the files and the site's DNS records while the agent runs.
+
+mod configuration;
+pub(crate) mod decide;
+mod dns;
+pub(crate) mod install;
+pub(crate) mod listeners;
+pub(crate) mod project;
+pub(crate) mod rewrite;
+pub(crate) mod server;
+pub(crate) mod site;
+#[cfg(test)]
+mod tests;
+pub mod watch;
+pub(crate) mod web;
+
+use std::path::PathBuf;
+
+use basic_agent_config::{Installation, Loaded, WebServerKind};
+
+use crate::configure::change::Change;
+use crate::configure::edits::{self, Edit};
+use crate::error::{Result, about};
+use crate::{Operator, shown};
+
+/// The changes with which a running cluster gets its public addresses.
+pub struct Changes {
+    /// Makes the cluster replicate the certificates. It is `None` if that is so already, or if there are none.
+    pub certificates: Option<Change>,
+    /// The other hosts need the certificates before they can check this one.
+    pub addresses: Change,
+}
+
+/// `configure --public`: examines this host, and shows what it has found. `None` if there is nothing to do.
+pub fn changes(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Changes>> {
+    let settings = loaded.settings();
+    let data_dir = &settings.node.data_dir;
+    let installation = Installation::read(data_dir).map_err(about(data_dir))?;
+    let before = edits::parse(&loaded.to_own_file())?;
+    let decided = decide::decide(&settings, &installation, before.clone())?;
+    output.remark("Found:");
+    for (topic, what, why) in &decided.found {
+        output.remark(&format!("  {topic:<10} {}  ({})", shown(what), shown(why)));
+    }
+    for note in &decided.notes {
+        output.remark(&format!("note: {}", shown(note)));
+    }
+    let all = edits::difference(&before, &decided.settings);
+    if all.is_empty() && decided.site.is_none() {
+        return Ok(None);
+    }
+    let is_directory = |it: &Edit| it.field() == "directories";
+    let (directories, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_directory);
+    let replaced = Vec::from_iter(directories.iter().flat_map(Edit::texts).map(PathBuf::from));
+    let certificates = (!directories.is_empty()).then(|| Change::new(directories, false));
+    let certificates = certificates
+        .transpose()?
+        .map(|it| Change { replaced, ..it });
+    let addresses = Change {
+        site: decided.site,
+        ..Change::new(others, false)?
+    };
+    Ok(Some(Changes {
+        certificates,
+        addresses,
+    }))
+}
+
+/// The name of the web server that has port 80 or 443, if this process can see one whose ports the proxy can take.
+pub fn holder() -> Option<&'static str> {
+    let (server, _) = server::WebServer::on_public_ports().ok()??;
+    (server.kind != WebServerKind::Caddy).then(|| server.name())
+}

@@ -1,0 +1,69 @@
+//! The site's own addresses, its web server's certificates, and the tests of the standbys.
+
+use std::sync::Arc;
+
+use basic_agent_autopilot::backup_service::{CurrentBackups, Flusher};
+use basic_agent_autopilot::inspection::Inspections;
+use basic_agent_autopilot::proof::{self, Proofs};
+use basic_agent_autopilot::site::{self, SiteCertificate, SiteWatch};
+use basic_agent_https::Adopted;
+
+use super::Context;
+use crate::api::Features;
+use crate::tasks::Tasks;
+
+/// The web server's certificates are served when this returns.
+pub(super) async fn start(
+    context: &Context<'_>,
+    (inspections, backups): (&Inspections, &CurrentBackups),
+    tasks: &mut Tasks,
+    features: &mut Features,
+) -> Arc<SiteWatch> {
+    let core = context.core;
+    let site = SiteWatch::new(site::Parts {
+        settings: context.reloader.loaded(),
+        cluster: core.cluster.clone(),
+        rpc: core.rpc.clone(),
+        listeners: inspections.listeners(),
+        server: context.site.web_server.clone(),
+    });
+    let node = &context.settings.node;
+    if !node.is_witness() && !node.is_dormant() {
+        site.refresh().await;
+        tasks.spawn("the site's addresses", site.clone().run());
+        features.monitored.push(site.clone());
+    }
+    let proofs = Proofs::new(proof::Parts {
+        settings: context.reloader.loaded(),
+        cluster: core.cluster.clone(),
+        rpc: core.rpc.clone(),
+        records: core.records.clone(),
+        writer: context.roles.writer.clone(),
+        flusher: Flusher::new(backups.clone(), core.cluster.clone(), core.rpc.clone()),
+        supervisor: context.apps.supervisor().clone(),
+        forwarder: context.forwarder.clone(),
+        site: site.clone(),
+        deployments: context.deployments.clone(),
+    });
+    features.monitored.push(proofs.clone());
+    features.monitored.push(context.forwarder.clone());
+    let routes = basic_agent_api::public::routes(site.clone(), proofs, context.audit.clone());
+    features.routes.push(routes);
+    site
+}
+
+/// Prepares one of the web server's certificates for the proxy.
+pub(crate) fn adopt(certificate: &SiteCertificate) -> Result<Adopted, String> {
+    let SiteCertificate {
+        file,
+        names,
+        chain,
+        key,
+    } = certificate;
+    Adopted::new(
+        file.clone(),
+        names.clone(),
+        chain.as_bytes(),
+        key.as_bytes(),
+    )
+}

@@ -1,0 +1,94 @@
+"""Further sites, an existing cluster, and standbys that lack something. Run by `scripts/soak public`."""
+
+import pytest
+
+from harness.steps.systemd import detect, report, set_up
+from harness.support import wait
+from public.internet import OTHER_NAME
+from public.journey import assert_same_everywhere, form_cluster, observe, renew, there_and_back
+from public.sites import (
+    LIBRARY,
+    MOUNTS,
+    Apache,
+    Caddy,
+    Nginx,
+    join,
+    live_site,
+    wait_settled,
+    web_files,
+    writer_of,
+)
+
+SITE_FILE = "/etc/nginx/sites-enabled/shop"
+# What breaks a standby, what repairs it, and what the test must name.
+DEFECTS = {
+    "library": (f"mv {LIBRARY} /srv/kept", f"mv /srv/kept {LIBRARY}", "shop_library"),
+    "secret": ("mv /etc/shop/secret /srv/kept", "mv /srv/kept /etc/shop/secret", "returns 500"),
+    "permission": ("chmod 600 /etc/shop/secret", "chmod 644 /etc/shop/secret", "returns 500"),
+    "site": (f"mv {SITE_FILE} /srv/kept", f"mv /srv/kept {SITE_FILE}", "sites-"),
+}
+
+
+@pytest.fixture
+def mounts():
+    return MOUNTS
+
+
+@pytest.mark.parametrize("site", [Apache(), Caddy()], ids=lambda site: site.unit)
+def test_the_site_keeps_its_address(boot, directory, site):
+    with live_site(boot, directory, site, 3) as (internet, machines):
+        there_and_back(site, internet, machines)
+
+
+def test_an_existing_cluster_gets_the_ports_with_one_command(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 2) as (internet, machines):
+        first, second = machines
+        before = observe(site, internet)
+        set_up(first, detect(first, "init", "--app http://127.0.0.1:8080"))
+        join(second, first)
+
+        def warns():
+            findings = report(first, "status")["findings"]
+            [*_, advice] = [it["next"] for it in findings if it["kind"] == "address-on-one-host"]
+            assert "configure --public" in advice
+
+        wait(warns)
+        with internet.visiting("configure", may_fail=True):
+            print(first.sh("basic-agent configure --public 2>&1"))
+        wait_settled(machines)
+        with internet.visiting("handover"):
+            first.sh(f"basic-agent handover {second.name}")
+            before["certificate"] = renew(internet, machines)
+        assert_same_everywhere(site, internet, machines, before)
+        for machine in machines:
+            assert internet.get("/", machine, name=OTHER_NAME) == "the blog over https"
+
+
+def test_the_test_names_what_a_standby_lacks(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 2) as (internet, machines):
+        first, second = machines
+        form_cluster(site, internet, machines)
+        for defect, (damage, repair, cause) in DEFECTS.items():
+            second.sh(damage)
+            with internet.visiting(defect):
+                said = first.sh("basic-agent handover --test", code=1)
+            print(said)
+            assert cause in said and writer_of(machines) is first
+            wait(lambda: "standby-unproven" in first.sh("basic-agent status --json", None))
+            second.sh(repair)
+        with internet.visiting("repaired"):
+            first.sh("basic-agent handover --test")
+        wait_settled(machines)
+
+
+def test_a_set_up_that_fails_gives_the_ports_back(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 1) as (internet, [machine]):
+        before, files = observe(site, internet), web_files(machine)
+        block = "[Service]\nExecStartPre=/bin/false\n"
+        machine.write("/etc/systemd/system/basic-agent.service.d/test.conf", block)
+        machine.sh(f"systemctl daemon-reload; ! {detect(machine, 'init', '--public')}")
+        assert web_files(machine) == files
+        assert wait(observe, site, internet) == before
