@@ -1,5 +1,6 @@
-"""1,000 users of a site behind nginx, before and after `init --public`. Run by `scripts/bench public`.
+"""1,000 users of a site behind nginx, before and after `init --public`.
 
+Run by `scripts/bench public`, as root.
 The app is sample-server on PostgreSQL, and each request reads the database. The users are h2load's
 connections with TLS. "Flat out" they ask again at once, and "paced" once a second.
 """
@@ -58,7 +59,8 @@ def load(internet, log, *options):
 
 def measure(title, internet, log):
     for manner, options in {"flat out": (), "paced": ("--rps=1",)}.items():
-        rates, p99s, failures = zip(*(load(internet, log, *options) for _ in range(ROUNDS)))
+        rounds = [load(internet, log, *options) for _ in range(ROUNDS)]
+        rates, p99s, failures = zip(*rounds, strict=True)
         rate, p99 = statistics.median(rates), statistics.median(p99s)
         print(f"{title}, {manner}: {rate:.0f} requests/s, p99 {p99:.0f} ms, {sum(failures)} failed")
 
@@ -69,8 +71,9 @@ def test_a_thousand_users(boot, directory):
         start_shop(machine, "postgres", install=False)
         install_common(machine, internet, "shop")
         machine.write("/etc/nginx/sites-enabled/shop", SITE)
-        machine.sh("""sed -i 's/worker_connections .*/worker_connections 8192;/' /etc/nginx/nginx.conf
-            echo 'worker_rlimit_nofile 20000;' >>/etc/nginx/nginx.conf
+        machine.sh("""cd /etc/nginx
+            sed -i 's/worker_connections .*/worker_connections 8192;/' nginx.conf
+            echo 'worker_rlimit_nofile 20000;' >>nginx.conf
             systemctl enable --now nginx""")
         certbot(machine, internet, "nginx", NAME)
         wait(internet.get, PATH)

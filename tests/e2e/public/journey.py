@@ -127,6 +127,12 @@ def there_and_back(site, internet, machines):
     if site.has_certbot:
         renew_plainly(internet, first)
 
+    facts = observe(site, internet)
+    with internet.visiting("again", may_fail=True):
+        set_up(first, detect(first, "init"))
+    assert "basic-agent" in first.sh("ss -Hltnp sport = :443")
+    assert observe(site, internet) == facts
+
 
 def renew_plainly(internet, machine):
     old = internet.certificate()

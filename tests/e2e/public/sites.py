@@ -45,6 +45,10 @@ server {{
     location / {{ return 200 "the blog over $scheme"; }}
 }}
 """
+# This replaces the package's welcome page, as guides to hardening advise.
+NGINX_DEFAULT = """server { listen 80 default_server; return 444; }
+server { listen 443 ssl default_server; ssl_reject_handshake on; }
+"""
 APACHE_SITE = f"""<VirtualHost *:80>
     ServerName {NAME}
     Protocols h2 http/1.1
@@ -57,6 +61,10 @@ APACHE_SITE = f"""<VirtualHost *:80>
         Require local
     </Location>
 </VirtualHost>
+"""
+APACHE_PROXY = """    ProxyPass / http://127.0.0.1:8080/ upgrade=websocket
+    ProxyPreserveHost on
+    RequestHeader set X-Forwarded-Proto expr=%{REQUEST_SCHEME}
 """
 PHP_APP = """<?php
 $database = new PDO('sqlite:/var/lib/shop/shop.db');
@@ -123,6 +131,8 @@ class Nginx:
         machine.sh("""ln -s /etc/nginx/sites-available/shop /etc/nginx/sites-enabled
             systemctl start shop; systemctl reload nginx""")
         certbot(machine, internet, "nginx", NAME, OTHER_NAME)
+        machine.write("/etc/nginx/sites-available/default", NGINX_DEFAULT)
+        machine.sh("systemctl reload nginx")
 
 
 class Apache:
@@ -136,9 +146,29 @@ class Apache:
         machine.sh("a2enmod ssl rewrite; systemctl enable --now apache2")
 
     def publish(self, machine, internet):
-        machine.write("/etc/apache2/sites-available/shop.conf", APACHE_SITE)
+        self.publish_site(machine, internet, APACHE_SITE)
+
+    def publish_site(self, machine, internet, text):
+        machine.write("/etc/apache2/sites-available/shop.conf", text)
         machine.sh("a2ensite shop; a2dissite 000-default; systemctl reload apache2")
         certbot(machine, internet, "apache", NAME)
+
+
+class ApacheProxy(Apache):
+    """Apache in front of the Python app."""
+
+    has_python_app = True
+
+    def install(self, machine, internet):
+        install_python_app(machine, internet)
+        machine.sh("""a2dismod 'php*' mpm_prefork
+            a2enmod mpm_event headers http2 proxy_http ssl rewrite
+            systemctl enable --now apache2""")
+
+    def publish(self, machine, internet):
+        text = APACHE_SITE.replace("</VirtualHost>", f"{APACHE_PROXY}</VirtualHost>")
+        self.publish_site(machine, internet, text)
+        machine.sh("systemctl start shop; systemctl restart apache2")
 
 
 def caddyfile(internet, upstream, root):
@@ -192,8 +222,9 @@ def join(machine, member):
     return set_up(machine, detect(machine, f"join {token}"))
 
 
-def wait_settled(machines, expected=()):
-    wait_well(machines, (*EXPECTED, *expected))
+def wait_settled(machines):
+    """Two nodes rightly ask for a witness."""
+    wait_well(machines, (*EXPECTED, *["database-redundancy"] * (len(machines) == 2)))
 
 
 def writer_of(machines):

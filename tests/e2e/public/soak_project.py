@@ -51,8 +51,8 @@ def install(host, internet):
     host.write("shop/secret", "troubadour\n")
     host.write("shop/caddy/root.pem", internet.acme_root)
     host.write("shop/caddy/Caddyfile", caddyfile(internet, "web:8080", "/etc/caddy/root.pem"))
-    host.sh(f"""printf '#!/bin/sh\\necho "$1" >/srv/shop/app/VERSION\\n' | install /dev/stdin {UPDATE}
-        mkdir image""")
+    host.write("update-shop", '#!/bin/sh\necho "$1" >/srv/shop/app/VERSION\n', 0o755)
+    host.sh(f"mv update-shop {UPDATE}; mkdir image")
     shutil.copy(CACHE / "caddy/usr/bin/caddy", host.path("image"))
     host.build("localhost/caddy", "FROM localhost/base", "COPY caddy /usr/bin/caddy")
     install_agent(host)
@@ -110,3 +110,6 @@ def test_the_project_keeps_its_addresses(directory):
                 wait(first.sh, "basic-agent uninstall --yes")
             assert observe(internet) == certificate
             assert orders(internet) == {"before", "moved"}
+            set_up(first, detect(first, "init"))
+            assert "basic-agent" in first.sh("ss -Hltnp sport = :443")
+            assert observe(internet) == certificate

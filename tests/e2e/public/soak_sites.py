@@ -1,8 +1,13 @@
-"""Further sites, an existing cluster, and standbys that lack something. Run by `scripts/soak public`."""
+"""Further sites, an existing cluster, and standbys that lack something.
+
+Run by `scripts/soak public`, as root.
+"""
+
+import json
 
 import pytest
 
-from harness.steps.systemd import detect, report, set_up
+from harness.steps.systemd import detect, set_up
 from harness.support import wait
 from public.internet import OTHER_NAME
 from public.journey import assert_same_everywhere, form_cluster, observe, renew, there_and_back
@@ -10,6 +15,7 @@ from public.sites import (
     LIBRARY,
     MOUNTS,
     Apache,
+    ApacheProxy,
     Caddy,
     Nginx,
     join,
@@ -23,8 +29,8 @@ SITE_FILE = "/etc/nginx/sites-enabled/shop"
 # What breaks a standby, what repairs it, and what the test must name.
 DEFECTS = {
     "library": (f"mv {LIBRARY} /srv/kept", f"mv /srv/kept {LIBRARY}", "shop_library"),
-    "secret": ("mv /etc/shop/secret /srv/kept", "mv /srv/kept /etc/shop/secret", "returns 500"),
-    "permission": ("chmod 600 /etc/shop/secret", "chmod 644 /etc/shop/secret", "returns 500"),
+    "secret": ("mv /etc/shop/secret /srv/kept", "mv /srv/kept /etc/shop/secret", "No such file"),
+    "permission": ("chmod 600 /etc/shop/secret", "chmod 644 /etc/shop/secret", "Permission denied"),
     "site": (f"mv {SITE_FILE} /srv/kept", f"mv /srv/kept {SITE_FILE}", "sites-"),
 }
 
@@ -34,7 +40,17 @@ def mounts():
     return MOUNTS
 
 
-@pytest.mark.parametrize("site", [Apache(), Caddy()], ids=lambda site: site.unit)
+def finding(machine, kind):
+    # The command exits with 1 if a finding is an error.
+    findings = json.loads(machine.sh("basic-agent status --json || true"))["findings"]
+    found = [it for it in findings if it["kind"] == kind]
+    assert found, str(findings)
+    return found[0]
+
+
+@pytest.mark.parametrize(
+    "site", [Apache(), ApacheProxy(), Caddy()], ids=lambda it: type(it).__name__
+)
 def test_the_site_keeps_its_address(boot, directory, site):
     with live_site(boot, directory, site, 3) as (internet, machines):
         there_and_back(site, internet, machines)
@@ -48,12 +64,7 @@ def test_an_existing_cluster_gets_the_ports_with_one_command(boot, directory):
         set_up(first, detect(first, "init", "--app http://127.0.0.1:8080"))
         join(second, first)
 
-        def warns():
-            findings = report(first, "status")["findings"]
-            [*_, advice] = [it["next"] for it in findings if it["kind"] == "address-on-one-host"]
-            assert "configure --public" in advice
-
-        wait(warns)
+        assert "configure --public" in wait(finding, first, "address-on-one-host")["next"]
         with internet.visiting("configure", may_fail=True):
             print(first.sh("basic-agent configure --public 2>&1"))
         wait_settled(machines)
@@ -63,6 +74,33 @@ def test_an_existing_cluster_gets_the_ports_with_one_command(boot, directory):
         assert_same_everywhere(site, internet, machines, before)
         for machine in machines:
             assert internet.get("/", machine, name=OTHER_NAME) == "the blog over https"
+
+        first.sh(f"basic-agent handover {first.name}")
+        news = 'server { listen 80; server_name news.test; return 200 "the news"; }'
+        first.write("/etc/nginx/conf.d/news.conf", news)
+        with internet.visiting("edit"):
+            print(first.sh("basic-agent configure --public 2>&1"))
+            wait_settled(machines)
+        for writer in machines:
+            first.sh(f"basic-agent handover {writer.name}")
+            assert internet.get("/", name="news.test", secure=False) == "the news"
+
+
+def test_strangers_are_refused_and_harm_nobody(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 2) as (internet, machines):
+        first, second = machines
+        rule = "server { listen 80; if ($server_addr != 127.0.0.1) { return 403; } }"
+        first.write("/etc/nginx/conf.d/rule.conf", rule)
+        assert "server's own address" in first.sh(detect(first, "init", "--public"), code=1)
+        first.sh("rm /etc/nginx/conf.d/rule.conf")
+        form_cluster(site, internet, machines)
+        for _ in range(20):
+            assert internet.request("/", second, name="stranger.test", secure=False)[0] == 403
+            assert internet.request("/", second, headers={"Host": "stranger.test"})[0] < 500
+        for machine in machines:
+            assert "ejected" not in machine.sh("journalctl -u basic-agent --since=-10s")
+        wait_settled(machines)
 
 
 def test_the_test_names_what_a_standby_lacks(boot, directory):
@@ -76,7 +114,8 @@ def test_the_test_names_what_a_standby_lacks(boot, directory):
                 said = first.sh("basic-agent handover --test", code=1)
             print(said)
             assert cause in said and writer_of(machines) is first
-            wait(lambda: "standby-unproven" in first.sh("basic-agent status --json", None))
+            assert cause in wait(finding, second, "standby-unproven")["cause"]
+            wait(lambda: "n2 has failed its test" in first.sh("basic-agent status", None))
             second.sh(repair)
         with internet.visiting("repaired"):
             first.sh("basic-agent handover --test")

@@ -223,6 +223,8 @@ impl Service {
     /// Lets this node be chosen as the writer again, although it was failing when it last ran here.
     pub(crate) fn forget_failure(&self) {
         self.update(|state| state.life.forget_failure());
+        // The output of that failure would be taken for the cause of the next one.
+        self.last_lines.send_modify(VecDeque::clear);
     }
 
     pub(crate) fn has_schedule(&self) -> bool {

@@ -203,6 +203,10 @@ impl Proofs {
     }
 
     async fn baseline(&self) -> Result<Baseline, String> {
+        // The errors of an app that is just starting must not become the standard.
+        self.await_start(&self.parts.supervisor.describe(), Duration::ZERO)
+            .await
+            .map_err(|(_, cause)| cause)?;
         let settings = self.settings();
         let app = Visitor::of_app(&settings, &self.parts.supervisor.context.app);
         let pages = app.survey().await?;

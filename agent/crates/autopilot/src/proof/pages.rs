@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use basic_agent_config::{AppUrl, Settings};
+use basic_agent_observe::logs;
 use basic_agent_setup::fetch::{self, GetError, HttpResponse};
 use basic_agent_wiring::settings;
 use basic_balancer::{Entrance, Target};
@@ -18,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const NAMES_MAX: usize = 8;
 const LINKS_MAX: usize = 6;
 const WORDS_MAX: usize = 500;
+const EXCERPT_CHARS_MAX: usize = 200;
 /// Only this much of a page is examined.
 const TEXT_MAX: usize = 256 << 10;
 
@@ -111,7 +113,8 @@ impl<'a> Visitor<'a> {
             let name = page.name.as_deref();
             let response = self.get(name, &page.path).await?;
             if let Some(difference) = page.difference(&Page::of(name, &page.path, &response)) {
-                return Err(format!("{} {difference}", request_line(name, &page.path)));
+                let request = request_line(name, &page.path);
+                return Err(format!("{request} {difference}{}", excerpt(&response)));
             }
         }
         Ok(())
@@ -186,16 +189,37 @@ fn text_of(response: &HttpResponse) -> String {
     String::from_utf8_lossy(&body[..body.len().min(TEXT_MAX)]).into_owned()
 }
 
-/// The first words of a page, without its tags, which all pages share.
-fn words(text: &str) -> BTreeSet<String> {
-    let outside_tags = text
-        .split('<')
+/// What an error page says, which often names the cause. It is empty for other pages.
+fn excerpt(response: &HttpResponse) -> String {
+    let text = text_of(response);
+    let words = Vec::from_iter(
+        outside_tags(&text)
+            .flat_map(str::split_whitespace)
+            .take(WORDS_MAX),
+    );
+    if response.status.as_u16() < 400 || words.is_empty() {
+        return String::new();
+    }
+    let said = String::from_iter(
+        logs::redact(&words.join(" "))
+            .chars()
+            .take(EXCERPT_CHARS_MAX),
+    );
+    format!("; the page says: {said}")
+}
+
+fn outside_tags(text: &str) -> impl Iterator<Item = &str> {
+    text.split('<')
         .enumerate()
         .map(|(index, part)| match index {
             0 => part,
             _ => part.split_once('>').map_or("", |(_, rest)| rest),
-        });
-    let all = outside_tags.flat_map(|it| it.split(|c: char| !c.is_alphanumeric()));
+        })
+}
+
+/// The first words of a page, without its tags, which all pages share.
+fn words(text: &str) -> BTreeSet<String> {
+    let all = outside_tags(text).flat_map(|it| it.split(|c: char| !c.is_alphanumeric()));
     let plain = all.filter(|it| !it.is_empty() && it.len() <= 64 && !it.contains(char::is_numeric));
     plain.take(WORDS_MAX).map(str::to_owned).collect()
 }

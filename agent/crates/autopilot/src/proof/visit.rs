@@ -91,7 +91,7 @@ impl Proofs {
     ) -> Result<(), Vec<String>> {
         let supervisor = &self.parts.supervisor;
         let app = Visitor::of_app(settings, &supervisor.context.app);
-        let (service, cause) = match self.await_start(before).await {
+        let (service, cause) = match self.await_start(before, SETTLING_TIME).await {
             Err(failure) => failure,
             Ok(()) => match app.compare(&baseline.pages).await {
                 Ok(()) => return Ok(()),
@@ -101,12 +101,19 @@ impl Proofs {
         sleep(OUTPUT_DELAY).await;
         Err(vec![match &service.last_lines()[..] {
             [] => cause,
-            lines => format!("{cause}; the last lines of {}: {lines:?}", service.title()),
+            lines => {
+                let lines = Vec::from_iter(lines.iter().map(|it| it.trim())).join(" | ");
+                format!("{cause}. The last lines of {}: {lines}", service.title())
+            }
         }])
     }
 
-    /// Waits until the app and the services have started, or one has failed.
-    async fn await_start(&self, before: &[ServiceProcess]) -> Result<(), (&Service, String)> {
+    /// Waits until the app and the services have been ready for some time, or one has failed.
+    pub(super) async fn await_start(
+        &self,
+        before: &[ServiceProcess],
+        settling: Duration,
+    ) -> Result<(), (&Service, String)> {
         let began = Instant::now();
         let mut unready_at = began;
         let mut silent_at = began;
@@ -126,7 +133,7 @@ impl Proofs {
             if !app.part().life.checks.has_responded || unready.is_none_or(|it| !it.is_app()) {
                 silent_at = Instant::now();
             }
-            if unready_at.elapsed() >= SETTLING_TIME {
+            if unready.is_none() && unready_at.elapsed() >= settling {
                 return Ok(());
             }
             if let Some(service) = unready

@@ -190,10 +190,9 @@ impl Decided {
             .and_then(Value::as_array)
             .cloned()
             .unwrap_or_else(Array::new);
-        if !list
-            .iter()
-            .any(|it| it.to_string().trim() == item.to_string().trim())
-        {
+        // The file may have a number as a string.
+        let text = |it: &Value| it.to_string().trim().trim_matches('"').to_owned();
+        if !list.iter().any(|it| text(it) == text(&item)) {
             list.push(item);
         }
         self.set(key, list)

@@ -11,11 +11,13 @@
 //! - `listeners`: the other ports, and which of all addresses work only on one host.
 //! - `decide`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
 //! - `site`, `install`: the server's files as they travel to another host, and the steps that put them there.
+//! - `former`: the settings that `uninstall` has kept, without these decisions.
 //! - [`watch`], `dns`: follow the files and the site's DNS records while the agent runs.
 
 mod configuration;
 pub(crate) mod decide;
 mod dns;
+pub(crate) mod former;
 pub(crate) mod install;
 pub(crate) mod listeners;
 pub(crate) mod project;

@@ -79,6 +79,21 @@ fn apache_names_each_host_so_that_its_redirects_lack_the_port() {
 }
 
 #[test]
+fn neither_server_looks_broken_when_it_is_not() {
+    check(
+        Nginx,
+        "if ($bot) { return 444; }\nreturn 403;\n",
+        "if ($bot) { return 403 ''; }\nreturn 403;\n",
+    );
+    let others = "ProxyPass /a !\nProxyPass /b balancer://b\nProxyPass /c http://c retry=5\n";
+    check(
+        Apache,
+        &format!("{others}ProxyPass / http://127.0.0.1:8080/\n"),
+        &format!("{others}ProxyPass / http://127.0.0.1:8080/ retry=0ms\n"),
+    );
+}
+
+#[test]
 fn caddy_gets_its_options_in_the_first_block() {
     let mark = "# basic-agent forwards ports 80 and 443";
     let options = format!(
@@ -124,7 +139,7 @@ fn a_comment_in_another_encoding_stays_as_it_is() {
 
 proptest! {
     #[test]
-    fn no_text_makes_a_change_panic(text in "(listen |server|Listen |<VirtualHost |gzip_proxied |any |80|:443|\\$|scheme|agent_|[{}>;#,\"' \\\\\n梁]){0,60}") {
+    fn no_text_makes_a_change_panic(text in "(return |444|403 ''|ProxyPass a://|listen |server|Listen |<VirtualHost |gzip_proxied |any |80|:443|\\$|scheme|agent_|[{}>;#,\"' \\\\\n梁]){0,60}") {
         for kind in [Nginx, Apache, Caddy] {
             to_public(kind, &to_loopback(kind, &text, true, MOVED), MOVED);
         }

@@ -28,6 +28,9 @@ const CERTBOT_TIMERS: [&str; 3] = [
     "certbot-renew.timer",
     "snap.certbot.renew.timer",
 ];
+/// The names in `[services]`.
+pub(super) const CADDY_SERVICE: &str = "caddy";
+pub(super) const CERTBOT_SERVICE: &str = "certbot";
 /// The limit of `[public] names`.
 const NAMES_MAX: usize = 50;
 
@@ -197,6 +200,10 @@ fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal>
                     "replace it, for example with basic_auth. If that is harmless, add client-addresses to [app] dismiss",
                 )
             }
+            _ if tests_own_address(directive) && !super::project::accepts_gateway(settings) => (
+                "depends on the server's own address, which would be 127.0.0.1 for every client, so a rule could admit everybody",
+                "test the client's address instead. If that is harmless, add client-addresses to [app] dismiss",
+            ),
             _ => continue,
         };
         refusals.push(Refusal::new(format!("{} {what}", quote(directive)), next));
@@ -213,6 +220,25 @@ fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal>
         refusals.push(Refusal::new(what, "add `listen 80;` to it"));
     }
     refusals
+}
+
+/// Whether a condition of nginx's or Apache's uses the address at which a connection has arrived.
+fn tests_own_address(directive: &Directive) -> bool {
+    const CONDITIONS: [&str; 10] = [
+        "if",
+        "elseif",
+        "map",
+        "geo",
+        "set",
+        "rewritecond",
+        "require",
+        "setenvif",
+        "setenvifnocase",
+        "setenvifexpr",
+    ];
+    let names_it = |word: &String| word.to_ascii_lowercase().contains("server_addr");
+    CONDITIONS.contains(&directive.name.trim_start_matches('<'))
+        && directive.words.iter().any(names_it)
 }
 
 fn is_address_rule(directive: &Directive, settings: &Settings) -> bool {
@@ -404,7 +430,7 @@ fn decide_certbot(decided: &mut Decided, settings: &Settings) -> Result<()> {
         return Ok(());
     };
     if !settings.units().contains(&timer) {
-        decided.set(&["services", "certbot", "unit"], timer)?;
+        decided.set(&["services", CERTBOT_SERVICE, "unit"], timer)?;
         decided.found(
             "service",
             format!("certbot: {timer}, on the writer"),
@@ -444,10 +470,10 @@ fn pass_through(
     let owner = if is_app {
         Owner::App
     } else {
-        Owner::Service("caddy".to_owned())
+        Owner::Service(CADDY_SERVICE.to_owned())
     };
     if !is_app {
-        decided.set(&["services", "caddy", "unit"], &server.unit)?;
+        decided.set(&["services", CADDY_SERVICE, "unit"], &server.unit)?;
         decided.found(
             "service",
             format!("caddy: {}, on the writer", server.unit),

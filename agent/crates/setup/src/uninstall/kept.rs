@@ -50,7 +50,9 @@ impl Kept {
         let Some(text) = host_file::read(KEPT_SETTINGS)? else {
             return Ok(());
         };
-        let kept = Self(edits::parse(&text)?);
+        let mut kept = Self(edits::parse(&text)?);
+        // The ports are back with their programs, so they are taken anew.
+        request.is_public |= crate::public::former::forget(&mut kept.0)?;
         // Later flags win.
         request.flags.splice(..0, kept.flags());
         request.kept = Some(kept);

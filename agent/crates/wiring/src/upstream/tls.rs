@@ -27,7 +27,9 @@ use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::dns::Addresses;
 use basic_agent_config::{AppConfig, HostPort, HttpUrl};
@@ -72,6 +74,8 @@ struct TlsApp {
     /// Its certificate is not verified, which is safe only on loopback.
     unverified: bool,
     name: ServerName<'static>,
+    /// The name that the server is known to accept, if `name` is a client's.
+    usual_name: Option<ServerName<'static>>,
     /// As in `[app] url`.
     host: String,
     http1: TlsConnector,
@@ -112,6 +116,7 @@ pub(crate) fn target(
         addresses,
         unverified,
         name: ServerName::try_from(host.host().to_owned())?,
+        usual_name: None,
         host: host.to_string(),
         http1: speaking(HttpVersion::Http1),
         http2: speaking(HttpVersion::Http2),
@@ -120,6 +125,26 @@ pub(crate) fn target(
 }
 
 impl TlsApp {
+    /// The outer error is that of the connection, and the inner one that of the handshake.
+    async fn handshake(
+        &self,
+        name: &ServerName<'static>,
+        version: HttpVersion,
+    ) -> io::Result<io::Result<TlsStream<TcpStream>>> {
+        let stream = self.addresses.open().await?;
+        if self.unverified && !stream.peer_addr()?.ip().is_loopback() {
+            return Err(io::Error::other(
+                "the app has moved to another host; set [app] tls_ca",
+            ));
+        }
+        configure(&stream, WRITE_TIMEOUT)?;
+        let connector = match version {
+            HttpVersion::Http1 => &self.http1,
+            HttpVersion::Http2 => &self.http2,
+        };
+        Ok(connector.connect(name.clone(), stream).await)
+    }
+
     fn into_target(self) -> Target {
         let host = self.host.clone();
         Target::Via(Way::new(format!("https://{host}"), Arc::new(self)).with_host(host))
@@ -189,6 +214,7 @@ impl Connect for TlsApp {
         let name = rustls::pki_types::DnsName::try_from(name.to_string()).ok()?;
         let named = Self {
             name: ServerName::DnsName(name),
+            usual_name: Some(self.name.clone()),
             ..Self::clone(&self)
         };
         Some(named.into_target())
@@ -200,18 +226,14 @@ impl Connect for TlsApp {
 
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
-            let stream = self.addresses.open().await?;
-            if self.unverified && !stream.peer_addr()?.ip().is_loopback() {
-                return Err(io::Error::other(
-                    "the app has moved to another host; set [app] tls_ca",
-                ));
+            let mut handshake = self.handshake(&self.name, version).await?;
+            // A server may reject the names of no site, as nginx does with `ssl_reject_handshake`. That is no failure of
+            // the app, so the server gets to answer the request, as it would for a client that sends such a `Host`.
+            if let Some(usual) = &self.usual_name
+                && handshake.as_ref().is_err_and(rejects_name)
+            {
+                handshake = self.handshake(usual, version).await?;
             }
-            configure(&stream, WRITE_TIMEOUT)?;
-            let connector = match version {
-                HttpVersion::Http1 => &self.http1,
-                HttpVersion::Http2 => &self.http2,
-            };
-            let handshake = connector.connect(self.name.clone(), stream).await;
             let stream = handshake.map_err(|error| {
                 let message = explain(&error);
                 io::Error::new(error.kind(), message)
@@ -223,6 +245,13 @@ impl Connect for TlsApp {
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     }
+}
+
+fn rejects_name(error: &io::Error) -> bool {
+    let cause = error
+        .get_ref()
+        .and_then(|it| it.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::AlertReceived(_)))
 }
 
 fn explain(error: &io::Error) -> String {

@@ -10,12 +10,16 @@ use crate::public::server::Moved;
 
 /// A virtual host without a name puts its own port in redirects and in `SERVER_PORT`. One with a name uses the scheme's.
 const PLACEHOLDER: &str = "\tServerName unnamed.invalid";
+/// Apache answers 503 for a minute after a backend has refused a connection, as the app does on a standby and while it
+/// starts. Apache ignores the unit, which marks the parameter as the agent's.
+const RETRY_AT_ONCE: &str = " retry=0ms";
 
 pub(super) fn to_loopback(text: &str, moved: Moved) -> String {
     let mut rest = text;
     map_lines(text, |line| {
         rest = &rest[line.len()..];
         let changed = change_ports(line, moved.pairs(), |address| moved_address(address, moved));
+        let changed = retrying(changed);
         let own = rest
             .lines()
             .map(keyword)
@@ -51,7 +55,7 @@ pub(super) fn to_public(text: &str, moved: Moved) -> String {
             return String::new();
         }
         change_ports(
-            line,
+            &line.replace(RETRY_AT_ONCE, ""),
             moved.pairs().map(|(public, local)| (local, public)),
             listen,
         )
@@ -87,6 +91,23 @@ pub(in crate::public) fn drop_in(
         text += "RequestHeader unset X-Forwarded-Host\n";
     }
     text
+}
+
+fn retrying(line: String) -> String {
+    let content = line.trim_end();
+    let has_worker = matches!(
+        &*keyword(content),
+        "proxypass" | "proxypassmatch" | "balancermember"
+    ) && content.contains("://");
+    // A balancer has no such parameter, and a line that goes on may have it later.
+    if !has_worker
+        || content.contains("retry=")
+        || content.contains("balancer://")
+        || content.ends_with('\\')
+    {
+        return line;
+    }
+    format!("{content}{RETRY_AT_ONCE}{}", &line[content.len()..])
 }
 
 fn keyword(line: &str) -> String {

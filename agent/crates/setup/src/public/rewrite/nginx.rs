@@ -13,6 +13,9 @@ const VARIABLES: [&str; 3] = ["scheme", "https", "server_port"];
 const PREFIX: &str = "agent_";
 /// The proxy adds a `Via` header, for which nginx would otherwise stop compressing.
 const COMPRESS_ALL: &str = "any ";
+/// `return 444` closes the connection, which the proxy must take for a failure. The empty text marks the replacement.
+const CLOSE: &str = "444";
+const REFUSE: &str = "403 ''";
 
 pub(super) fn to_loopback(text: &str, moved: Moved) -> String {
     let tree = parse(text);
@@ -33,6 +36,14 @@ pub(super) fn to_loopback(text: &str, moved: Moved) -> String {
                         .spans
                         .first()
                         .map(|it| (it.start..it.start, COMPRESS_ALL.to_owned())),
+                );
+            }
+            ("return", _) if directive.words == [CLOSE] => {
+                changes.extend(
+                    directive
+                        .spans
+                        .first()
+                        .map(|it| (it.clone(), REFUSE.to_owned())),
                 );
             }
             _ => changes.extend(renamed(text, directive, "", PREFIX)),
@@ -56,6 +67,9 @@ pub(super) fn to_public(text: &str, moved: Moved) -> String {
                 if text[first.start..second.start] == *COMPRESS_ALL =>
             {
                 changes.push((first.start..second.start, String::new()));
+            }
+            ("return", [first, ..]) if text[first.start..].starts_with(REFUSE) => {
+                changes.push((first.start..first.start + REFUSE.len(), CLOSE.to_owned()));
             }
             _ => changes.extend(renamed(text, directive, PREFIX, "")),
         }

@@ -1,6 +1,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
-use basic_balancer::{Connect, Connecting, Way};
+use basic_balancer::{Connect, Connecting, HttpVersion, Way};
 use tokio::io::duplex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
