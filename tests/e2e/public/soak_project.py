@@ -4,7 +4,7 @@ import json
 import shutil
 from pathlib import Path
 
-from containers.docker import docker_hosts
+from containers.docker import SHARED, docker_hosts
 from containers.images import CACHE, make_files
 from harness.steps.systemd import detect, install_agent, set_up
 from harness.support import parallel, wait
@@ -43,6 +43,14 @@ volumes: {{data: {{}}, caddy_data: {{}}, caddy_config: {{}}}}
 """
 
 
+def build_front(host):
+    """All hosts must have the same image, as they would from a registry."""
+    host.sh("mkdir image")
+    shutil.copy(CACHE / "caddy/usr/bin/caddy", host.path("image"))
+    host.build("localhost/caddy", "FROM localhost/base", "COPY caddy /usr/bin/caddy")
+    host.sh(f"docker save --output {SHARED}/caddy.tar localhost/caddy")
+
+
 def install(host, internet):
     host.write("shop/compose.yaml", PROJECT)
     host.write("shop/app/shop.py", APP.read_text())
@@ -52,9 +60,7 @@ def install(host, internet):
     host.write("shop/caddy/root.pem", internet.acme_root)
     host.write("shop/caddy/Caddyfile", caddyfile(internet, "web:8080", "/etc/caddy/root.pem"))
     host.write("update-shop", '#!/bin/sh\necho "$1" >/srv/shop/app/VERSION\n', 0o755)
-    host.sh(f"mv update-shop {UPDATE}; mkdir image")
-    shutil.copy(CACHE / "caddy/usr/bin/caddy", host.path("image"))
-    host.build("localhost/caddy", "FROM localhost/base", "COPY caddy /usr/bin/caddy")
+    host.sh(f"mv update-shop {UPDATE}; docker load --input {SHARED}/caddy.tar")
     install_agent(host)
 
 
@@ -72,6 +78,7 @@ def test_the_project_keeps_its_addresses(directory):
     with docker_hosts(directory) as boot:
         first, second, third = hosts = boot(3)
         with Internet(directory, first) as internet:
+            build_front(first)
             parallel(lambda host: install(host, internet), hosts)
             first.compose("up -d")
             wait(place_order, internet, "before")
