@@ -104,6 +104,7 @@ impl Agent {
         );
         let deployments = Deployments::new(deploy::Parts {
             settings: settings.clone(),
+            loaded: reloader.loaded(),
             deploy: reloader.loaded().borrow().application().deploy.clone(),
             cluster: cluster.clone(),
             records: core.records.clone(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use basic_agent_config::RunOn;
 use basic_agent_control::operations::Actor;
-use basic_agent_rollout::files::{Delivery, Restart, Turn};
+use basic_agent_rollout::files::{Delivery, Restart, RestartFailure, Turn};
 
 use super::Context;
 use crate::api::{self, Features};
@@ -69,14 +69,12 @@ fn restart(context: &Context<'_>, file: &str) -> Restart {
             RunOn::Writer => Turn::AfterAnother,
             _ => Turn::InOrder,
         }),
-        run: Box::new(move || {
+        run: Box::new(move |observe| {
             let apps = apps.clone();
             let actor = Actor::new(Some("agent"), None, Some(&why));
             Box::pin(async move {
-                let actor = actor.map_err(|error| error.to_string())?;
-                apps.restart_local(&actor)
-                    .await
-                    .map_err(|error| error.to_string())
+                let actor = actor.map_err(|error| RestartFailure::Crashed(error.to_string()))?;
+                apps.restart_local(&actor, observe).await
             })
         }),
     }

@@ -74,14 +74,19 @@ pub(super) fn start(
     let nodes = Nodes::new(context.monitor.clone(), rpc.clone());
     features.routes.push(api::nodes::routes(nodes));
 
-    let alerts = Alerts::new(
+    let alerts = Alerts::with_receivers(
         context.reloaded.clone(),
+        Some(context.reloader.loaded()),
         context.monitor.clone(),
         rpc.clone(),
         context.core.records.clone(),
         context.audit.clone(),
     );
-    tasks.spawn("alerts", alerts.clone().run());
+    let deployments = context.deployments.clone();
+    tasks.spawn(
+        "alerts",
+        alerts.clone().run_with(move || deployments.failures()),
+    );
     features.monitored.push(Arc::new(alerts.clone()));
     features.routes.push(api::alerts::routes(alerts));
 

@@ -118,6 +118,8 @@ pub struct ServiceProcess {
     pub restarts: u64,
     /// The restarts by systemd that were not seen to follow a successful exit.
     pub unit_crashes: u64,
+    /// The failed runs that the agent itself has restarted.
+    pub exits: u64,
     /// What is wrong with it.
     pub error: Option<String>,
     /// Its last output, if something is wrong.

@@ -9,8 +9,15 @@ use utoipa::ToSchema;
 pub struct NewDeployment {
     /// The last argument of `[deploy] update`.
     pub version: Option<String>,
-    /// Instead of `version`: return to the one before the current, without a migration.
+    /// Instead of `version`: return to the one before the current, without a migration. It also ends a paused deployment.
     pub rollback: bool,
+    /// Instead of `version`: let a paused deployment go on.
+    #[serde(rename = "continue")]
+    pub resume: bool,
+    /// Wait after the first node, until a request with `continue` or `rollback`.
+    pub pause: bool,
+    /// Go on although code was changed by hand since the last deployment. Each node saves what it overwrites.
+    pub overwrite: bool,
     /// The operator's name, for the audit log.
     pub by: Option<String>,
     /// The reason, for the audit log.
@@ -43,6 +50,37 @@ pub struct Deployment {
     pub error: Option<String>,
     /// The nodes that stay out of rotation, because there is no earlier version to which they could return.
     pub held: Vec<String>,
+    /// When it ended; null if that is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+    /// Its state is `running`, and it waits for an operator.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
+    /// An operator has rolled it back during its pause.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
+    /// Its migration has succeeded.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_migrated: bool,
+    /// The last lines of the script that has failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub output: Vec<String>,
+    /// The nodes that could not take part. Each installs the current version before it serves again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SkippedNode>,
+    /// The nodes whose code was changed by hand, and that it has not updated.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changed_by_hand: Vec<String>,
+}
+
+/// A node that takes no part in a deployment.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct SkippedNode {
+    /// Its id.
+    pub node: String,
+    /// Why, as the end of a sentence about it.
+    pub reason: String,
 }
 
 /// A line of a deployment's progress.
@@ -81,6 +119,8 @@ pub enum DeploymentState {
 pub struct DeploymentList {
     /// The version of the last one that succeeded.
     pub current: Option<String>,
+    /// The version that a rollback would install.
+    pub rollback_to: Option<String>,
     /// Newest first.
     pub items: Vec<Deployment>,
 }

@@ -42,7 +42,7 @@ kinds! {
     AppCrashLoop;
     AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
     AppUnhealthy: AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven;
+    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven, AppChangedByHand, DeploymentFailed;
     AppUnreachable: AddressOnOneHost, PortTaken, NameLeadsNowhere, NameHasOneNode;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:
@@ -58,7 +58,7 @@ kinds! {
         WriterMissing, WriterRedundancy, WriterIneligible;
     WritesRefused: SiteReplaced;
     ConfigNotApplied;
-    ConfigConflict;
+    ConfigConflict: ConfigEdited;
     ConfigAborted;
     ReplicationBroken:
         VersionsIncompatible, DirectoryUnavailable, DirectoryIndex, DirectoryUnwritable, DirectoryUnreadable,
@@ -84,7 +84,7 @@ kinds! {
     CatchingUp: DirectoryRefilling;
     MemberSuspect;
     RemovedStillRuns;
-    OperatorDecision: MemberDrained, MemberInMaintenance, MemberMarkedFailed, MemberWeightZero, MaintenanceMode, DeploymentRunning;
+    OperatorDecision: MemberDrained, MemberInMaintenance, MemberMarkedFailed, MemberWeightZero, MaintenanceMode, DeploymentRunning, DeploymentPaused;
     Migration: MigrationRolledBack, MigrationWaiting, SplitGroupUnhealthy, SplitExcludesWriter;
     SettingsNotApplied:
         SettingsInvalid, RestartRequired, CertificatePending, DomainNotServed, CertificateMissing, CertificateRenewalFailed,

@@ -14,6 +14,8 @@ pub mod alerts;
 pub mod app_reason;
 pub mod audit;
 pub mod autopilot;
+#[doc(hidden)]
+pub mod condition;
 pub mod data;
 pub mod database;
 #[doc(hidden)]

@@ -27,19 +27,24 @@ async fn list_deployments(State(deployments): State<Arc<Deployments>>) -> Reply<
     Ok(Json(deployments.list()?))
 }
 
-/// Starts a deployment, which this agent coordinates in the background.
+/// Starts a deployment, which this agent coordinates in the background, or decides about a paused one.
 #[utoipa::path(post, path = "/v1/deployments", request_body = NewDeployment, responses((status = 202, body = Deployment)))]
 async fn start_deployment(
     State(deployments): State<Arc<Deployments>>,
     caller: Caller,
-    JsonBody(new): JsonBody<NewDeployment>,
+    JsonBody(mut new): JsonBody<NewDeployment>,
 ) -> Result<(StatusCode, Json<Deployment>), Problem> {
     caller.require_verified_admin("a deployment")?;
-    if new.version.is_some() == new.rollback {
-        return Err(Problem::bad_request("give either version or rollback"));
+    let chosen = [new.version.is_some(), new.rollback, new.resume];
+    if chosen.into_iter().filter(|it| *it).count() != 1 {
+        return Err(Problem::bad_request(
+            "give either version, rollback or continue",
+        ));
+    } else if new.pause && new.version.is_none() {
+        return Err(Problem::bad_request("pause needs a version"));
     }
-    let actor = caller.actor(new.by, new.why)?;
-    let started = deployments.start(new.version, actor).await?;
+    let actor = caller.actor(new.by.take(), new.why.take())?;
+    let started = deployments.start(new, actor).await?;
     Ok((StatusCode::ACCEPTED, Json(started)))
 }
 
@@ -50,6 +55,11 @@ impl From<DeployError> for Problem {
             DeployError::Invalid(_) => Self::bad_request(detail),
             DeployError::Busy(_) => Self::conflict("deployment-running", detail)
                 .with_next("`basic-agent deploy --list` shows it"),
+            DeployError::Paused(_) => Self::conflict("deployment-running", detail)
+                .with_next("run `basic-agent deploy --continue`, or `basic-agent deploy --rollback`"),
+            DeployError::ChangedByHand(_) => Self::conflict("changed-by-hand", detail).with_next(
+                "make those changes part of a version, and repeat the command with --overwrite; each node then saves the files that it overwrites. If the app itself writes a file, add its path to [app] dismiss",
+            ),
             DeployError::Unfit(_) => Self::conflict("deployment-refused", detail),
             DeployError::Record(error) => error.into(),
         }

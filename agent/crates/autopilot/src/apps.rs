@@ -1,6 +1,7 @@
 //! The supervised apps and services of all nodes: their state, and restarts that fail no request.
 
 mod interrupted;
+mod trial;
 
 use std::fmt;
 use std::future::ready;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::autopilot::{
     AppList, AppProcess, Phase, ProcessState, ServiceKind, ServiceProcess,
 };
+use basic_agent_api_types::condition::{Condition, SERVICES_METHOD as SERVICES};
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::{Actor, AuditEntry, OperationError, Operations};
@@ -32,7 +34,6 @@ use crate::proxies::{DRAIN_MAX, LocalProxy, Proxies, Traffic};
 use crate::supervisor::Supervisor;
 
 const STATUS: &str = "app.status";
-const SERVICES: &str = "app.services";
 const LAUNCH: &str = "app.launch";
 /// Exceeds the largest `stop_timeout`.
 const STOP_MAX: Duration = Duration::from_secs(660);
@@ -263,17 +264,6 @@ impl Apps {
         Ok(AppProcess { serving, ..app })
     }
 
-    /// Restarts what this node runs, after one of its files has changed.
-    #[doc(hidden)]
-    pub async fn restart_local(&self, actor: &Actor) -> Result<(), RestartError> {
-        let context = &self.supervisor.context;
-        if self.supervisor.is_started() {
-            self.restart(&context.node, actor, context.start_timeout(), true)
-                .await?;
-        }
-        Ok(())
-    }
-
     async fn supervised(&self, node: &str) -> Result<Supervised, RestartError> {
         let members = self.cluster.members();
         let member = members.iter().find(|member| member.id.as_str() == node);
@@ -324,36 +314,33 @@ impl Apps {
     }
 
     /// An agent of an earlier release has none.
-    async fn services(&self, member: &Member) -> io::Result<Vec<ServiceProcess>> {
+    pub(crate) async fn services(&self, member: &Member) -> io::Result<Vec<ServiceProcess>> {
         match self.rpc.call(member, SERVICES, &(), 2 * CALL_TIMEOUT).await {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Vec::new()),
             services => services,
         }
     }
 
-    /// The services and workers that a member runs because it is the writer.
-    pub(crate) async fn writer_services(&self, member: &Member) -> io::Result<Vec<ServiceProcess>> {
-        let mut services = self.services(member).await?;
-        services.retain(|it| {
-            it.kind != ServiceKind::App && it.on_writer && !matches!(it.phase, Phase::Stopped)
-        });
-        Ok(services)
-    }
-
     /// Describes a service or a worker that has not come back from its restart.
     pub(crate) async fn failed_service(&self, member: &Member) -> Option<String> {
-        let has_failed = |service: &ServiceProcess| {
-            let is_down = matches!(service.phase, Phase::Starting | Phase::Failing);
-            let has_evidence = service.is_checked || service.error.is_some();
-            service.kind != ServiceKind::App && is_down && has_evidence
-        };
-        let service = match self.services(member).await {
-            Ok(services) => services.into_iter().find(has_failed)?,
+        let services = match self.services(member).await {
+            Ok(services) => services,
             Err(error) => return Some(format!("its services cannot be checked: {error}")),
         };
-        let cause = service.failure();
-        let cause = cause.unwrap_or_else(|| "it is not ready".to_owned());
-        Some(format!("its service {} fails: {cause}", service.name))
+        let mut services = services.iter().filter(|it| it.kind != ServiceKind::App);
+        services.find_map(|service| {
+            let cause = match Condition::of(service) {
+                Condition::Crashed(crash) => crash.cause,
+                Condition::Starting => "it is not ready".to_owned(),
+                Condition::Stopped | Condition::Ready => return None,
+            };
+            Some(format!("its service {} fails: {cause}", service.name))
+        })
+    }
+
+    /// Whether this node's proxy sends requests to the app of `node`.
+    pub(crate) fn is_serving(&self, node: &str) -> bool {
+        self.proxy.traffic(node).serving
     }
 
     async fn record(&self, before: &AppProcess, after: Option<&AppProcess>, actor: &Actor) {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::COMMAND_LABEL;
 use basic_agent_config::{Installation, Settings};
+use basic_agent_setup::inspect::names;
 use basic_os::process::User;
 use basic_os::process::launch::Launch;
 use basic_os::program::Program;
@@ -63,7 +64,9 @@ impl AppCommand {
         let name = name.map(|name| format!("{}-basic-agent-{name}", project.name));
         // With `--rm`, podman 4 reports success for any exit code. The project's guard removes the container.
         let label = format!("{COMMAND_LABEL}={}", project.name);
-        let mut arguments = vec!["run", "--no-deps", "--label", &label];
+        let pinned = compose.pin_image(&project, service)?;
+        let mut arguments = Vec::from_iter(pinned.iter().flat_map(|file| ["--file", file]));
+        arguments.extend(["run", "--no-deps", "--label", &label]);
         if let Some(name) = &name {
             // One that still runs stays, and makes the command fail.
             let _ = compose.engine.remove_finished(name).await;
@@ -99,11 +102,16 @@ impl AppCommand {
             }
             variables.extend(shared);
             // The unit of PHP-FPM or Apache starts as root, and only its workers have the app's account.
-            let detected = Installation::read(&data_dir)?.user;
+            let detected = Installation::read(&data_dir)?;
+            let own = unit.directory.clone().filter(|it| !names::is_shared(it));
+            let directory = process.working_dir.or(own).or(project);
+            let directory = directory
+                .or_else(|| code_directory(&detected))
+                .or(unit.directory);
             Ok(Self {
                 words,
-                user: process.user.or(unit.user).or(detected),
-                directory: process.working_dir.or(unit.directory).or(project),
+                user: process.user.or(unit.user).or(detected.user),
+                directory,
                 variables,
             })
         })
@@ -147,5 +155,43 @@ impl UnitFacts {
                 .collect(),
             variables: UnitVariables::of(&properties),
         })
+    }
+}
+
+/// The directory that `--detect` has found. Earlier releases recorded only the programs, which may have one that
+/// contains all the others. It blocks.
+fn code_directory(detected: &Installation) -> Option<PathBuf> {
+    if let Some(directory) = &detected.directory {
+        return directory.is_dir().then(|| directory.clone());
+    }
+    let directories = Vec::from_iter(detected.programs.iter().filter(|it| it.is_dir()));
+    let contains_all = |top: &&&PathBuf| directories.iter().all(|it| it.starts_with(top));
+    directories
+        .iter()
+        .find(contains_all)
+        .map(|it| (*it).clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_set_up_names_the_apps_directory_only_if_it_is_unambiguous() {
+        let root = tempfile::tempdir().unwrap();
+        let [site, scripts, other] =
+            ["site", "site/scripts", "other"].map(|it| root.path().join(it));
+        let mut detected = Installation::default();
+        for (directory, expected) in [
+            (&scripts, Some(&scripts)),
+            (&site, Some(&site)),
+            (&other, None),
+        ] {
+            std::fs::create_dir_all(directory).unwrap();
+            detected.programs.push(directory.clone());
+            assert_eq!(code_directory(&detected).as_ref(), expected);
+        }
+        detected.directory = Some(other.clone());
+        assert_eq!(code_directory(&detected), Some(other));
     }
 }

@@ -50,10 +50,8 @@ pub(crate) struct Context {
     pub(crate) withdrawal: watch::Sender<Option<String>>,
     /// While this is set, a new writer starts nothing, because its database is being migrated.
     pub(crate) is_migrating: watch::Sender<bool>,
-    /// While this is set, no scheduled run begins, because the code may be half installed or lack its migration.
+    /// While this is set, nothing is launched, because the code may be half installed or lack its migration.
     pub(crate) is_updating: watch::Sender<bool>,
-    /// A deployment holds this for writing while it changes the code. Every launch waits for it.
-    pub(crate) installation: tokio::sync::RwLock<()>,
     /// Set while the servers' containers lead to the relays.
     pub(crate) are_relays_reachable: watch::Sender<bool>,
     /// The connections to the forwarded ports of the app and the services.
@@ -77,6 +75,7 @@ pub struct Surroundings {
     pub(crate) run_on: RunOn,
     pub(crate) services: BTreeMap<String, ServiceSettings>,
     start_timeout: Duration,
+    trial_timeout: Option<Duration>,
     busy_timeout: Duration,
 }
 
@@ -94,6 +93,7 @@ impl Surroundings {
             run_on: settings.run_on,
             services: settings.services.clone(),
             start_timeout: process.start_timeout,
+            trial_timeout: process.trial_timeout,
             busy_timeout: process.busy_timeout,
         })
     }
@@ -109,6 +109,7 @@ impl Surroundings {
             run_on: RunOn::All,
             services: BTreeMap::new(),
             start_timeout: START_TIMEOUT,
+            trial_timeout: None,
             busy_timeout: BUSY_TIMEOUT,
         }
     }
@@ -125,6 +126,10 @@ impl Context {
 
     pub(crate) fn start_timeout(&self) -> Duration {
         (self.surroundings.get()).map_or(START_TIMEOUT, |it| it.start_timeout)
+    }
+
+    pub(crate) fn trial_timeout(&self) -> Option<Duration> {
+        self.surroundings.get()?.trial_timeout
     }
 
     pub(crate) fn busy_timeout(&self) -> Duration {

@@ -57,8 +57,24 @@ impl Responses {
         }
     }
 
+    /// The one with the greater share of errors.
+    pub(crate) fn worse(self, other: Self) -> Self {
+        std::cmp::max_by_key(self, other, |it| it.percent())
+    }
+
+    /// Judges the responses of a new version by those of the old one.
+    pub(crate) fn compare_with(self, before: Self) -> Result<(), String> {
+        if !self.is_worse_than(before) {
+            return Ok(());
+        }
+        Err(format!(
+            "{} of the new version's {} responses were 5xx, against {} of {} before",
+            self.errors, self.all, before.errors, before.all
+        ))
+    }
+
     /// Whether clearly more of these failed than of `before`.
-    pub(crate) fn is_worse_than(self, before: Self) -> bool {
+    fn is_worse_than(self, before: Self) -> bool {
         let is_evidence = self.errors >= ERRORS_MIN.min(self.all);
         let usual = before.percent();
         is_evidence && self.percent() >= usual + PERCENT_MIN.max(usual / 2)

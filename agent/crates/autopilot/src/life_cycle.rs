@@ -30,6 +30,10 @@ pub(crate) struct LifeCycle {
     is_up: bool,
     /// When the current process was first ready.
     ready_since: Option<Instant>,
+    /// When it was last asked to run, until it is ready.
+    begun: Option<Instant>,
+    /// How long it then took to become ready.
+    start_duration: Option<Duration>,
     exits: u32,
     /// How the last process ended, until another is ready.
     exit: Option<String>,
@@ -76,6 +80,8 @@ impl LifeCycle {
             epoch: 0,
             is_up: false,
             ready_since: None,
+            begun: None,
+            start_duration: None,
             exits: 0,
             exit: None,
             checks: Checks::default(),
@@ -128,6 +134,11 @@ impl LifeCycle {
         }
     }
 
+    /// The time from the last start or restart until it was first ready.
+    pub(crate) fn start_duration(&self) -> Option<Duration> {
+        self.start_duration
+    }
+
     /// The exits in a row.
     pub(crate) fn exits(&self) -> u32 {
         self.exits
@@ -162,6 +173,7 @@ impl LifeCycle {
     pub(crate) fn begin(&mut self, now: Instant) {
         *self = Self {
             stage: Stage::Starting(now),
+            begun: Some(now),
             epoch: self.epoch + 1,
             ..Self::stopped(self.is_checked)
         };
@@ -288,6 +300,9 @@ impl LifeCycle {
     }
 
     fn become_ready(&mut self, now: Instant) {
+        if let Some(begun) = self.begun.take() {
+            self.start_duration = Some(now - begun);
+        }
         self.stage = Stage::Ready;
         self.ready_since.get_or_insert(now);
         self.exit = None;

@@ -2,6 +2,7 @@
 //!
 //! Proxies may connect straight to another node's app, so only all of them together know when it is idle or busy.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use basic_agent_wiring::health;
 use basic_balancer::{Admission, Balancer, EndpointId, EndpointSnapshot};
 use basic_membership::Cluster;
 use basic_sql::Database;
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -63,6 +65,51 @@ pub(crate) struct Activity {
     pub(crate) transfer_age: Duration,
 }
 
+/// Turns the proxies' counts of responses into increments.
+///
+/// Each proxy's counts are followed separately. A sum would jump whenever a proxy misses a call or restarts, and its
+/// old errors would pass for new ones.
+#[derive(Default)]
+pub(crate) struct Tally(BTreeMap<(String, String), Responses>);
+
+impl Tally {
+    /// What the app of each node has responded since the previous call.
+    pub(crate) async fn advance(
+        &mut self,
+        proxies: &Proxies,
+        nodes: &[String],
+    ) -> BTreeMap<String, Responses> {
+        let asking = nodes.iter().map(|node| {
+            proxies
+                .0
+                .call_all::<Traffic>(TRAFFIC, node, ACTIVITY_TIMEOUT)
+        });
+        let mut increments = BTreeMap::new();
+        for (node, views) in nodes.iter().zip(join_all(asking).await) {
+            let mut sum = Responses::default();
+            for (proxy, view) in views {
+                // A proxy that has missed this call reports its responses with the next.
+                if let Ok(Traffic { responses, .. }) = view
+                    && let Some(before) =
+                        self.0.insert((node.clone(), proxy.to_string()), responses)
+                {
+                    sum = sum.plus(responses.since(before));
+                }
+            }
+            increments.insert(node.clone(), sum);
+        }
+        increments
+    }
+
+    /// All responses since the proxies started.
+    pub(crate) fn total(&self) -> Responses {
+        self.0
+            .values()
+            .copied()
+            .fold(Responses::default(), Responses::plus)
+    }
+}
+
 impl Proxies {
     /// Also begins to serve other agents' calls.
     pub(crate) fn new(rpc: Rpc, local: &LocalProxy) -> Self {
@@ -100,22 +147,6 @@ impl Proxies {
             }
         };
         timeout(limit, polling).await.is_ok()
-    }
-
-    /// What the apps of these nodes have responded to all reachable proxies.
-    pub(crate) async fn responses(&self, nodes: &[String]) -> Responses {
-        let mut all = Responses::default();
-        for node in nodes {
-            let views = self
-                .0
-                .call_all::<Traffic>(TRAFFIC, node, ACTIVITY_TIMEOUT)
-                .await;
-            all = views
-                .into_iter()
-                .flat_map(|(_, view)| view)
-                .fold(all, |all, view| all.plus(view.responses));
-        }
-        all
     }
 
     /// The activity on all reachable proxies together.

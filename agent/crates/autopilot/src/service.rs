@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::autopilot::{ProcessState, ServiceKind};
+use basic_agent_api_types::condition::Condition;
 use basic_agent_config::{
     AppUrl, JobSettings, ProcessOverrides, RunOn, ServiceLaunch, ServiceSettings, WebhookUrl,
 };
@@ -70,6 +71,8 @@ struct State {
     pid: Option<i32>,
     restarts: u64,
     unit_crashes: u64,
+    /// The failed runs that the agent itself has restarted.
+    exits: u64,
     /// Cancelled to replace the process. A round lasts from one start or operator's restart to the next.
     round: Option<CancellationToken>,
     rounds: u64,
@@ -172,6 +175,7 @@ impl Service {
                 pid: None,
                 restarts: 0,
                 unit_crashes: 0,
+                exits: 0,
                 round: None,
                 rounds: 0,
                 is_due_here: false,
@@ -347,7 +351,15 @@ impl Service {
     pub(crate) async fn await_launch(&self, round: u64, limit: Duration) {
         self.until(|state| state.rounds > round || round > 0 && state.round.is_none())
             .await;
-        let settled = self.until(|state| state.process() != ProcessState::Starting);
+        let settled = async {
+            let mut state = self.state.subscribe();
+            // A unit that systemd restarts after each crash never leaves the state `Starting`.
+            while state.borrow_and_update().process() == ProcessState::Starting
+                && !self.has_crashed()
+            {
+                let _ = state.changed().await;
+            }
+        };
         // The writer's app gets all requests once it responds, so its errors are not waited out.
         let erring = async {
             self.until(|state| {
@@ -381,6 +393,21 @@ impl Service {
         ending
     }
 
+    fn has_crashed(&self) -> bool {
+        let described = self.describe();
+        matches!(Condition::of(&described), Condition::Crashed(_))
+            && Condition::is_decided(&described)
+    }
+
+    /// How long it took to pass its health check after its last start.
+    pub(crate) fn start_duration(&self) -> Option<Duration> {
+        let state = self.state.borrow();
+        state
+            .life
+            .start_duration()
+            .filter(|_| state.life.is_checked())
+    }
+
     pub(crate) fn tick(&self, now: Instant) {
         let limit = self.context.start_timeout();
         self.state.send_if_modified(|state| {
@@ -396,7 +423,9 @@ impl Service {
         }
         let mut variables = self.context.variables().await;
         // A restart, a crash or a change of writer during a deployment must not load half of each version.
-        drop(self.context.installation.read().await);
+        let _ = (self.context.is_updating.subscribe())
+            .wait_for(|it| !it)
+            .await;
         drop(self.ports.write().await);
         let mut options = self.context.options();
         options.stop_timeout = self.stop_timeout().await;
@@ -515,6 +544,7 @@ impl Service {
         let restarts_max = u32::from(self.context.launch.restarts_max);
         let failures = self.update(|state| {
             state.life.exit(Instant::now(), reason.clone());
+            state.exits += 1;
             state.enter(ProcessState::Backoff);
             state.life.exits()
         });

@@ -37,6 +37,9 @@ use crate::service::Service;
 const STARTUP_WAIT: Duration = Duration::from_secs(30);
 /// A restart has succeeded only if each service without a health check keeps running for this long.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// A new version may take this many times as long to start as the running one, and `TRIAL_MIN` in any case.
+const TRIAL_FACTOR: u32 = 3;
+const TRIAL_MIN: Duration = Duration::from_secs(10);
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The packaged unit's `ExecStopPost=` kills the units that this file in its state directory lists.
 const LEASED_UNITS: &str = "leased-units";
@@ -95,7 +98,6 @@ impl Supervisor {
             withdrawal: watch::Sender::new(None),
             is_migrating: watch::Sender::new(false),
             is_updating: watch::Sender::new(false),
-            installation: tokio::sync::RwLock::default(),
             are_relays_reachable: watch::Sender::new(false),
             forwarded: crate::ports::relay::Connections::default(),
             services: OnceLock::new(),
@@ -220,6 +222,24 @@ impl Supervisor {
     pub(crate) fn describe(&self) -> Vec<ServiceProcess> {
         let supervised = self.all().filter(|service| service.is_supervised());
         supervised.map(|service| service.describe()).collect()
+    }
+
+    /// How long visitors should wait for a new version of the code or of a shared file to start, before the old one returns.
+    ///
+    /// If the app does not serve now, giving up early would help nobody.
+    pub(crate) fn trial_timeout(&self) -> Duration {
+        let start_timeout = self.context.start_timeout();
+        if !self.is_running() {
+            return start_timeout;
+        }
+        let starts = self.services.iter().filter_map(|it| it.start_duration());
+        let expected = starts.max().map_or(start_timeout, |took| {
+            let seconds = (took * TRIAL_FACTOR).as_secs();
+            Duration::from_secs(seconds)
+                .max(TRIAL_MIN)
+                .min(start_timeout)
+        });
+        self.context.trial_timeout().unwrap_or(expected)
     }
 
     /// Whether the agent launches the app, and only on the writer.

@@ -22,11 +22,20 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 pub(super) struct Deploy {
     /// The version, which `[deploy] update` gets as its last argument.
-    #[arg(id = "release", value_name = "VERSION", required_unless_present_any = ["rollback", "list"])]
+    #[arg(id = "release", value_name = "VERSION", required_unless_present_any = ["rollback", "resume", "list"])]
     version: Option<String>,
-    /// Return to the version before the current one, without a migration.
+    /// Return to the version before the current one, without a migration; or take a paused deployment back.
     #[arg(long, conflicts_with_all = ["release", "list"])]
     rollback: bool,
+    /// Stop after the first node, until --continue or --rollback.
+    #[arg(long, conflicts_with_all = ["rollback", "resume", "list"])]
+    pause: bool,
+    /// Let a paused deployment update the other nodes.
+    #[arg(id = "resume", long = "continue", conflicts_with_all = ["release", "rollback", "list"])]
+    resume: bool,
+    /// Go on although code was changed by hand since the last deployment. Each node saves what it overwrites.
+    #[arg(long, conflicts_with_all = ["resume", "list"])]
+    overwrite: bool,
     /// List the deployments.
     #[arg(long, conflicts_with = "release")]
     list: bool,
@@ -49,38 +58,60 @@ impl Deploy {
             }
             return output.text(&table(response.json()?).render(output));
         }
-        let request = self
-            .change
-            .body(json!({ "version": self.version, "rollback": self.rollback }));
+        let mut request = json!({ "version": self.version, "rollback": self.rollback });
+        // An older agent refuses fields that it does not know.
+        let flags = [
+            ("pause", self.pause),
+            ("continue", self.resume),
+            ("overwrite", self.overwrite),
+        ];
+        for (name, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
+            request[name] = true.into();
+        }
         let response = client
             .with_timeout(START_TIMEOUT)
-            .post(Target::new(PATH), request)
+            .post(Target::new(PATH), self.change.body(request))
             .await?;
-        let deployment = follow(&client, response.json()?, output).await?;
+        let started: Deployment = response.json()?;
+        let is_taken_back = self.rollback && started.is_paused;
+        let deployment = follow(&client, started, self.pause, output).await?;
         if is_json {
             output.document(json!(deployment).to_string().as_bytes())?;
         } else {
-            output.text(&outcome(&deployment))?;
+            output.text(
+                &outcome(&deployment)
+                    .iter()
+                    .map(|line| shown(line) + "\n")
+                    .collect::<String>(),
+            )?;
         }
-        (deployment.state == DeploymentState::Succeeded)
-            .then_some(())
-            .ok_or(CliError::Attention)
+        let is_as_asked = if is_taken_back {
+            deployment.state == DeploymentState::RolledBack
+        } else {
+            deployment.state == DeploymentState::Succeeded || deployment.is_paused
+        };
+        is_as_asked.then_some(()).ok_or(CliError::Attention)
     }
 }
 
-/// Prints each step, and returns the deployment once it has ended.
+/// Prints each new step, and returns the deployment once it has ended, or has paused if it `may_pause`.
 async fn follow(
     client: &Client,
     mut deployment: Deployment,
+    may_pause: bool,
     output: &mut Output,
 ) -> Result<Deployment, CliError> {
-    let mut printed = 0;
+    let mut printed = if deployment.is_paused {
+        deployment.steps.len()
+    } else {
+        0
+    };
     loop {
         for step in deployment.steps.iter().skip(printed) {
             output.remark(shown(&step.text));
         }
         printed = deployment.steps.len();
-        if !deployment.state.is_active() {
+        if !deployment.state.is_active() || may_pause && deployment.is_paused {
             return Ok(deployment);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -94,27 +125,71 @@ async fn follow(
     }
 }
 
-fn outcome(deployment: &Deployment) -> String {
+/// The lines that end the command.
+fn outcome(deployment: &Deployment) -> Vec<String> {
     let version = &deployment.version;
-    if deployment.state == DeploymentState::Succeeded {
-        return format!("{} is deployed\n", shown(version));
+    if deployment.is_paused {
+        return vec![format!(
+            "{version} runs on one node. `basic-agent deploy --continue` updates the others, and `basic-agent deploy --rollback` takes it back"
+        )];
+    } else if deployment.state == DeploymentState::Succeeded {
+        let skipped = deployment.skipped.iter().map(|it| {
+            format!(
+                "{} was skipped, because it {}; it installs {version} before it serves again",
+                it.node, it.reason
+            )
+        });
+        return [format!("{version} is deployed")]
+            .into_iter()
+            .chain(skipped)
+            .collect();
     }
     let cause = deployment.error.as_deref().unwrap_or("it was interrupted");
     let mut lines = vec![format!("{version} is not deployed: {cause}")];
-    lines.push(match (&deployment.previous, deployment.state) {
-        (Some(previous), DeploymentState::RolledBack) => format!("{previous} is back on every node"),
-        (Some(previous), _) => format!("the nodes return to {previous}; `basic-agent status` names those that cannot"),
-        (None, _) if deployment.held.is_empty() => "there is no earlier deployment to return to; deploy a version that works".to_owned(),
+    // The cause ends with the last line.
+    if deployment.output.len() > 1 {
+        lines.push("the script's last lines:".to_owned());
+        lines.extend(deployment.output.iter().map(|line| format!("    {line}")));
+    }
+    lines.push(state_of_nodes(deployment));
+    match &deployment.migrated_at {
+        Some(time) if deployment.is_migrated => lines.push(format!(
+            "the migration has run, and the data was not rolled back. That needs no action if the old version works with it. Only if it has destroyed data, consider `basic-agent restore --at {time}`, which also undoes every write since"
+        )),
+        Some(_) => lines.push(
+            "the migration has not completed, and the data was not rolled back. Check what it has changed, correct it, and deploy again".to_owned(),
+        ),
+        None => {}
+    }
+    if !deployment.is_cancelled {
+        lines.push("`basic-agent logs --all --source deploy` has the scripts' output".to_owned());
+    }
+    lines
+}
+
+/// What the nodes have after a failure.
+fn state_of_nodes(deployment: &Deployment) -> String {
+    match (&deployment.previous, deployment.state) {
+        (Some(previous), DeploymentState::RolledBack) if !deployment.changed_by_hand.is_empty() => {
+            format!(
+                "the nodes that were updated have {previous} again. The changes by hand are still on {}, so the hosts may differ",
+                deployment.changed_by_hand.join(", ")
+            )
+        }
+        (Some(previous), DeploymentState::RolledBack) => {
+            format!("{previous} is back on every node")
+        }
+        (Some(previous), _) => {
+            format!("the nodes return to {previous}; `basic-agent status` names those that cannot")
+        }
+        (None, _) if deployment.held.is_empty() => {
+            "there is no earlier deployment to return to; deploy a version that works".to_owned()
+        }
         (None, _) => format!(
             "there is no earlier deployment to return to. The old code serves on the other nodes, and {} stays out of rotation until you deploy a version that works",
             deployment.held.join(", ")
         ),
-    });
-    lines.extend(deployment.migrated_at.iter().map(|moment| {
-        format!("the migration has run, at least in part, and the data was not rolled back. It began at {moment}; `basic-agent restore --at` that moment would undo it, and every write since")
-    }));
-    lines.push("`basic-agent logs --all --source deploy` has the scripts' output".to_owned());
-    lines.iter().map(|line| shown(line) + "\n").collect()
+    }
 }
 
 fn table(list: DeploymentList) -> Table {
@@ -139,7 +214,12 @@ fn table(list: DeploymentList) -> Table {
         table.row(vec![
             Cell::new(&deployment.started),
             Cell::new(&deployment.version),
-            Cell::optional(json!(deployment.state).as_str()),
+            Cell::optional(
+                deployment
+                    .is_paused
+                    .then_some("paused")
+                    .or(json!(deployment.state).as_str()),
+            ),
             Cell::new(&deployment.by),
             Cell::optional(deployment.migrated_at.as_ref()),
             Cell::optional(

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::engine::{Engine, Summary};
-use crate::project::Project;
+use crate::project::{Project, Service};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long an operator's own command of Compose may delay the agent's.
@@ -154,8 +154,27 @@ impl Compose {
         let _turn = self.turn.lock().await;
         self.await_operator().await;
         self.write_override().await?;
-        let arguments = [&["up", "--no-deps", "--no-build"], arguments].concat();
-        self.run(true, &arguments).await.map(drop)
+        let project = self.project().await?;
+        let mut words = vec!["up", "--no-deps", "--no-build"];
+        // A restart or a failover must start the version that ran before, whatever the tag names by now.
+        let mut named = arguments.iter().filter_map(|it| project.services.get(*it));
+        if named.any(Service::replaces_its_image) {
+            words.extend(["--pull", "missing"]);
+        }
+        words.extend(arguments);
+        self.run(true, &words).await.map(drop)
+    }
+
+    /// A further file for `compose run`, if that would replace the service's image. Older versions have no flag for it.
+    pub fn pin_image(&self, project: &Project, service: &str) -> io::Result<Option<String>> {
+        if !project.service(service)?.replaces_its_image() {
+            return Ok(None);
+        }
+        let file =
+            std::path::absolute(self.data_dir.join(format!("compose-pinned-{service}.json")))?;
+        let document = serde_json::json!({ "services": { service: { "pull_policy": "missing" } } });
+        basic_os::atomic::replace(&file, document.to_string().as_bytes())?;
+        Ok(Some(file.display().to_string()))
     }
 
     /// Waits a bounded time while somebody's command changes the project's containers. Both commands could fail otherwise.

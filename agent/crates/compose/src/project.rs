@@ -45,6 +45,7 @@ pub struct Service {
     pub healthcheck: Option<Value>,
     pub network_mode: Option<String>,
     pub stop_grace_period: Option<String>,
+    pull_policy: Option<String>,
     scale: Option<u32>,
     deploy: Value,
 }
@@ -187,6 +188,14 @@ impl ServiceVolume {
 }
 
 impl Service {
+    /// Whether Compose would pull or build its image although the host has it.
+    pub(crate) fn replaces_its_image(&self) -> bool {
+        !matches!(
+            self.pull_policy.as_deref(),
+            None | Some("missing" | "if_not_present" | "never")
+        )
+    }
+
     pub fn replicas(&self) -> u64 {
         let replicas = self
             .scale

@@ -72,6 +72,12 @@ pub struct ApplicationConfig {
     pub services: BTreeMap<String, ServiceSettings>,
     /// How long the app and the services may take to pass a health check after a launch.
     pub start_timeout: Duration,
+    /// How long visitors wait for a new version to start. Without it, the last start decides.
+    #[doc(hidden)]
+    pub trial_timeout: Option<Duration>,
+    /// The alert receivers of all formats, by name. They can be reloaded.
+    #[doc(hidden)]
+    pub receivers: BTreeMap<String, crate::Receiver>,
     /// How long a probe may wait behind requests that make no progress.
     pub busy_timeout: Duration,
     /// The keys of `[backup]` for off-site storage.

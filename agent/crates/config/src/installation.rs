@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 pub struct Installation {
     /// The account that serves requests.
     pub user: Option<String>,
+    /// The directory of its code. The unit of PHP-FPM, Apache or pm2 does not name it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<PathBuf>,
     /// The paths in its command line and configuration, by their names there. Another host's may differ.
     pub paths: BTreeMap<String, PathBuf>,
     /// Its configuration files that are not replicated.

@@ -48,6 +48,7 @@ mod printable;
 mod probe;
 mod problem;
 mod public;
+mod receiver;
 mod redact;
 mod redis;
 mod reload;
@@ -111,6 +112,8 @@ pub use probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 pub use problem::{ConfigErrors, Fault, FileError, Problem};
 #[doc(hidden)]
 pub use public::{ForwardedPort, PublicConfig, WebServerConfig, WebServerKind};
+#[doc(hidden)]
+pub use receiver::{Destination, Mailing, Receiver, WebFormat};
 pub use redis::{RedisConfig, RedisUrl};
 pub use reload::{LiveConfig, SHARED_SETTINGS};
 pub use render::{default_file, reference};

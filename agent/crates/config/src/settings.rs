@@ -102,6 +102,8 @@ pub struct ProcessSettings {
     pub environment_file: Option<PathBuf>,
     /// How long the app and the services may take to pass a health check after a launch.
     pub start_timeout: Duration,
+    /// How long visitors wait for a new version to start. Without it, the last start decides.
+    pub trial_timeout: Option<Duration>,
     /// How long a probe may wait behind requests that make no progress.
     pub busy_timeout: Duration,
 }
@@ -133,6 +135,7 @@ impl Settings {
                 working_dir: application.working_dir,
                 environment_file: application.environment_file,
                 start_timeout: application.start_timeout,
+                trial_timeout: application.trial_timeout,
                 busy_timeout: application.busy_timeout,
             },
             dismiss: application.dismiss,

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use basic_agent_api_types::app_reason::{AppReason, Cause};
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -147,8 +148,8 @@ impl OpenedPrimary {
         } = self;
         let current = || {
             let mut membership = membership(&cluster, &records, needs_app, directories.as_ref());
-            if needs_app && is_worse_successor.load(Relaxed) {
-                // A node that has become the writer all the same now has the code that counts.
+            if needs_app && is_worse_successor.load(Relaxed) || is_being_updated(&cluster) {
+                // A node that is the writer all the same keeps the role, and its code is the one that counts.
                 let writer = basic_sql::Primary::report(&primary).writer;
                 membership.accepting &= writer.as_deref() == Some(cluster.identity().id.as_str());
             }
@@ -216,6 +217,12 @@ async fn reload_on_hangup(primary: &Primary) {
         }
     }
     std::future::pending::<()>().await;
+}
+
+/// Such a node would start no worker and no job as the writer.
+fn is_being_updated(cluster: &Cluster) -> bool {
+    let app = cluster.metadata().app;
+    AppReason::waiting(app.reason.as_deref()).is_some_and(|it| it.cause == Cause::Update)
 }
 
 /// The health of the writer's app, and its files, matter only if no other serves.

@@ -2,34 +2,55 @@
 //!
 //! The history is replicated records, each written only by its coordinator. The *current* deployment is the last one
 //! that succeeded. While no other is running, a node that has installed anything else returns to the current one by
-//! itself. That one rule (`node`) updates a node that joins or was away, and rolls back after a failure or after the
-//! coordinator has died. `coordinator` moves forward one node at a time, and `script` runs the user's commands.
+//! itself. That one rule updates a node that joins or was away, and rolls back after a failure or after the coordinator
+//! has died.
+//!
+//! The decisions are made without IO, and a seeded `simulation` runs them together:
+//!
+//! - `admission`: whether a deployment may start, and on which nodes.
+//! - `machine`: the coordinator, which moves forward one node at a time.
+//! - `history`: what a node must have, and which steps it may take.
+//!
+//! `driver` performs the coordinator's calls, and `node` a node's part. `script` runs the user's commands, and `by_hand`
+//! keeps them from overwriting a person's changes.
 //!
 //! A backup has only the installed version. A recovered node begins a new history with it.
 
-mod coordinator;
+mod admission;
+mod by_hand;
+mod driver;
+mod history;
+mod machine;
 mod node;
+mod protocol;
+mod report;
 mod script;
+#[cfg(test)]
+mod simulation;
 
 use std::fmt;
+use std::future::ready;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use basic_agent_api_types::deploy::{Deployment, DeploymentList, DeploymentState};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::deploy::{Deployment, DeploymentList};
 use basic_agent_compose::Compose;
-use basic_agent_config::{DeployConfig, Settings};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_config::{DeployConfig, Loaded, Settings};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::writer::Writer;
 use basic_membership::{Cluster, Member};
 use parking_lot::Mutex;
+use tokio::sync::watch;
+use tracing::debug;
 
-use self::node::{CHECK, PROGRESS, STEP};
+use self::by_hand::ChangesByHand;
+use self::driver::Coordination;
+use self::protocol::{CHECK, DECIDE, Decision, PROGRESS, STEP};
 use crate::apps::Apps;
+use crate::fingerprint::Scans;
 
 const TABLE: Table = Table::new("agent.state.deployments");
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -38,6 +59,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Parts {
     /// The settings at startup.
     pub settings: Settings,
+    /// `[app] dismiss` can be reloaded.
+    pub loaded: watch::Receiver<Loaded>,
     /// `[deploy]`.
     pub deploy: Option<DeployConfig>,
     /// The membership.
@@ -59,12 +82,17 @@ pub struct Deployments {
     parts: Parts,
     /// This agent is starting or running a deployment.
     is_coordinating: AtomicBool,
+    coordination: Mutex<Option<Coordination>>,
     /// This agent runs a migration.
     is_migrating: AtomicBool,
     /// Held while a script runs on this node.
     working: tokio::sync::Mutex<()>,
     /// Why this node lacks the current version.
     problem: Mutex<Option<String>>,
+    /// The last lines of this node's last script, if that has failed.
+    output: Mutex<Vec<String>>,
+    pub(crate) scans: Arc<Scans>,
+    by_hand: ChangesByHand,
 }
 
 /// Why a deployment did not start. Nothing was changed.
@@ -76,6 +104,12 @@ pub enum DeployError {
     /// Another is in progress.
     #[error("a deployment or its migration is running on {0}")]
     Busy(String),
+    /// The deployment of this version waits for an operator.
+    #[error("the deployment of {0} is paused")]
+    Paused(String),
+    /// It would overwrite these files.
+    #[error("the app has changed since its last deployment: {0}")]
+    ChangedByHand(String),
     /// A node or the cluster is not fit for one.
     #[error("{0}")]
     Unfit(String),
@@ -84,25 +118,41 @@ pub enum DeployError {
     Record(#[from] RecordError),
 }
 
-impl Deployments {
-    pub(crate) fn compose(&self) -> Option<&Compose> {
-        self.parts
-            .apps
+impl Parts {
+    /// The project, if a version is a tag of its image.
+    fn tagged_project(&self) -> Option<&Arc<Compose>> {
+        let has_script = self.deploy.iter().any(|it| !it.update.words().is_empty());
+        self.apps
             .supervisor()
             .context
             .compose()
-            .map(Arc::as_ref)
+            .filter(|_| !has_script)
     }
+}
 
+impl Deployments {
     /// Also begins to serve other agents' calls.
     pub fn new(parts: Parts) -> Arc<Self> {
+        let compose = parts.apps.supervisor().context.compose().cloned();
+        let scans = Arc::new(Scans::new(parts.loaded.clone(), compose));
+        let data_dir = parts.settings.node.data_dir.clone();
         let this = Arc::new(Self {
+            by_hand: ChangesByHand::new(scans.clone(), parts.tagged_project().cloned(), data_dir),
+            scans,
             parts,
             is_coordinating: AtomicBool::new(false),
+            coordination: Mutex::default(),
             is_migrating: AtomicBool::new(false),
             working: tokio::sync::Mutex::default(),
             problem: Mutex::default(),
+            output: Mutex::default(),
         });
+        let asked = Arc::downgrade(&this);
+        this.parts
+            .rpc
+            .handle(DECIDE, move |(id, decision): (String, Decision)| {
+                ready(running(&asked).and_then(|this| this.decide(&id, decision)))
+            });
         let asked = Arc::downgrade(&this);
         this.parts.rpc.handle(CHECK, move |()| {
             let this = running(&asked);
@@ -129,15 +179,12 @@ impl Deployments {
     pub fn list(&self) -> Result<DeploymentList, RecordError> {
         let stored = self.parts.records.all::<Deployment>(TABLE)?;
         let mut items = Vec::from_iter(stored.into_iter().rev().map(|(_, it)| it));
-        for (index, deployment) in items.iter_mut().enumerate() {
-            let coordinator = self.member(&deployment.coordinator);
-            let is_abandoned = index > 0 || !coordinator.is_some_and(|it| it.is_present());
-            if deployment.state.is_active() && is_abandoned {
-                deployment.state = DeploymentState::Interrupted;
-            }
-        }
+        history::mark_abandoned(&mut items, |node| {
+            self.member(node).is_some_and(|it| it.is_present())
+        });
         Ok(DeploymentList {
-            current: current(&items).map(|it| it.version.clone()),
+            current: history::current(&items).map(|it| it.version.clone()),
+            rollback_to: history::rollback_target(&items).map(str::to_owned),
             items,
         })
     }
@@ -145,6 +192,14 @@ impl Deployments {
     /// Whether the nodes' code is meant to differ now.
     pub fn is_in_progress(&self) -> bool {
         self.active().is_some()
+    }
+
+    /// Compares this node's files with those that its last update has left. The result becomes a finding.
+    pub(crate) async fn look_for_changes(&self, age_max: Duration) {
+        // The check before a deployment reports this error.
+        if let Err(error) = self.by_hand.look(age_max).await {
+            debug!(%error, "cannot look for changes by hand");
+        }
     }
 
     fn active(&self) -> Option<Deployment> {
@@ -166,77 +221,10 @@ impl Deployments {
     }
 }
 
-/// `history` is newest first.
-fn current(history: &[Deployment]) -> Option<&Deployment> {
-    history
-        .iter()
-        .find(|it| it.state == DeploymentState::Succeeded)
-}
-
 fn running(deployments: &Weak<Deployments>) -> Result<Arc<Deployments>, String> {
     deployments
         .upgrade()
         .ok_or_else(|| "the agent is stopping".to_owned())
-}
-
-/// A reminder, which replaces the warnings about the nodes that the deployment has taken out of rotation.
-fn reminder(deployment: Deployment) -> Finding {
-    let fact = if deployment.state == DeploymentState::RollingBack {
-        format!(
-            "the deployment of {} is being rolled back",
-            deployment.version
-        )
-    } else {
-        format!("{} is being deployed", deployment.version)
-    };
-    let step = deployment
-        .steps
-        .last()
-        .map_or("starting", |it| it.text.as_str());
-    Finding::warning(Kind::DeploymentRunning, fact)
-        .subject("deployment")
-        .cause(format!(
-            "{} started it on {}",
-            deployment.by, deployment.coordinator
-        ))
-        .evidence(format!("its current step: {step}"))
-        .next("wait; `basic-agent deploy --list` shows its progress")
-}
-
-impl Monitored for Deployments {
-    fn exact_findings(&self) -> Vec<Finding> {
-        let node = self.node();
-        let supervisor = self.parts.apps.supervisor();
-        let holds_jobs = *supervisor.context.is_updating.borrow()
-            && supervisor.all().any(|it| it.has_schedule())
-            && self.parts.writer.status().is_writer;
-        let held_jobs = if holds_jobs {
-            "; scheduled jobs wait, unless `basic-agent handover NODE` moves them"
-        } else {
-            ""
-        };
-        let finding = |cause: String| {
-            Finding::error(Kind::AppOutdated, format!("{node} lacks the version of the app that the cluster runs"))
-                .about(node)
-                .cause(format!("{cause}{held_jobs}"))
-                .evidence("`basic-agent deploy --list` has the versions, and `basic-agent logs --all --source deploy` the scripts' output")
-                .next("remove the cause, and the node tries again; or run `basic-agent deploy VERSION`")
-        };
-        let outdated = self.problem.lock().clone().map(finding);
-        outdated
-            .into_iter()
-            .chain(self.active().map(reminder))
-            .collect()
-    }
-
-    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let is_outdated = self.problem.lock().is_some();
-        encoder.flag(
-            "app_outdated",
-            "Whether this node has failed to install the deployed version.",
-            is_outdated,
-        )
-    }
 }
 
 impl fmt::Debug for Deployments {

@@ -1,6 +1,5 @@
 //! One node's part: the steps that a coordinator asks for, and the return to the current deployment.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -19,14 +18,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::{Deployments, POLL_INTERVAL, TABLE, current, script};
+use super::history::{self, Duty, current};
+use super::protocol::{Fitness, Request, Step};
+use super::{Deployments, POLL_INTERVAL, TABLE, script};
 use crate::CALL_TIMEOUT;
 use crate::command::AppCommand;
 use crate::context::Variables;
 
-pub(super) const CHECK: &str = "deploy.check.1";
-pub(super) const PROGRESS: &str = "deploy.progress.1";
-pub(super) const STEP: &str = "deploy.step.1";
 /// How long requests may take to leave a node.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon a node notices that a coordinator is gone.
@@ -37,47 +35,6 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 const STAGGER: Duration = Duration::from_secs(1);
 /// The id of the deployment that stands for a lost cluster's history. It sorts before all others.
 const RECOVERED: &str = "000000000000000-recovery";
-
-/// Whether a node can take part.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Fitness {
-    /// It is a witness, or it is starting and will follow by itself.
-    pub(super) is_passive: bool,
-    pub(super) is_busy: bool,
-    pub(super) is_writer: bool,
-    pub(super) is_withdrawn: bool,
-    /// It is in rotation, and runs no script or restart.
-    pub(super) is_settled: bool,
-    /// Its last attempt to install the current version has failed.
-    pub(super) is_outdated: bool,
-    /// Why its scripts cannot run. Only `CHECK` looks for that.
-    pub(super) problem: Option<String>,
-    /// The id of the deployment that it has installed completely.
-    pub(super) installed: Option<String>,
-    /// The jobs and timers that are in the middle of a scheduled run, and when each began.
-    pub(super) runs: BTreeMap<String, SystemTime>,
-    /// A file of each replicated directory to which its last update has written.
-    pub(super) replicated_writes: Vec<PathBuf>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Request {
-    pub(super) deployment: String,
-    pub(super) step: Step,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum Step {
-    /// Leaves the rotation, and starts no scheduled run until `Activate`.
-    Withdraw,
-    Install,
-    /// Starts nothing as the writer until `Activate`.
-    AwaitMigration,
-    Migrate,
-    /// Restarts what runs here, and returns to the rotation.
-    Activate,
-}
 
 /// `DATA_DIR/deployed.json`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -98,10 +55,7 @@ impl Deployments {
         self.resume_history().await;
         loop {
             // The node must not become the writer while it waits here. A rollback waits for this node instead.
-            if self.is_in_progress()
-                && !self.is_rolling_back()
-                && self.installed_id().await != self.current_id()
-            {
+            if self.must_wait().await {
                 self.withdraw(Some("waiting for a deployment to end".to_owned()));
                 sleep(WATCH_INTERVAL).await;
                 continue;
@@ -125,7 +79,7 @@ impl Deployments {
             sleep(WATCH_INTERVAL).await;
         }
         loop {
-            if self.is_in_progress() && !self.is_rolling_back() {
+            if self.must_wait().await {
                 let _ = timeout(WATCH_INTERVAL, changes.changed()).await;
             } else if !self.converge().await {
                 self.back_off(&mut delay).await;
@@ -141,6 +95,14 @@ impl Deployments {
         let mut fitness = self.progress().await;
         if !self.parts.settings.node.is_witness() {
             fitness.problem = self.check_scripts().await.err();
+            match self.by_hand.look(Duration::ZERO).await {
+                Ok(Some(changed)) => fitness.changed_by_hand = changed,
+                Ok(None) => fitness.lacks_fingerprint = fitness.installed.is_some(),
+                Err(error) => {
+                    let cause = format!("cannot look for changes by hand: {error}");
+                    fitness.problem.get_or_insert(cause);
+                }
+            }
         }
         fitness
     }
@@ -161,10 +123,13 @@ impl Deployments {
             is_withdrawn,
             is_settled: !is_withdrawn && self.working.try_lock().is_ok(),
             is_outdated: self.problem.lock().is_some(),
-            problem: None,
             installed,
             runs: runs.collect(),
             replicated_writes,
+            trial_timeout: Some(supervisor.trial_timeout()),
+            output: self.output.lock().clone(),
+            saved_changes: self.by_hand.last_saved(),
+            ..Fitness::default()
         }
     }
 
@@ -177,38 +142,59 @@ impl Deployments {
         .await;
         read.into_iter()
             .flatten()
-            .flat_map(BTreeMap::into_values)
+            .flat_map(|files| files.into_values())
             .collect()
     }
 
     pub(super) async fn step(&self, request: Request) -> Result<(), String> {
-        let deployment = self.await_record(&request.deployment).await?;
+        self.await_record(&request.deployment).await?;
         let _working = self.working.lock().await;
+        // The flag is set before the history is read. A later deployment either sees the flag, or is in that history.
+        self.is_migrating
+            .store(request.step == Step::Migrate, SeqCst);
+        let outcome = self.take_step(&request).await;
+        self.is_migrating.store(false, SeqCst);
+        outcome
+    }
+
+    async fn take_step(&self, request: &Request) -> Result<(), String> {
+        self.output.lock().clear();
+        let history = self.list().map_err(|error| error.to_string())?.items;
+        let deployment = history::running(&history, &request.deployment).ok_or(
+            "this node takes the deployment for ended, or has lost contact with its coordinator",
+        )?;
+        let installed = self.installed_id().await;
+        if !history::fits(request.step, deployment, installed.as_deref()) {
+            return Err("it no longer has the new version".to_owned());
+        }
         let context = &self.parts.apps.supervisor().context;
+        context
+            .is_updating
+            .send_replace(request.step.holds_launches());
         match request.step {
-            Step::Withdraw => {
-                context.is_updating.send_replace(true);
-                self.leave_rotation(&deployment).await;
-            }
-            Step::Install => self.install(&deployment).await?,
+            Step::Withdraw => self.leave_rotation(deployment).await,
+            Step::Install => self.install(deployment).await?,
             Step::AwaitMigration => {
                 context.is_migrating.send_replace(true);
                 self.withdraw(None);
             }
-            Step::Migrate => {
-                self.is_migrating.store(true, SeqCst);
-                let outcome = self.migrate().await;
-                self.is_migrating.store(false, SeqCst);
-                outcome?;
-            }
+            Step::Migrate => self.migrate().await?,
             Step::Activate => {
-                if !context.is_migrating.send_replace(false) {
-                    self.activate().await?;
-                }
-                context.is_updating.send_replace(false);
+                self.activate(request.start_timeout).await?;
+                context.is_migrating.send_replace(false);
             }
         }
         Ok(())
+    }
+
+    /// Whether a deployment is running, whose outcome decides which version this node must have.
+    async fn must_wait(&self) -> bool {
+        let installed = self.installed_id().await;
+        let is_started = self.parts.apps.supervisor().is_started();
+        // `converge` reports a history that cannot be read.
+        self.list().is_ok_and(|list| {
+            history::duty(&list.items, self.node(), installed.as_deref(), is_started) == Duty::Wait
+        })
     }
 
     /// After a recovery, makes the backup's version the current one.
@@ -266,41 +252,31 @@ impl Deployments {
 
     async fn return_to_current(&self) -> Result<(), String> {
         let history = self.list().map_err(|error| error.to_string())?.items;
-        let is_running = history
-            .first()
-            .is_some_and(|it| it.state == DeploymentState::Running);
         let supervisor = self.parts.apps.supervisor();
-        // A deployment has begun while this waited for its turn.
-        if is_running && supervisor.is_started() {
-            return Ok(());
-        }
-        let Some(current) = current(&history) else {
-            if let Some(compose) = self.deploys_tags()
-                && compose.uninstall().await.map_err(|it| it.to_string())?
-                && supervisor.is_started()
-            {
-                return self.activate().await;
+        let installed = self.installed_id().await;
+        let duty = history::duty(
+            &history,
+            self.node(),
+            installed.as_deref(),
+            supervisor.is_started(),
+        );
+        let current = match duty {
+            // A deployment has begun while this waited for its turn.
+            Duty::Wait if supervisor.is_started() => return Ok(()),
+            Duty::Wait => return Err("a deployment is running".to_owned()),
+            Duty::Install(current) => current,
+            Duty::Serve => {
+                self.withdraw(None);
+                return Ok(());
             }
-            if let Some(failed) = history
-                .iter()
-                .find(|it| it.held.iter().any(|node| node == self.node()))
-            {
-                self.withdraw(Some(format!(
-                    "it has the failed version {}",
-                    failed.version
-                )));
+            Duty::ServeOwn => return self.return_to_own_code().await,
+            Duty::StayOut(Deployment { version, .. }) => {
+                self.withdraw(Some(format!("it has the failed version {version}")));
                 return Err(format!(
-                    "the first deployment, of {}, has failed, and there is no earlier one to return to",
-                    failed.version
+                    "the first deployment, of {version}, has failed, and there is no earlier one to return to"
                 ));
             }
-            self.withdraw(None);
-            return Ok(());
         };
-        if self.installed_id().await.as_ref() == Some(&current.id) {
-            self.withdraw(None);
-            return Ok(());
-        }
         // A recovered node has no other to hand over to.
         let is_recovering = !supervisor.is_started() && self.has_recovered_current();
         if !is_recovering && self.is_spare().await {
@@ -309,7 +285,7 @@ impl Deployments {
         self.install(current).await?;
         if !supervisor.is_started() {
             self.withdraw(None);
-        } else if let Err(cause) = self.activate().await {
+        } else if let Err(cause) = self.activate(None).await {
             // The supervisor reports and restarts an app that fails.
             warn!(
                 cause,
@@ -317,6 +293,20 @@ impl Deployments {
                 "the app has not come back"
             );
         }
+        Ok(())
+    }
+
+    /// Only a Compose project still has the code from before its first deployment.
+    async fn return_to_own_code(&self) -> Result<(), String> {
+        if let Some(compose) = self.deploys_tags()
+            && compose.uninstall().await.map_err(|it| it.to_string())?
+        {
+            self.by_hand.record().await;
+            if self.parts.apps.supervisor().is_started() {
+                return self.activate(None).await;
+            }
+        }
+        self.withdraw(None);
         Ok(())
     }
 
@@ -369,13 +359,16 @@ impl Deployments {
         );
         let context = &self.parts.apps.supervisor().context;
         context.is_updating.send_replace(true);
-        let _installation = context.installation.write().await;
+        let saved = self.by_hand.save().await;
+        saved
+            .map_err(|error| format!("cannot save the changes that were made by hand: {error}"))?;
         self.note_installed(deployment, false).await?;
-        match (self.update_command().await?, self.compose()) {
+        match (self.update_command().await?, self.deploys_tags()) {
             (Some(mut command), _) => {
                 command.words.push(deployment.version.clone());
                 let data_dir = &self.parts.settings.node.data_dir;
-                script::run_update(command, data_dir, self.config()?.timeout).await?;
+                let outcome = script::run_update(command, data_dir, self.config()?.timeout).await;
+                self.keep_output(outcome)?;
             }
             (None, Some(compose)) => {
                 let installed = compose.install(&deployment.version).await;
@@ -383,6 +376,7 @@ impl Deployments {
             }
             (None, None) => return Err("it has no [deploy] update".to_owned()),
         }
+        self.by_hand.record().await;
         self.note_installed(deployment, true).await?;
         *self.problem.lock() = None;
         Ok(())
@@ -398,16 +392,19 @@ impl Deployments {
             }
             "this node is no longer the writer".to_owned()
         };
-        script::run(
-            command,
-            &self.parts.settings.node.data_dir,
-            config.timeout,
-            deposed,
-        )
-        .await
+        let data_dir = &self.parts.settings.node.data_dir;
+        self.keep_output(script::run(command, data_dir, config.timeout, deposed).await)
     }
 
-    async fn activate(&self) -> Result<(), String> {
+    /// The response to a step has room only for the cause, so the coordinator asks for the output afterwards.
+    fn keep_output(&self, outcome: Result<(), script::Failure>) -> Result<(), String> {
+        outcome.map_err(|failure| {
+            *self.output.lock() = failure.output;
+            failure.cause
+        })
+    }
+
+    async fn activate(&self, start_timeout: Option<Duration>) -> Result<(), String> {
         let apps = &self.parts.apps;
         let supervisor = apps.supervisor();
         let own = self
@@ -415,9 +412,9 @@ impl Deployments {
             .ok_or("this node is not a member")?;
         let is_standby =
             self.is_app_on_writer() && supervisor.status().state == ProcessState::Stopped;
-        let launched = apps
-            .launch(&own, supervisor.context.start_timeout(), is_standby)
-            .await;
+        supervisor.context.is_updating.send_replace(false);
+        let limit = start_timeout.unwrap_or(supervisor.context.start_timeout());
+        let launched = apps.launch(&own, limit, is_standby).await;
         let failure = apps.failed_service(&own).await;
         self.withdraw(None);
         launched?;
@@ -426,8 +423,7 @@ impl Deployments {
 
     /// The project, if a version is a tag of its image.
     pub(super) fn deploys_tags(&self) -> Option<&Compose> {
-        let has_script = self.config().is_ok_and(|it| !it.update.words().is_empty());
-        self.compose().filter(|_| !has_script)
+        self.parts.tagged_project().map(Arc::as_ref)
     }
 
     async fn check_scripts(&self) -> Result<(), String> {
@@ -523,24 +519,10 @@ impl Deployments {
         self.parts.apps.supervisor().withdraw(reason);
     }
 
-    fn is_rolling_back(&self) -> bool {
-        let list = self.list().unwrap_or_default();
-        list.items
-            .first()
-            .is_some_and(|it| it.state == DeploymentState::RollingBack)
-    }
-
-    fn current_id(&self) -> Option<String> {
-        current(&self.list().ok()?.items).map(|it| it.id.clone())
-    }
-
-    /// Without the record, this node would take the step for a deviation and undo it.
-    async fn await_record(&self, id: &str) -> Result<Deployment, String> {
+    /// The request may be faster than the replication of its deployment's record.
+    async fn await_record(&self, id: &str) -> Result<(), String> {
         let arrival = async {
-            loop {
-                if let Ok(Some(deployment)) = self.parts.records.get(TABLE, id) {
-                    return deployment;
-                }
+            while !matches!(self.parts.records.get::<Deployment>(TABLE, id), Ok(Some(_))) {
                 sleep(POLL_INTERVAL).await;
             }
         };

@@ -4,6 +4,7 @@
 //! unit of its own. Either way it gets its command from a private file, through `basic-agent run-script`, which keeps
 //! the version away from systemd's substitutions and the app's secrets out of `systemctl show`.
 
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::future::pending;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -29,8 +30,18 @@ const LOG_SOURCE: &str = "deploy";
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Of a unit's output, only this many last bytes are stored.
 const OUTPUT_MAX: u64 = 1 << 20;
-/// The characters of the last line that an error quotes.
+/// The last lines that a failure quotes, and the characters of each.
+const QUOTED_LINES: usize = 15;
 const QUOTED_MAX: usize = 300;
+
+/// Why a script has not succeeded.
+#[derive(Debug)]
+pub(super) struct Failure {
+    /// It ends with the last line of the output.
+    pub(super) cause: String,
+    /// The last lines.
+    pub(super) output: Vec<String>,
+}
 
 /// Why a script must not be started.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +100,7 @@ pub(super) async fn run_update(
     command: AppCommand,
     data_dir: &Path,
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let own = data_dir.to_owned();
     if let Ok(Err(error)) =
         spawn_blocking(move || update::note_start(&own, SystemTime::now())).await
@@ -115,9 +126,12 @@ pub(super) async fn run(
     data_dir: &Path,
     limit: Duration,
     cancelled: impl Future<Output = String>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let name = command.words[0].clone();
-    let failed = |error: io::Error| format!("cannot run {name}: {error}");
+    let failed = |error: io::Error| Failure {
+        cause: format!("cannot run {name}: {error}"),
+        output: Vec::new(),
+    };
     let file = absolute(data_dir.join("deploy-script.json")).map_err(failed)?;
     let output = file.with_extension("log");
     let path = file.clone();
@@ -130,15 +144,17 @@ pub(super) async fn run(
         .unwrap_or_else(|error| Err(error.into()))
         .map_err(failed)?;
 
-    let last_line = Arc::new(Mutex::new(String::new()));
-    let last = last_line.clone();
+    let last_lines = Arc::new(Mutex::new(VecDeque::<String>::new()));
+    let last = last_lines.clone();
     let record = move |line: &[u8]| {
         logs::append(LOG_SOURCE, line);
         if !line.trim_ascii().is_empty() {
-            *last.lock() = String::from_utf8_lossy(line)
-                .chars()
-                .take(QUOTED_MAX)
-                .collect();
+            let mut last = last.lock();
+            if last.len() == QUOTED_LINES {
+                last.pop_front();
+            }
+            let text = String::from_utf8_lossy(line);
+            last.push_back(logs::redact(&text).chars().take(QUOTED_MAX).collect());
         }
     };
     let has_unit = env::var_os("STATE_DIRECTORY").is_some() && rustix::process::geteuid().is_root();
@@ -172,10 +188,12 @@ pub(super) async fn run(
         Ok(code) => format!("exited with code {code}"),
         Err(cause) => cause,
     };
-    match last_line.lock().as_str() {
-        "" => Err(format!("{name} {cause}")),
-        line => Err(format!("{name} {cause}: {line}")),
-    }
+    let output = Vec::from(last_lines.lock().clone());
+    let cause = match output.last() {
+        Some(line) => format!("{name} {cause}: {line}"),
+        None => format!("{name} {cause}"),
+    };
+    Err(Failure { cause, output })
 }
 
 /// With a file for the `output`, the script runs in a unit. `--wait` and `--pipe` would need a D-Bus daemon.

@@ -1,6 +1,6 @@
 //! Finds and hashes the app's code and settings files on this host.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,8 @@ pub(super) struct Places {
     pub(super) directory: Option<PathBuf>,
     /// Further files and directories.
     pub(super) others: Vec<PathBuf>,
+    /// The files that hold the app's settings, and those that the agent delivers. A version does not decide about them.
+    pub(super) settings: BTreeSet<PathBuf>,
     /// Data, and what the agent itself writes.
     excluded: Vec<PathBuf>,
     /// Directories of code within those.
@@ -82,9 +84,12 @@ impl Places {
                 .into_iter()
                 .filter(|it| !names::is_system(it)),
         );
-        others.extend(installation.configuration);
-        others.extend(unit.variables.files());
-        others.extend(settings.process.environment_file.clone());
+        others.extend(installation.directory);
+        let mut own_settings = BTreeSet::from_iter(installation.configuration);
+        own_settings.extend(unit.variables.files());
+        own_settings.extend(settings.process.environment_file.clone());
+        others.extend(own_settings.iter().cloned());
+        own_settings.extend(settings.files.values().map(|it| it.path.clone()));
         let excluded = settings.directories.paths.values().map(PathBuf::as_path);
         let excluded = excluded
             .chain([settings.node.data_dir.as_path()])
@@ -95,6 +100,7 @@ impl Places {
         Self {
             directory,
             others,
+            settings: own_settings,
             excluded: excluded.filter_map(|it| it.canonicalize().ok()).collect(),
             code: installation.code,
         }

@@ -15,7 +15,7 @@ use tracing::warn;
 use super::files::Hashes;
 
 /// The images count as files in this directory, each with the name of its service. A host may lack one that it never runs.
-const DIRECTORY: &str = "/image";
+pub(super) const DIRECTORY: &str = "/image";
 /// In the data directory: the hash of each built image's layers, and that of its sources, by service.
 const BUILDS_FILE: &str = "built-images.json";
 

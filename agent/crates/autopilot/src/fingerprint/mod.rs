@@ -1,9 +1,10 @@
 //! Compares the app's code and settings files between the nodes, and reports a difference that lasts.
 //!
-//! Hashes travel only between agents, under a key that is new for each comparison, and are never stored or shown.
+//! Hashes travel only between agents, under a key that is new for each comparison, and are never shown.
 
 mod files;
 mod images;
+mod scans;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Loaded;
@@ -22,25 +23,18 @@ use basic_membership::Cluster;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use self::files::{Hashes, Places, Scanner};
-use self::images::Images;
+use self::files::Hashes;
+use self::scans::Scan;
+pub(crate) use self::scans::Scans;
 use self::tasks::Tasks;
 use crate::CALL_TIMEOUT;
-use crate::command::UnitFacts;
 use crate::deploy::Deployments;
 
 const METHOD: &str = "app.fingerprint.1";
 /// The time between comparisons, for every three nodes.
 const INTERVAL: Duration = Duration::from_secs(8);
-/// A scan is reused for this long at least, and for `IDLE_RATIO` times as long as it took.
-const REUSE_MIN: Duration = Duration::from_secs(5);
-const REUSE_MAX: Duration = Duration::from_secs(600);
-const IDLE_RATIO: u32 = 100;
-/// How long a unit's settings are reused.
-const PLACES_REUSE: Duration = Duration::from_secs(300);
 /// The names of the web server's files begin with this, and an agent that compares them has this name itself. The names
 /// are absolute, so an older agent ignores them.
 const WEB_SERVER: &str = "/web server";
@@ -70,17 +64,9 @@ pub struct Fingerprints {
     parts: Parts,
     /// The jobs, services and units that this agent started with.
     tasks: Arc<Tasks>,
-    scan: Arc<tokio::sync::Mutex<Scan>>,
+    /// The last scan, and its hashes together with those of the tasks and the web server.
+    last: Mutex<(Arc<Scan>, Arc<Hashes>)>,
     differences: Mutex<Vec<Difference>>,
-}
-
-#[derive(Default)]
-struct Scan {
-    scanner: Scanner,
-    places: Places,
-    placed_at: Option<Instant>,
-    scanned_at: Option<Instant>,
-    hashes: Arc<Hashes>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -111,7 +97,7 @@ impl Fingerprints {
         let this = Arc::new(Self {
             parts,
             tasks,
-            scan: Arc::default(),
+            last: Mutex::default(),
             differences: Mutex::default(),
         });
         let asked = Arc::downgrade(&this);
@@ -133,6 +119,10 @@ impl Fingerprints {
         loop {
             let thirds = self.parts.cluster.members().iter().count().div_ceil(3);
             sleep(INTERVAL * u32::try_from(thirds).unwrap_or(u32::MAX).max(1)).await;
+            let deployments = &self.parts.deployments;
+            deployments
+                .look_for_changes(deployments.scans.usual_age())
+                .await;
             let is_due =
                 !self.parts.deployments.is_in_progress() && !self.hashes().await.is_empty();
             let (found, has_match) = if is_due {
@@ -186,7 +176,7 @@ impl Fingerprints {
             else {
                 continue;
             };
-            let files = self.differing(theirs, &own).await;
+            let files = self.differing(theirs, &own);
             if !files.is_empty() {
                 differences.push(Difference {
                     node: node.clone(),
@@ -211,20 +201,13 @@ impl Fingerprints {
     }
 
     /// The paths on this host of the files that differ and are not dismissed.
-    async fn differing(
+    fn differing(
         &self,
         one: &BTreeMap<String, String>,
         other: &BTreeMap<String, String>,
     ) -> Vec<PathBuf> {
-        let directory = self
-            .scan
-            .lock()
-            .await
-            .places
-            .directory
-            .clone()
-            .unwrap_or_default();
-        let dismissed = self.parts.settings.borrow().application().dismiss.clone();
+        let directory = self.last.lock().0.directory.clone();
+        let dismissed = self.parts.deployments.scans.dismissed();
         let names = BTreeSet::from_iter(one.keys().chain(other.keys()));
         // A file outside the app's directory that only one node knows may just have another path there.
         let is_comparable = |name: &String| {
@@ -262,56 +245,26 @@ impl Fingerprints {
         fingerprint
     }
 
-    /// Scans again, unless the last scan is recent.
     async fn hashes(&self) -> Arc<Hashes> {
-        let mut scan = self.scan.clone().lock_owned().await;
-        let reuse = (scan.scanner.cost * IDLE_RATIO).clamp(REUSE_MIN, REUSE_MAX);
-        if scan.scanned_at.is_some_and(|at| at.elapsed() < reuse) {
-            return scan.hashes.clone();
-        }
-        let loaded = self.parts.settings.borrow().clone();
-        let mut unit = None;
-        if scan.placed_at.is_none_or(|at| at.elapsed() > PLACES_REUSE) {
-            unit = match &loaded.application().unit {
-                Some(name) => UnitFacts::of(name).await.ok(),
-                None => Some(UnitFacts::default()),
-            };
-        }
-        let images = match self.parts.deployments.compose() {
-            Some(compose) => match Images::of(compose).await {
-                Ok(images) => images,
-                // Without the images, the fingerprint would hide a difference or invent one.
-                Err(_) => return scan.hashes.clone(),
-            },
-            None => Images::default(),
-        };
-        let tasks = self.tasks.clone();
-        let site = self.parts.site.digests();
-        // The scan keeps the lock, so that a caller's timeout does not start a second one.
-        let scanning = spawn_blocking(move || {
-            let scan = &mut *scan;
-            if let Some(unit) = unit {
-                scan.places = Places::new(&loaded.settings(), loaded.file.as_deref(), unit);
-                scan.placed_at = Some(Instant::now());
-            }
-            let mut places = scan.places.clone();
-            places.others.extend_from_slice(&images.places);
-            let mut hashes = scan.scanner.scan(&places);
-            let directory = places.directory.unwrap_or_default();
-            images.add_to(&mut hashes, &directory, &loaded.settings().node.data_dir);
+        let scans = &self.parts.deployments.scans;
+        let scanned = scans.at_most(scans.usual_age()).await;
+        let mut last = self.last.lock();
+        // After a failed scan the last one stands. A part of a scan would hide a difference or invent one.
+        if let Ok(scan) = scanned
+            && !Arc::ptr_eq(&scan, &last.0)
+        {
+            let mut hashes = scan.hashes.clone();
             let named =
                 |(path, hash): (PathBuf, _)| (format!("{WEB_SERVER}{}", path.display()), hash);
-            hashes.extend(site.into_iter().map(named));
+            hashes.extend(self.parts.site.digests().into_iter().map(named));
             // A node that knows no file of the app takes no part in the comparison.
             if !hashes.is_empty() {
-                tasks.add_to(&mut hashes);
+                self.tasks.add_to(&mut hashes);
                 hashes.insert(WEB_SERVER.to_owned(), blake3::hash(b""));
             }
-            scan.hashes = Arc::new(hashes);
-            scan.scanned_at = Some(Instant::now());
-            scan.hashes.clone()
-        });
-        scanning.await.unwrap_or_default()
+            *last = (scan, Arc::new(hashes));
+        }
+        last.1.clone()
     }
 }
 

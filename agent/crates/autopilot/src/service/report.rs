@@ -78,6 +78,7 @@ impl Service {
         described.pid = status.pid;
         described.restarts = status.restarts;
         described.unit_crashes = self.state.borrow().unit_crashes;
+        described.exits = self.state.borrow().exits;
         described.error = status.error;
         described.last_lines = status.last_lines;
         described

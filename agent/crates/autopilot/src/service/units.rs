@@ -124,7 +124,7 @@ impl Service {
             }
             if is_up && !state.life.is_up() {
                 state.life.launch(now);
-            } else if has_crashed && !self.is_app() {
+            } else if has_crashed {
                 state
                     .life
                     .await_restart(now, format!("{unit} exited, and systemd will restart it"));

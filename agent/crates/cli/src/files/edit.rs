@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::files::{
     Audience, FILE_MAX, FileDiff, FileFormat, FileHistory, FileListeners, FileRollback,
-    FileVersion, FileVersionName, ListenerKind, ListenerState, ReleaseAction, ReleaseState,
+    FileVersion, FileVersionName, ListenerKind, ListenerState, PREVIOUS, ReleaseAction,
+    ReleaseState,
 };
 use basic_agent_config::Printable;
 use bytes::Bytes;
@@ -188,18 +189,26 @@ impl Rollback {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let history: FileHistory = client.get(file.at("history")).await?.json()?;
-        let mut earlier = history
+        let mut releases = history
             .versions
-            .into_iter()
-            .filter(|each| each.state == ReleaseState::Released)
-            .skip(1);
-        let Some(to) = self
-            .to
-            .or_else(|| Some(earlier.find(|each| !each.deleted)?.version))
-        else {
-            return fail(output, format!("{} has no earlier release", file.id));
+            .iter()
+            .filter(|it| it.state == ReleaseState::Released);
+        if let (None, Some(only), None) = (&self.to, releases.next(), releases.next()) {
+            return self.revoke(file, &only.version, client, output).await;
+        }
+        let name = self.to.as_deref().unwrap_or(PREVIOUS);
+        let preview = match client.get(file.at("diff").parameter("to", name)).await {
+            Err(ClientError::Refused { refusal })
+                if refusal.status() == 404 && self.to.is_none() =>
+            {
+                return fail(output, no_earlier_release(file));
+            }
+            preview => preview?,
         };
-        let preview = client.get(file.at("diff").parameter("to", &to)).await?;
+        let to = preview
+            .json::<FileDiff>()?
+            .to
+            .unwrap_or_else(|| name.to_owned());
         let Some(base) = self.review.approve(file, &preview, output)? else {
             return Ok(());
         };
@@ -217,6 +226,67 @@ impl Rollback {
             .await?;
         self.change.finish(file, &response, client, output).await
     }
+
+    /// Takes a file's first version back, and waits until the nodes have their own files again.
+    async fn revoke(
+        &self,
+        file: &File,
+        version: &str,
+        client: &Client,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let listeners = async || {
+            let mut all: FileListeners = client.get(file.at("listeners")).await?.json()?;
+            all.listeners.retain(|it| it.kind == ListenerKind::File);
+            Ok::<_, CliError>(all.listeners)
+        };
+        if listeners().await?.is_empty() {
+            return fail(output, no_earlier_release(file));
+        }
+        output.remark(format!(
+            "{version} is the first version, so each node returns to the file that it had before"
+        ));
+        if self.review.dry_run {
+            return Ok(());
+        }
+        self.review.confirm(file, output)?;
+        let target = self
+            .change
+            .describe(file.at("rollback"))
+            .parameter("base", version);
+        let response = client
+            .post(target, json(&FileRollback { version: None }))
+            .await?;
+        self.change.finish(file, &response, client, output).await?;
+        let began = Instant::now();
+        while !self.change.wait.is_zero() {
+            let pending = listeners()
+                .await?
+                .into_iter()
+                .filter(|it| it.version.is_some() || it.error.is_some());
+            let nodes = Vec::from_iter(pending.map(|it| it.node));
+            if nodes.is_empty() {
+                break;
+            } else if began.elapsed() >= self.change.wait {
+                return fail(
+                    output,
+                    format!(
+                        "the old file is not back on {}; see `basic-agent status`",
+                        nodes.join(", ")
+                    ),
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+fn no_earlier_release(file: &File) -> String {
+    format!(
+        "{} has no earlier release; `basic-agent config history` lists its versions",
+        file.id
+    )
 }
 
 impl Release {
@@ -267,18 +337,26 @@ impl Review {
         }
         if !diff.changed {
             output.remark("the content is unchanged");
-        } else if !self.yes && !file.format.json && io::stdin().is_terminal() {
-            output.remark("publish this change? [y/N]");
-            let reply = io::stdin()
-                .lines()
-                .next()
-                .and_then(Result::ok)
-                .unwrap_or_default();
-            if !matches!(reply.trim(), "y" | "Y" | "yes") {
-                return fail(output, "not confirmed; nothing was changed".to_owned());
-            }
+        } else {
+            self.confirm(file, output)?;
         }
         Ok(Some(diff.from.unwrap_or_else(|| "0".to_owned())))
+    }
+
+    fn confirm(&self, file: &File, output: &mut Output) -> Result<(), CliError> {
+        if self.yes || file.format.json || !io::stdin().is_terminal() {
+            return Ok(());
+        }
+        output.remark("publish this change? [y/N]");
+        let reply = io::stdin()
+            .lines()
+            .next()
+            .and_then(Result::ok)
+            .unwrap_or_default();
+        if !matches!(reply.trim(), "y" | "Y" | "yes") {
+            return fail(output, "not confirmed; nothing was changed".to_owned());
+        }
+        Ok(())
     }
 }
 

@@ -22,6 +22,7 @@ impl Reader {
             restarts_max: self.required(&app::RESTARTS_MAX),
         };
         self.application.start_timeout = self.required(&app::START_TIMEOUT);
+        self.application.trial_timeout = self.optional(&app::TRIAL_TIMEOUT);
         self.application.busy_timeout = self.required(&app::BUSY_TIMEOUT);
         if let Some(unit) = self.optional(&app::UNIT) {
             if !launch.command.words().is_empty() {

@@ -1,8 +1,9 @@
 //! Reads the settings of alerts and traces.
 
 use super::reader::Reader;
+use crate::receiver::{Destination, Format, Mailing, Receiver};
 use crate::schema::{alerts, traces};
-use crate::{AlertReceiver, AlertRule, AlertsConfig, Fault, Origin, Problem, TracesConfig};
+use crate::{AlertRule, AlertsConfig, Fault, Origin, Problem, TracesConfig};
 
 impl Reader {
     pub(super) fn traces(&mut self) -> TracesConfig {
@@ -17,13 +18,16 @@ impl Reader {
         let receivers = self
             .tables(&alerts::RECEIVERS, Self::alert_receiver)
             .into_iter();
+        self.application.receivers = receivers
+            .filter_map(|(name, it)| Some((name, it?)))
+            .collect();
         AlertsConfig {
             interval: self.required(&alerts::INTERVAL),
             fire_after: self.required(&alerts::FOR),
             resolve_after: self.required(&alerts::RESOLVE_AFTER),
             rules: self.tables(&alerts::RULES, Self::alert_rule),
-            receivers: receivers
-                .filter_map(|(name, receiver)| Some((name, receiver?)))
+            receivers: (self.application.receivers.iter())
+                .filter_map(|(name, it)| Some((name.clone(), it.released()?)))
                 .collect(),
         }
     }
@@ -44,16 +48,44 @@ impl Reader {
         rule
     }
 
-    fn alert_receiver(&mut self) -> Option<AlertReceiver> {
+    fn alert_receiver(&mut self) -> Option<Receiver> {
         let url = self.optional(&alerts::URL);
-        if url.is_none() {
-            self.incomplete(Fault::Incomplete { needs: "url" });
-        }
-        Some(AlertReceiver {
-            format: self.required(&alerts::FORMAT),
-            secret_file: self.optional(&alerts::SECRET_FILE),
-            severity: self.required(&alerts::SEVERITY),
-            url: url?,
+        let format = self.required(&alerts::FORMAT);
+        let secret_file = self.optional(&alerts::SECRET_FILE);
+        let severity = self.required(&alerts::SEVERITY);
+        let server = self.optional(&alerts::SERVER);
+        let from = self.optional(&alerts::FROM).map(|it| it.0);
+        let to = Vec::from_iter(self.required(&alerts::TO).into_iter().map(|it| it.0));
+        let user = self.optional(&alerts::USER).map(|it| it.0);
+        let has_mail_keys = server.is_some() || from.is_some() || !to.is_empty() || user.is_some();
+        let destination = match (format, url) {
+            (Format::Web(_), _) if has_mail_keys => {
+                Err("format = \"email\", or none of server, from, to and user")
+            }
+            (Format::Web(format), Some(url)) => Ok(Destination::Web(format, url)),
+            (Format::Web(_), None) => Err("url"),
+            (Format::Email, Some(_)) => Err("server instead of url"),
+            (Format::Email, None) if user.is_some() && secret_file.is_none() => {
+                Err("secret_file, with the password of user")
+            }
+            (Format::Email, None) => match server.zip(from).filter(|_| !to.is_empty()) {
+                Some((server, from)) => {
+                    let user = user.unwrap_or_else(|| from.clone());
+                    Ok(Destination::Email(Mailing {
+                        server,
+                        from,
+                        to,
+                        user,
+                    }))
+                }
+                None => Err("server, from and to"),
+            },
+        };
+        let destination = destination.map_err(|needs| self.incomplete(Fault::Incomplete { needs }));
+        Some(Receiver {
+            destination: destination.ok()?,
+            secret_file,
+            severity,
         })
     }
 

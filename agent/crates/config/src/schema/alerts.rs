@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use basic_agent_api_types::finding::Severity;
 
-use crate::alerts::{AlertFormat, MetricName, PrivateUrl};
+use crate::alerts::{MetricName, PrivateUrl};
 use crate::family::Family;
+use crate::https::Email;
 use crate::key::{AnyKey, Initial, Key, KeyId};
+use crate::receiver::Format;
+use crate::sink::Text;
 use crate::value::Setting as _;
-use crate::{Fault, NodeName};
+use crate::{Fault, HostPort, NodeName};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const THRESHOLD_MAX: f64 = 1e18;
@@ -36,7 +39,16 @@ pub(crate) static RULES: Family = Family {
 
 pub(crate) static RECEIVERS: Family = Family {
     name: "alert_receivers",
-    keys: &[&URL, &FORMAT, &SECRET_FILE, &SEVERITY],
+    keys: &[
+        &URL,
+        &FORMAT,
+        &SECRET_FILE,
+        &SEVERITY,
+        &SERVER,
+        &FROM,
+        &TO,
+        &USER,
+    ],
     tables_max: 16,
     check_name,
     example: "on-call",
@@ -141,13 +153,13 @@ pub(crate) static URL: Key<PrivateUrl> = Key::new(
     Initial::Unset {
         example: "http://127.0.0.1:9000/",
     },
-    "The webhook's or robot's URL, or Alertmanager's base URL. Required.",
+    "The webhook's or robot's URL, or Alertmanager's base URL. Required, except for email.",
 );
 
-pub(crate) static FORMAT: Key<AlertFormat> = Key::new(
+pub(crate) static FORMAT: Key<Format> = Key::new(
     receiver("format"),
     Initial::Default("webhook"),
-    "webhook, dingtalk, wecom or alertmanager.",
+    "webhook, slack, feishu, dingtalk, wecom, alertmanager or email.",
 );
 
 pub(crate) static SECRET_FILE: Key<PathBuf> = Key::new(
@@ -155,11 +167,39 @@ pub(crate) static SECRET_FILE: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/basic-agent/robot.secret",
     },
-    "File that contains DingTalk's signing secret, or a bearer token for the other formats.",
+    "File that contains the signing secret of DingTalk or Feishu, the password for email, or a bearer token for the other formats.",
 );
 
 pub(crate) static SEVERITY: Key<Severity> = Key::new(
     receiver("severity"),
     Initial::Default("warning"),
     "The lowest severity to send: warning or error.",
+);
+
+pub(crate) static SERVER: Key<HostPort> = Key::new(
+    receiver("server"),
+    Initial::Unset {
+        example: "smtp.example.org:587",
+    },
+    "For email: the SMTP server. Port 465 uses TLS, and any other must offer STARTTLS unless the server is on this host.",
+);
+
+pub(crate) static FROM: Key<Email> = Key::new(
+    receiver("from"),
+    Initial::Unset {
+        example: "alerts@example.org",
+    },
+    "For email: the sender's address.",
+);
+
+pub(crate) static TO: Key<Vec<Email>> = Key::new(
+    receiver("to"),
+    Initial::Default(""),
+    "For email: the recipients' addresses.",
+);
+
+pub(crate) static USER: Key<Text> = Key::new(
+    receiver("user"),
+    Initial::Unset { example: "alerts" },
+    "For email: the account whose password is in secret_file; by default the sender's address.",
 );

@@ -35,6 +35,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &ENVIRONMENT,
     &ENVIRONMENT_FILE,
     &START_TIMEOUT,
+    &TRIAL_TIMEOUT,
     &BUSY_TIMEOUT,
     &STOP_TIMEOUT,
     &RESTARTS_MAX,
@@ -193,6 +194,13 @@ pub(crate) static START_TIMEOUT: Key<Duration> = Key::new(
     id("start_timeout"),
     Initial::Default("2m"),
     "Time that a launched app or service has to pass its health check before it counts as failing.",
+)
+.within(Duration::from_secs(1), Duration::from_secs(3600));
+
+pub(crate) static TRIAL_TIMEOUT: Key<Duration> = Key::new(
+    id("trial_timeout"),
+    Initial::Unset { example: "30s" },
+    "How long visitors wait for a new release or shared file to start, before the old one returns; by default three times as long as the last start, and at least 10s.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(3600));
 

@@ -8,13 +8,14 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use basic_agent_api_types::alerts::{self, AlertState};
 use basic_agent_api_types::exact::Alert;
 use basic_agent_api_types::{millis, rfc3339};
-use basic_agent_config::AlertFormat::{self, Alertmanager, DingTalk, WeCom, Webhook};
-use basic_agent_config::{AlertReceiver, Printable};
+use basic_agent_config::WebFormat::{self, Alertmanager, DingTalk, Feishu, Slack, WeCom, Webhook};
+use basic_agent_config::{Destination, Printable, PrivateUrl, Receiver};
 use basic_agent_http::retry::Failure;
 use basic_agent_http::{Client, Error, Url};
 use ring::hmac;
 use serde_json::{Value, json};
 
+use super::email;
 use super::merge::identity;
 use super::rules::json_name;
 
@@ -26,20 +27,33 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Space for the first line of a chat message.
 const TITLE_BYTES: usize = 100;
 
-/// The minimum time between two messages. Both chat services allow 20 per minute.
-pub(super) fn pause(format: AlertFormat) -> Duration {
-    match format {
-        DingTalk | WeCom => Duration::from_secs(4),
-        Webhook | Alertmanager => Duration::ZERO,
+/// The minimum time between two messages.
+pub(super) fn pause(destination: &Destination) -> Duration {
+    match destination {
+        // Both services allow 20 per minute.
+        Destination::Web(DingTalk | WeCom, _) => Duration::from_secs(4),
+        // Slack allows one per second, and Feishu 100 per minute.
+        Destination::Web(Slack | Feishu, _) => Duration::from_secs(1),
+        Destination::Web(Webhook | Alertmanager, _) => Duration::ZERO,
+        // The alerts of one fault should arrive in few messages.
+        Destination::Email(_) => Duration::from_secs(10),
     }
 }
 
 /// How many of the alerts fit into one message.
-pub(super) fn capacity(format: AlertFormat, alerts: &[Alert]) -> usize {
+pub(super) fn capacity(destination: &Destination, alerts: &[Alert]) -> usize {
+    match destination {
+        Destination::Web(format, _) => web_capacity(*format, alerts),
+        Destination::Email(_) => alerts.len(),
+    }
+}
+
+fn web_capacity(format: WebFormat, alerts: &[Alert]) -> usize {
     let bytes_max = match format {
         // The limit is 20,000 bytes of JSON, in which escaping can double the text.
-        DingTalk => 9900,
-        WeCom => 2048,
+        DingTalk | Feishu => 9900,
+        // Slack takes 40,000 characters, but Discord's imitation of it only 2,000.
+        WeCom | Slack => 2000,
         Webhook | Alertmanager => return alerts.len(),
     };
     let mut bytes = TITLE_BYTES;
@@ -51,12 +65,44 @@ pub(super) fn capacity(format: AlertFormat, alerts: &[Alert]) -> usize {
 }
 
 pub(super) async fn send(
-    receiver: &AlertReceiver,
+    receiver: &Receiver,
     cluster: &str,
     alerts: &[Alert],
 ) -> Result<(), Error> {
-    let (format, now) = (receiver.format, SystemTime::now());
-    let mut url: Url = receiver.url.expose().parse().map_err(unsent)?;
+    let mut secret = None;
+    if let Some(file) = &receiver.secret_file {
+        let path = file.clone();
+        let read = tokio::task::spawn_blocking(move || basic_os::text::read(&path)).await;
+        let read = read.unwrap_or_else(|error| Err(error.into()));
+        let text =
+            read.map_err(|error| unsent(format!("cannot read {}: {error}", file.display())))?;
+        secret = Some(text.trim().to_owned());
+    }
+    match &receiver.destination {
+        Destination::Web(format, url) => {
+            post(*format, url, secret.as_deref(), cluster, alerts).await
+        }
+        Destination::Email(mailing) => {
+            email::send(
+                mailing,
+                secret,
+                subject(cluster, alerts),
+                text(cluster, alerts),
+            )
+            .await
+        }
+    }
+}
+
+async fn post(
+    format: WebFormat,
+    url: &PrivateUrl,
+    secret: Option<&str>,
+    cluster: &str,
+    alerts: &[Alert],
+) -> Result<(), Error> {
+    let now = SystemTime::now();
+    let mut url: Url = url.expose().parse().map_err(unsent)?;
     if format == Alertmanager {
         let base = url
             .path()
@@ -67,23 +113,25 @@ pub(super) async fn send(
     let client = Client::new(&url, TIMEOUT).map_err(unsent)?;
     let mut request = client
         .request(http::Method::POST, url)
-        .header("content-type", "application/json; charset=utf-8")
-        .body(body(format, cluster, alerts, now).to_string());
-    if let Some(file) = &receiver.secret_file {
-        let path = file.clone();
-        let secret = tokio::task::spawn_blocking(move || basic_os::text::read(&path)).await;
-        let secret = secret.unwrap_or_else(|error| Err(error.into()));
-        let secret =
-            secret.map_err(|error| unsent(format!("cannot read {}: {error}", file.display())))?;
-        let secret = secret.trim();
-        request = match format {
-            DingTalk => request.query(&signature(secret, now)),
-            _ => request.bearer_auth(secret),
-        };
+        .header("content-type", "application/json; charset=utf-8");
+    let mut body = body(format, cluster, alerts, now);
+    match (secret, format) {
+        (None, _) => {}
+        (Some(secret), DingTalk) => request = request.query(&signature(secret, now)),
+        (Some(secret), Feishu) => sign_for_feishu(&mut body, secret, now),
+        (Some(secret), _) => request = request.bearer_auth(secret),
     }
+    let request = request.body(body.to_string());
     match format {
-        DingTalk | WeCom => robot_outcome(&client.fetch(request, RESPONSE_BYTES_MAX).await?),
-        Webhook | Alertmanager => client.send(request).await.map(drop),
+        DingTalk | WeCom => robot_outcome(
+            &client.fetch(request, RESPONSE_BYTES_MAX).await?,
+            ["errcode", "errmsg"],
+        ),
+        Feishu => robot_outcome(
+            &client.fetch(request, RESPONSE_BYTES_MAX).await?,
+            ["code", "msg"],
+        ),
+        Webhook | Alertmanager | Slack => client.send(request).await.map(drop),
     }
 }
 
@@ -91,21 +139,51 @@ fn unsent(cause: impl ToString) -> Error {
     Error::new(Failure::Passing, cause.to_string())
 }
 
-fn body(format: AlertFormat, cluster: &str, alerts: &[Alert], now: SystemTime) -> Value {
+fn body(format: WebFormat, cluster: &str, alerts: &[Alert], now: SystemTime) -> Value {
     match format {
         Webhook => {
             let status = alerts.iter().map(|alert| alert.state).min();
             json!({"cluster": cluster, "status": status, "alerts": alerts})
         }
-        DingTalk | WeCom => {
-            let paragraphs: String = alerts.iter().map(paragraph).collect();
-            json!({"msgtype": "text", "text": {"content": format!("Basic Agent: {cluster}{paragraphs}")}})
+        DingTalk | WeCom => json!({"msgtype": "text", "text": {"content": text(cluster, alerts)}}),
+        // Feishu reads `<at user_id="all">` as a mention even in plain text.
+        Feishu => {
+            json!({"msg_type": "text", "content": {"text": text(cluster, alerts).replace("<at", "(at")}})
+        }
+        Slack => {
+            // Slack reads mentions and links between angle brackets. Its imitations read `@all` anywhere, which a
+            // word joiner prevents.
+            let text = text(cluster, alerts)
+                .replace('&', "&amp;")
+                .replace('@', "@\u{2060}");
+            json!({"text": text.replace('<', "&lt;").replace('>', "&gt;"), "mrkdwn": false})
         }
         Alertmanager => alerts
             .iter()
             .map(|alert| for_alertmanager(alert, cluster, now))
             .collect(),
     }
+}
+
+fn text(cluster: &str, alerts: &[Alert]) -> String {
+    let paragraphs: String = alerts.iter().map(paragraph).collect();
+    format!("Basic Agent: {cluster}{paragraphs}")
+}
+
+/// The subject of an email names an alert that is firing, if there is one.
+fn subject(cluster: &str, alerts: &[Alert]) -> String {
+    let Some(first) = alerts.iter().min_by_key(|it| it.state) else {
+        return cluster.to_owned();
+    };
+    let others = match alerts.len() - 1 {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    format!(
+        "[{}] {cluster}: {}{others}",
+        json_name(first.state).to_uppercase(),
+        first.summary
+    )
 }
 
 fn paragraph(alert: &Alert) -> String {
@@ -170,21 +248,37 @@ fn signature(secret: &str, now: SystemTime) -> [(&'static str, String); 2] {
     [("timestamp", timestamp), ("sign", sign)]
 }
 
-fn robot_outcome(response: &[u8]) -> Result<(), Error> {
+/// Feishu's key is the timestamp with the secret, and what it signs is empty.
+fn sign_for_feishu(body: &mut Value, secret: &str, now: SystemTime) {
+    let timestamp = (millis(now) / 1000).to_string();
+    let key = hmac::Key::new(
+        hmac::HMAC_SHA256,
+        format!("{timestamp}\n{secret}").as_bytes(),
+    );
+    body["sign"] = BASE64_STANDARD.encode(hmac::sign(&key, b"")).into();
+    body["timestamp"] = timestamp.into();
+}
+
+/// The keys are those of the code and of the message in the response.
+fn robot_outcome(response: &[u8], [code_key, message_key]: [&str; 2]) -> Result<(), Error> {
     let response: Value = serde_json::from_slice(response).unwrap_or_default();
-    let code = response["errcode"].to_string();
+    let code = response[code_key].to_string();
     let (failure, seconds) = match code.trim_matches('"') {
         "0" => return Ok(()),
-        "null" => return Err(unsent("the response has no errcode; is the URL a robot's?")),
+        "null" => {
+            return Err(unsent(format!(
+                "the response has no {code_key}; is the URL a robot's?"
+            )));
+        }
         // The service is busy.
         "-1" => (Failure::Passing, 0),
         // DingTalk blocks a robot for 10 minutes once it exceeds the rate limit.
         "130101" | "410100" => (Failure::Passing, 600),
-        // WeCom's rate limit.
-        "45009" => (Failure::Passing, 60),
+        // The rate limits of WeCom and of Feishu.
+        "45009" | "11232" => (Failure::Passing, 60),
         _ => (Failure::Lasting, 0),
     };
-    let message = Printable::short(response["errmsg"].as_str().unwrap_or_default());
+    let message = Printable::short(response[message_key].as_str().unwrap_or_default());
     let mut error = Error::new(
         failure,
         format!(
@@ -205,7 +299,9 @@ mod tests {
 
     #[test]
     fn the_longest_alerts_stay_within_the_robots_limits() {
-        for text in ["\"", "告警", "<@", "\x1b"].map(|text| text.repeat(5000)) {
+        for text in
+            ["\"", "告警", "<@", "\x1b", "<at", "<!channel> @all"].map(|text| text.repeat(5000))
+        {
             let name = "n".repeat(64);
             let finding = Finding::error(Kind::CertificateRenewalFailed, &text)
                 .cause(&text)
@@ -218,11 +314,15 @@ mod tests {
                 body(
                     format,
                     &name,
-                    &alerts[..capacity(format, &alerts)],
+                    &alerts[..web_capacity(format, &alerts)],
                     SystemTime::now(),
                 )
             };
             assert!(body(DingTalk).to_string().len() <= 20_000);
+            let feishu = body(Feishu).to_string();
+            assert!(feishu.len() <= 19_900 && !feishu.contains("<at"));
+            let slack = body(Slack)["text"].as_str().unwrap().to_owned();
+            assert!(slack.len() <= 40_000 && !slack.contains('<') && !slack.contains("@all"));
             let content = body(WeCom)["text"]["content"].as_str().unwrap().to_owned();
             assert!(content.len() <= 2048 && !content.contains("<@") && !content.contains('\x1b'));
         }
@@ -244,7 +344,7 @@ mod tests {
     #[test]
     fn errors_inside_a_200_are_failures() {
         let delay = |body: &str| {
-            robot_outcome(body.as_bytes())
+            robot_outcome(body.as_bytes(), ["errcode", "errmsg"])
                 .err()
                 .map(|error| error.retry_after.as_secs())
         };

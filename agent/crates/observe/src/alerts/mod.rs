@@ -2,9 +2,10 @@
 //!
 //! Every node evaluates its own findings and metrics (`rules`, `thresholds`). For each receiver one node
 //! (`notifier`) collects all nodes' alerts (`merge`), compares them with what has been sent (`ledger`) and posts
-//! the difference (`message`). The ledger and the `silences` are replicated records, so another node can take over.
+//! the difference (`message`, `email`). The ledger and the `silences` are replicated records, so another node can take over.
 
 mod coverage;
+mod email;
 mod ledger;
 mod merge;
 mod message;
@@ -16,6 +17,7 @@ mod thresholds;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use std::time::Instant;
 
 use basic_agent_api_types::alerts::{self, AlertReceiverStatus, AlertRules, AlertState};
 use basic_agent_api_types::exact::{Alert, AlertList, ClusterFindings, Finding, Kind, WithKind};
-use basic_agent_config::{AlertsConfig, Config};
+use basic_agent_config::{AlertsConfig, Config, Loaded, Receiver};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::Records;
@@ -47,11 +49,32 @@ const ALERTS_MAX: usize = 1000;
 #[derive(Clone, Debug)]
 pub struct Alerts {
     settings: watch::Receiver<Arc<Config>>,
+    receivers: Receivers,
     monitor: Monitor,
     rpc: Rpc,
     records: Records,
     silences: Silences,
     local: Arc<Mutex<Report>>,
+}
+
+/// Where the current receivers are.
+#[derive(Clone, Debug)]
+enum Receivers {
+    All(watch::Receiver<Loaded>),
+    /// The released constructor gets only the formats of the released settings.
+    Released(watch::Receiver<Arc<Config>>),
+}
+
+impl Receivers {
+    fn all(&self) -> BTreeMap<String, Receiver> {
+        match self {
+            Self::All(loaded) => loaded.borrow().application().receivers.clone(),
+            Self::Released(config) => {
+                let receivers = config.borrow().alerts.receivers.clone().into_iter();
+                receivers.map(|(name, it)| (name, it.into())).collect()
+            }
+        }
+    }
 }
 
 /// One node's alerts and receiver statuses.
@@ -74,13 +97,26 @@ impl Alerts {
         records: Records,
         audit: AuditLog,
     ) -> Self {
+        Self::with_receivers(settings, None, monitor, rpc, records, audit)
+    }
+
+    /// Like [`Alerts::new`]. With `loaded`, it notifies the receivers of all formats.
+    #[doc(hidden)]
+    pub fn with_receivers(
+        settings: watch::Receiver<Arc<Config>>,
+        loaded: Option<watch::Receiver<Loaded>>,
+        monitor: Monitor,
+        rpc: Rpc,
+        records: Records,
+        audit: AuditLog,
+    ) -> Self {
+        let receivers =
+            loaded.map_or_else(|| Receivers::Released(settings.clone()), Receivers::All);
         let local = Arc::<Mutex<Report>>::default();
-        let (report, config, source) = (Arc::clone(&local), settings.clone(), monitor.clone());
+        let (report, own, source) = (Arc::clone(&local), receivers.clone(), monitor.clone());
         rpc.handle(REPORT, move |()| ready(Ok(report.lock().clone())));
         rpc.handle(RECEIVERS, move |()| {
-            ready(Ok(Vec::from_iter(
-                config.borrow().alerts.receivers.keys().cloned(),
-            )))
+            ready(Ok(Vec::from_iter(own.all().into_keys())))
         });
         rpc.handle(FINDINGS, move |()| ready(Ok(source.exact_findings())));
         Self {
@@ -89,6 +125,7 @@ impl Alerts {
                 audit,
             },
             settings,
+            receivers,
             monitor,
             rpc,
             records,
@@ -98,13 +135,19 @@ impl Alerts {
 
     /// Evaluates the rules and notifies the receivers for as long as the agent runs.
     pub async fn run(self) {
+        self.run_with(Vec::new).await;
+    }
+
+    /// Like [`Alerts::run`]. `notices` returns what people should hear of although nothing is wrong with the cluster now.
+    #[doc(hidden)]
+    pub async fn run_with(self, notices: impl Fn() -> Vec<Finding>) {
         let evaluating = async {
             let (mut evaluator, mut rates) =
                 (rules::Evaluator::default(), thresholds::Rates::default());
             loop {
                 tokio::time::sleep(self.config().interval).await;
                 let (config, now) = (self.config(), Instant::now());
-                let findings = self.monitor.exact_findings().into_iter();
+                let findings = self.monitor.exact_findings().into_iter().chain(notices());
                 let exceeded =
                     rates.exceeded(&config.rules, &self.exposition(&config), self.node(), now);
                 let alerts =
@@ -182,7 +225,7 @@ impl Alerts {
 
     /// Sends a test alert from this node. `None` if it has no such receiver.
     pub async fn test(&self, name: &str) -> Option<AlertReceiverStatus> {
-        let receiver = self.config().receivers.remove(name)?;
+        let receiver = self.receivers.all().remove(name)?;
         let finding = rules::custom("test", "this is a test notification")
             .cause("basic-agent alerts test")
             .next("nothing");
@@ -191,7 +234,7 @@ impl Alerts {
         let sent = message::send(&receiver, self.cluster_name(), &[alert]).await;
         Some(AlertReceiverStatus {
             name: name.to_owned(),
-            format: receiver.format.name(),
+            format: receiver.format_name(),
             node: self.node().to_owned(),
             error: sent.err().map(|error| error.to_string()),
         })

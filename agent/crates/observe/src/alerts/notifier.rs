@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::alerts::AlertReceiverStatus;
 use basic_agent_api_types::exact::AlertList;
-use basic_agent_config::{AlertFormat, AlertReceiver};
+use basic_agent_config::{Destination, Receiver, WebFormat};
 use basic_agent_control::owner;
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_http::retry::{Failure, RetryPolicy};
@@ -52,7 +52,7 @@ pub(super) async fn run(alerts: &Alerts) {
             .into_iter()
             .map(|(name, receiver)| AlertReceiverStatus {
                 error: notifiers.entry(name.clone()).or_default().error.clone(),
-                format: receiver.format.name(),
+                format: receiver.format_name(),
                 node: alerts.node().to_owned(),
                 name,
             });
@@ -63,9 +63,9 @@ pub(super) async fn run(alerts: &Alerts) {
 
 /// This node's receivers that no higher-ranking node has. It asks those nodes, because settings and
 /// versions may differ.
-async fn owned(alerts: &Alerts) -> BTreeMap<String, AlertReceiver> {
+async fn owned(alerts: &Alerts) -> BTreeMap<String, Receiver> {
     let (mut receivers, members) = (
-        alerts.config().receivers,
+        alerts.receivers.all(),
         alerts.monitor.sources().cluster.members(),
     );
     let mut candidates: Vec<_> = members.iter().collect();
@@ -85,13 +85,7 @@ async fn owned(alerts: &Alerts) -> BTreeMap<String, AlertReceiver> {
 }
 
 impl Notifier {
-    async fn step(
-        &mut self,
-        alerts: &Alerts,
-        name: &str,
-        receiver: &AlertReceiver,
-        list: &AlertList,
-    ) {
+    async fn step(&mut self, alerts: &Alerts, name: &str, receiver: &Receiver, list: &AlertList) {
         let stored = stored(&alerts.records, name).unwrap_or_default();
         self.ledger.0.extend(
             stored
@@ -115,16 +109,19 @@ impl Notifier {
         }
     }
 
-    async fn send(&mut self, alerts: &Alerts, name: &str, receiver: &AlertReceiver) {
-        let repeat =
-            (receiver.format == AlertFormat::Alertmanager).then_some(message::ALERTMANAGER_REPEAT);
+    async fn send(&mut self, alerts: &Alerts, name: &str, receiver: &Receiver) {
+        let repeat = matches!(
+            receiver.destination,
+            Destination::Web(WebFormat::Alertmanager, _)
+        )
+        .then_some(message::ALERTMANAGER_REPEAT);
         let mut due = self.ledger.due(repeat, Instant::now());
-        due.truncate(message::capacity(receiver.format, &due));
+        due.truncate(message::capacity(&receiver.destination, &due));
         if due.is_empty() {
             self.error = None;
             return;
         }
-        let mut pause = message::pause(receiver.format);
+        let mut pause = message::pause(&receiver.destination);
         match message::send(receiver, alerts.cluster_name(), &due).await {
             Ok(()) => {
                 alerts.local.lock().sent += 1;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::alerts::{self, AlertState};
-use basic_agent_api_types::exact::{Alert, Finding};
+use basic_agent_api_types::exact::{Alert, Finding, Kind};
 use basic_agent_api_types::finding::{self, Code, Severity};
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{AlertsConfig, Printable};
@@ -14,6 +14,9 @@ use super::ALERTS_MAX;
 
 /// The most bytes of each text of an alert, so that one alert fits into any receiver's message.
 const TEXT_BYTES_MAX: usize = 400;
+
+/// A pause that lasts this long may have been forgotten.
+const PAUSE_NOTICE: Duration = Duration::from_secs(3600);
 
 /// Findings that name no node because they concern all of them.
 const CLUSTER_WIDE: [Code; 8] = [
@@ -101,9 +104,16 @@ impl Rule {
         let own = config.rules.get(kind).filter(|rule| rule.metric.is_none());
         let tables = || own.into_iter().chain(config.rules.get(name));
         let fire_after = tables().find_map(|table| table.fire_after);
+        let (is_wanted, usual_delay) = match Kind::named(kind) {
+            // A deployment has time limits of its own, and alerts if it fails. Only its own table asks for more.
+            Some(Kind::DeploymentRunning) => (own.is_some(), config.fire_after),
+            Some(Kind::DeploymentPaused) => (true, PAUSE_NOTICE),
+            Some(Kind::DeploymentFailed) => (true, Duration::ZERO),
+            _ => (true, config.fire_after),
+        };
         Self {
-            enabled: tables().next().is_none_or(|table| table.enabled),
-            fire_after: fire_after.unwrap_or(config.fire_after),
+            enabled: is_wanted && tables().next().is_none_or(|table| table.enabled),
+            fire_after: fire_after.unwrap_or(usual_delay),
             severity: tables().find_map(|table| table.severity),
         }
     }

@@ -3,6 +3,7 @@
 //! A new version is tried on one node first, out of rotation. The others wait until it has been applied there, so a
 //! version that breaks the app is aborted before it serves a request.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,6 +29,8 @@ const TURN_POLL: Duration = Duration::from_millis(250);
 /// Time until a failure is retried, if that cannot affect requests.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How often a delivered file is compared with its version.
+const EDIT_POLL: Duration = Duration::from_secs(10);
 /// How long a node waits for the restarts of the others.
 const RESTARTS_MAX: Duration = Duration::from_secs(600);
 
@@ -52,8 +55,22 @@ pub struct Delivery {
 pub struct Restart {
     /// This node's place in the order of the restarts.
     pub turn: Box<dyn Fn() -> Turn + Send + Sync>,
-    /// Returns once the app serves again, or has failed.
-    pub run: Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
+    /// Returns once the app serves again, or has failed. For a new version, it gets the time for which to watch the app.
+    pub run: Box<dyn Fn(Option<Duration>) -> Restarting + Send + Sync>,
+}
+
+type Restarting = BoxFuture<'static, Result<(), RestartFailure>>;
+
+/// Why the app is unfit after a restart.
+#[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+pub enum RestartFailure {
+    /// It has not started, or has exited.
+    #[error("{0}")]
+    Crashed(String),
+    /// Clearly more of its responses are errors than before.
+    #[error("{0}")]
+    Erring(String),
 }
 
 /// When a node restarts with a new version of a file.
@@ -92,6 +109,8 @@ enum Failure {
     Reload(Cause),
     #[error("the app was unhealthy after the reload: {0}")]
     Unhealthy(String),
+    #[error("{0}")]
+    Erring(String),
 }
 
 impl Delivery {
@@ -127,9 +146,18 @@ impl Courier {
                 .subscribe()
                 .wait_for(|phase| *phase > Phase::CatchingUp)
                 .await;
+            let mut delivered = None;
             loop {
-                match follower.next().await {
-                    Some(released) => self.deliver(released, &mut follower).await,
+                let next = tokio::select! {
+                    next = follower.next() => next,
+                    never = self.watch_for_edits(delivered.take()) => match never {},
+                };
+                self.files.0.edited.remove(&self.id);
+                match next {
+                    Some(released) => {
+                        self.deliver(released.clone(), &mut follower).await;
+                        delivered = follower.has_applied().then_some(released);
+                    }
                     None => {
                         if let Err(error) = self.withdraw().await {
                             warn!(file = %self.id, %error, "cannot return to the app's own file");
@@ -137,6 +165,25 @@ impl Courier {
                         follower.acknowledge();
                     }
                 }
+            }
+        }
+    }
+
+    /// Notes whether somebody has changed the file, which the next version or the agent's next start would undo.
+    async fn watch_for_edits(&self, delivered: Option<Arc<Released>>) -> Infallible {
+        let Some(delivered) = delivered else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(EDIT_POLL).await;
+            let content = delivered.content.clone();
+            if matches!(
+                self.on_disk(move |swap| Ok(swap.holds(&content))).await,
+                Ok(true)
+            ) {
+                self.files.0.edited.remove(&self.id);
+            } else {
+                self.files.0.edited.insert(self.id.clone());
             }
         }
     }
@@ -151,7 +198,7 @@ impl Courier {
         let _applying = self.files.0.applying.lock().await;
         if self.on_disk(Swap::revert).await? {
             info!(file = %self.id, "restored the app's own file");
-            self.reload(history.is_secret()).await?;
+            self.reload(history.is_secret(), None).await?;
         }
         Ok(())
     }
@@ -175,7 +222,7 @@ impl Courier {
             } => turn,
         };
         let drained = is_first && self.settings.drain && self.drain().await;
-        let outcome = self.apply(&released).await;
+        let outcome = self.apply(&released, follower.is_fresh()).await;
         if drained {
             self.announce(AnnouncedState::Draining, AnnouncedState::Active)
                 .await;
@@ -186,8 +233,13 @@ impl Courier {
             matches!(failure, Failure::Write(..)) || self.files.phase() == Phase::Applying
         });
         let deferred = matches!(outcome, Ok(true));
+        // A node that got no requests may have applied the version without noticing such errors.
+        let is_conclusive = matches!(outcome, Err(Failure::Erring(_)));
         follower
-            .report(outcome.map(drop).map_err(|failure| failure.to_string()))
+            .report_with(
+                outcome.map(drop).map_err(|failure| failure.to_string()),
+                is_conclusive,
+            )
             .await;
         if retry && timeout(RETRY_INTERVAL, newer.changed()).await.is_err() {
             follower.released.mark_changed();
@@ -203,8 +255,8 @@ impl Courier {
             };
             tokio::select! {
                 _ = newer.changed() => {}
-                true = is_up => if let Err(cause) = self.reload(released.secret).await {
-                    follower.report(Err(Failure::Reload(cause).to_string())).await;
+                true = is_up => if let Err(failure) = self.reload(released.secret, None).await {
+                    follower.report(Err(failure.to_string())).await;
                 },
             }
         }
@@ -278,8 +330,8 @@ impl Courier {
         announcing.await.is_ok() && changed
     }
 
-    /// Returns whether the app still has to be reloaded.
-    async fn apply(&self, released: &Released) -> Result<bool, Failure> {
+    /// Returns whether the app still has to be reloaded. Unless the version `is_new`, the cluster has accepted it before.
+    async fn apply(&self, released: &Released, is_new: bool) -> Result<bool, Failure> {
         let probe = self.start_probe();
         let was_healthy = probe
             .watch()
@@ -302,13 +354,13 @@ impl Courier {
             turn.is_some_and(|it| it != Turn::AfterAnother) && self.files.phase() == Phase::Serving;
         if !was_healthy && !is_tried {
             // The app may need this file to start, so its failure says nothing about the file.
-            if let Err(error) = self.reload(secret).await {
+            if let Err(error) = self.reload(secret, None).await {
                 warn!(file = %self.id, %error, "cannot reload the app, which is down; will retry when it is up");
                 deferred = true;
             }
-        } else if let Err(failure) = self.reload_and_observe(secret).await {
+        } else if let Err(failure) = self.reload_and_observe(secret, is_new).await {
             self.on_disk(Swap::undo).await?;
-            if let Err(error) = self.reload_and_observe(secret).await {
+            if let Err(error) = self.reload_and_observe(secret, false).await {
                 warn!(file = %self.id, %error, "the old file is restored, but did not reload either");
             }
             return Err(failure);
@@ -369,8 +421,12 @@ impl Courier {
     }
 
     /// The app may be unhealthy until the timeout, as in a restart. It must then stay healthy.
-    async fn reload_and_observe(&self, secret: bool) -> Result<(), Failure> {
-        self.reload(secret).await.map_err(Failure::Reload)?;
+    async fn reload_and_observe(&self, secret: bool, is_new: bool) -> Result<(), Failure> {
+        let observe = self.settings.observe;
+        self.reload(secret, is_new.then_some(observe)).await?;
+        // A restart has watched a new version already.
+        let is_watched = is_new && self.restart.is_some();
+        let observe = if is_watched { Duration::ZERO } else { observe };
         let probe = self.start_probe();
         let began = Instant::now();
         let mut healthy_since = began;
@@ -386,27 +442,36 @@ impl Courier {
                     ));
                 }
                 healthy_since = Instant::now();
-            } else if health.consecutive_failures == 0
-                && healthy_since.elapsed() >= self.settings.observe
-            {
+            } else if health.consecutive_failures == 0 && healthy_since.elapsed() >= observe {
                 return Ok(());
             }
         }
     }
 
-    async fn reload(&self, secret: bool) -> Result<(), Cause> {
+    async fn reload(&self, secret: bool, observe: Option<Duration>) -> Result<(), Failure> {
+        self.run(&self.settings.command, secret)
+            .await
+            .map_err(Failure::Reload)?;
+        if let Some(restart) = &self.restart {
+            (restart.run)(observe)
+                .await
+                .map_err(|failure| match failure {
+                    RestartFailure::Crashed(cause) => Failure::Reload(cause.into()),
+                    RestartFailure::Erring(cause) => Failure::Erring(cause),
+                })?;
+        }
+        self.notify().await.map_err(Failure::Reload)
+    }
+
+    /// Sends the signal and the request that make the app read the file.
+    async fn notify(&self) -> Result<(), Cause> {
         let FileSettings {
-            command,
             signal,
             pid_file,
             reload_url,
             timeout,
             ..
         } = &self.settings;
-        self.run(command, secret).await?;
-        if let Some(restart) = &self.restart {
-            (restart.run)().await?;
-        }
         let number = match signal {
             Some(ReloadSignal::Hup) | None => Signal::HUP,
             Some(ReloadSignal::Usr1) => Signal::USR1,

@@ -69,6 +69,11 @@ impl Follower {
 
     /// Reports on the last version. A failure aborts a gray release, or a fresh one that no other node has applied.
     pub async fn report(&self, outcome: Result<(), String>) {
+        self.report_with(outcome, false).await;
+    }
+
+    /// A failure that `is_conclusive` also aborts a fresh version that other nodes have applied.
+    pub(super) async fn report_with(&self, outcome: Result<(), String>, is_conclusive: bool) {
         let Self { files, id, .. } = self;
         let error = outcome
             .err()
@@ -76,12 +81,9 @@ impl Follower {
         let mut unproven = false;
         if let (Some(error), Some(version)) = (&error, &self.version) {
             warn!(file = %id, version, error, "cannot apply a shared file");
-            unproven = self.is_fresh()
-                && !files
-                    .witnesses(id, self.kind)
-                    .await
-                    .iter()
-                    .any(|other| other.version == self.version);
+            let others = files.witnesses(id, self.kind).await;
+            let is_applied = others.iter().any(|other| other.version == self.version);
+            unproven = self.is_fresh() && (is_conclusive || !is_applied);
             files
                 .abort(id, version, format!("{}: {error}", files.node()), unproven)
                 .await;
@@ -100,6 +102,11 @@ impl Follower {
     /// Reports that the last version was applied.
     pub fn acknowledge(&self) {
         self.record(None, true);
+    }
+
+    pub(super) fn has_applied(&self) -> bool {
+        let topic = self.files.0.topics.get(&self.id);
+        topic.is_some_and(|topic| topic.listeners[self.slot].applied == self.version)
     }
 
     /// Whether the last version was released while this node was serving, and is not a return to an older one.

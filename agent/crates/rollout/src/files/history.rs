@@ -123,13 +123,29 @@ impl History {
         }
     }
 
-    pub(super) fn rollback_target(&self, name: Option<&str>) -> Result<&FileVersion, FileError> {
-        match name {
-            Some(name) => self.find(name),
-            None => self
-                .previous()
-                .ok_or_else(|| FileError::NoVersion("previous".to_owned())),
+    /// The release to which a rollback returns. `is_same` compares the content of two versions.
+    ///
+    /// The releases form a stack, from which a return to earlier content removes the later ones. So a second rollback
+    /// goes further back, and never to the version from which the first has fled.
+    pub(super) fn rollback_target<E>(
+        &self,
+        is_same: impl Fn(&FileVersion, &FileVersion) -> Result<bool, E>,
+    ) -> Result<Option<&FileVersion>, E> {
+        let mut stack = Vec::<&FileVersion>::new();
+        for release in self.releases().rev().filter(|it| !it.deleted) {
+            for index in 0..stack.len() {
+                if is_same(stack[index], release)? {
+                    stack.truncate(index);
+                    break;
+                }
+            }
+            stack.push(release);
         }
+        // A deleted file returns with its last content.
+        if self.current().is_some() {
+            stack.pop();
+        }
+        Ok(stack.pop())
     }
 
     /// What to prune when a version is added, oldest first. The current one stays, in case the new one is aborted.
@@ -160,7 +176,7 @@ impl History {
         })
     }
 
-    fn releases(&self) -> impl Iterator<Item = &FileVersion> {
+    fn releases(&self) -> impl DoubleEndedIterator<Item = &FileVersion> {
         self.0
             .iter()
             .filter(|version| version.state == ReleaseState::Released)
@@ -170,6 +186,28 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_second_rollback_goes_further_back() {
+        // The size stands for the content, and 0 for a deletion.
+        let target = |sizes: &[usize]| {
+            let version = |(index, size): (usize, &usize)| FileVersion {
+                version: format!("{}-a", index + 1),
+                size: *size,
+                deleted: *size == 0,
+                state: ReleaseState::Released,
+                ..FileVersion::default()
+            };
+            let history = History::new(sizes.iter().enumerate().map(version).collect());
+            let found = history.rollback_target(|one, other| Ok::<_, ()>(one.size == other.size));
+            found.unwrap().map(|it| it.size)
+        };
+        assert_eq!(target(&[1]), None);
+        assert_eq!(target(&[1, 2, 3]), Some(2));
+        assert_eq!(target(&[1, 2, 3, 2]), Some(1));
+        assert_eq!(target(&[1, 2, 3, 2, 1]), None);
+        assert_eq!(target(&[1, 2, 0]), Some(2));
+    }
 
     #[test]
     fn aborted_versions_never_push_out_the_current_one() {

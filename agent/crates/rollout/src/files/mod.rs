@@ -28,14 +28,14 @@ use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_membership::Cluster;
 use basic_sync::net::Handle;
-use dashmap::DashMap;
+use dashmap::{DashMap, DashSet};
 use rustix::process::Signal;
 use tokio::sync::{Mutex, watch};
 
 pub use basic_agent_api_types::files::FileId;
 pub use delivery::Delivery;
 #[doc(hidden)]
-pub use delivery::{Restart, Turn};
+pub use delivery::{Restart, RestartFailure, Turn};
 pub use error::FileError;
 pub use follow::Follower;
 pub use publish::{Draft, Precondition};
@@ -74,6 +74,8 @@ struct Shared {
     applying: Mutex<()>,
     /// Where this node writes each file that it delivers.
     delivered: DashMap<FileId, PathBuf>,
+    /// Those of them that differ from the version which was delivered.
+    edited: DashSet<FileId>,
     /// The directory in which it notes that it has done so.
     markers: OnceLock<PathBuf>,
     vetoes: DashMap<FileId, Box<Veto>>,
@@ -128,6 +130,7 @@ impl Files {
             editing: std::array::from_fn(|_| Mutex::new(())),
             applying: Mutex::new(()),
             delivered: DashMap::new(),
+            edited: DashSet::new(),
             markers: OnceLock::new(),
             vetoes: DashMap::new(),
             signal_app: signal_app.map(OnceLock::from).unwrap_or_default(),

@@ -38,6 +38,13 @@ impl Monitored for Files {
         }
         for file in &self.0.delivered {
             let (id, path) = file.pair();
+            if self.0.edited.contains(id) {
+                findings.push(Finding::warning(Kind::ConfigEdited, format!("{} has been changed on this node", path.display()))
+                    .about(self.node()).subject(id)
+                    .cause(format!("the file is a copy of the shared file {id}, so the next version or the agent's next start replaces it"))
+                    .evidence("it differs from the version that was delivered, or cannot be read")
+                    .next(format!("to keep the change, run `basic-agent config set {id} {}` there; otherwise undo it", path.display())));
+            }
             if let Some(copy) = Swap::new(path).ok().and_then(|it| it.kept_edit()) {
                 findings.push(Finding::warning(Kind::ConfigConflict, format!("a local edit of {} was overwritten", path.display()))
                     .about(self.node()).cause(format!("the file is a copy of the shared file {id}"))

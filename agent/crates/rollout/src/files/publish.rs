@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use basic_agent_api_types::files::{
-    Audience, FileDiff, FileFormat, FileVersion, MASK, ReleaseState,
+    Audience, FileDiff, FileFormat, FileVersion, MASK, PREVIOUS, ReleaseState,
 };
 use basic_agent_control::keys::data::Encrypted;
 use basic_agent_control::operations::{Actor, AuditEntry};
@@ -93,6 +93,9 @@ impl Files {
     }
 
     /// Publishes an earlier version again, by default the previous release.
+    ///
+    /// The first version of a file that this node delivers has none. It is aborted instead, and each node restores the
+    /// file that it had before.
     pub async fn rollback(
         &self,
         id: &FileId,
@@ -101,7 +104,17 @@ impl Files {
         actor: &Actor,
     ) -> Result<FileVersion, FileError> {
         let edit = self.edit(id, actor).await?;
-        let old = edit.history.rollback_target(to)?;
+        if let Some(first) = self.revocable(id, &edit.history).filter(|_| to.is_none()) {
+            edit.check(expected)?;
+            let aborted = FileVersion {
+                state: ReleaseState::Aborted,
+                ..first.clone()
+            };
+            edit.save("config-abort", &aborted, Batch::default())
+                .await?;
+            return Ok(aborted);
+        }
+        let old = self.find(id, &edit.history, to.unwrap_or(PREVIOUS))?;
         let mut version = edit.copy_of(old);
         if let Some(current) = edit
             .history
@@ -118,7 +131,17 @@ impl Files {
 
     /// The bytes that [`Files::rollback`] would add.
     pub fn rollback_size(&self, id: &FileId, to: Option<&str>) -> Result<usize, FileError> {
-        Ok(self.load(id)?.rollback_target(to)?.size)
+        let history = self.load(id)?;
+        if to.is_none() && self.revocable(id, &history).is_some() {
+            return Ok(0);
+        }
+        Ok(self.find(id, &history, to.unwrap_or(PREVIOUS))?.size)
+    }
+
+    /// The current version, if it is the first and has replaced a file of the hosts.
+    fn revocable<'a>(&self, id: &FileId, history: &'a History) -> Option<&'a FileVersion> {
+        let is_only = history.previous().is_none() && self.0.delivered.contains_key(id);
+        history.current().filter(|_| is_only)
     }
 
     /// Deletes a file and keeps its history.

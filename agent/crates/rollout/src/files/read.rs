@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use basic_agent_api_types::files::{
-    FileDiff, FileFormat, FileHistory, FileList, FileStatus, FileVersion, MASK,
+    FileDiff, FileFormat, FileHistory, FileList, FileStatus, FileVersion, MASK, PREVIOUS,
 };
 use basic_agent_control::keys::data::Encrypted;
 use basic_agent_control::records::RecordError;
@@ -104,13 +104,32 @@ impl Files {
             (None, None) => history.previous(),
         };
         let to = match to {
-            Some(to) => history.find(to)?,
+            Some(to) => self.find(id, &history, to)?,
             None => history
                 .current()
                 .ok_or_else(|| FileError::NotFound(id.clone()))?,
         };
         let new = self.open(id, &history, to)?;
         self.compare(id, from, Some(to.version.clone()), &new.content, new.secret)
+    }
+
+    /// Like [`History::find`]. The name `previous` stands for the release to which a rollback returns.
+    pub(super) fn find<'a>(
+        &self,
+        id: &FileId,
+        history: &'a History,
+        name: &str,
+    ) -> Result<&'a FileVersion, FileError> {
+        if name != PREVIOUS {
+            return history.find(name);
+        }
+        let is_same = |one: &FileVersion, other: &FileVersion| {
+            let is_alike = one.size == other.size && one.format == other.format;
+            Ok::<_, FileError>(is_alike && self.content(id, one)? == self.content(id, other)?)
+        };
+        history
+            .rollback_target(is_same)?
+            .ok_or_else(|| FileError::NoVersion(name.to_owned()))
     }
 
     pub(super) fn compare(

@@ -6,6 +6,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::app_reason::{AppReason, Cause};
+use basic_agent_api_types::autopilot::{ServiceKind, ServiceProcess};
+use basic_agent_api_types::condition::{Condition, Observer, SERVICES_METHOD};
 use basic_agent_api_types::files::{Audience, FileVersion, ReleaseAction, ReleaseState};
 use basic_agent_control::operations::Actor;
 use basic_agent_control::owner;
@@ -13,7 +16,7 @@ use basic_agent_control::records::{Batch, RecordError};
 use basic_balancer::Balancer;
 use tracing::warn;
 
-use super::{FileError, FileId, Files};
+use super::{CALL_TIMEOUT, FileError, FileId, Files};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Samples over which a release is judged.
@@ -26,6 +29,15 @@ const ERROR_RATE_MARGIN: f64 = 0.03;
 
 /// The state of the nodes at one moment.
 type Sample = HashMap<String, Reading>;
+
+/// What this agent has seen of one gray release.
+#[derive(Default)]
+struct Watch {
+    /// The newest sample is first.
+    window: VecDeque<Sample>,
+    /// One for each node of the release that was in order at some time since it began.
+    observers: HashMap<String, Observer>,
+}
 
 #[derive(Clone, Copy, Default)]
 struct Reading {
@@ -70,7 +82,7 @@ impl Files {
 
     /// Aborts gray releases whose nodes become unhealthy or return errors. Never returns.
     pub async fn guard(self, balancer: Balancer) {
-        let mut windows: HashMap<String, VecDeque<Sample>> = HashMap::new();
+        let mut watches: HashMap<String, Watch> = HashMap::new();
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let releases: Vec<_> = self
@@ -79,22 +91,62 @@ impl Files {
                 .iter()
                 .filter_map(|file| Some((file.key().clone(), file.gray()?.clone())))
                 .collect();
-            let mut earlier = std::mem::take(&mut windows);
+            let mut earlier = std::mem::take(&mut watches);
             for (id, gray) in releases {
                 let key = id.key(&gray.version);
-                let mut window = earlier.remove(&key).unwrap_or_default();
-                window.push_front(self.sample(&balancer, &gray.time));
-                window.truncate(WINDOW);
-                if let Some(reason) = gray
+                let mut watch = earlier.remove(&key).unwrap_or_default();
+                let mut sample = self.sample(&balancer, &gray.time);
+                let mut crash = None;
+                for node in &gray.nodes {
+                    match self.condition(node, &mut watch).await {
+                        Some(Condition::Crashed(found)) => crash = Some(found.on(node)),
+                        // An app that its agent has launched is unhealthy while it starts, which is no fault.
+                        Some(_) => sample.entry(node.clone()).or_default().unhealthy = false,
+                        None => {}
+                    }
+                }
+                watch.window.push_front(sample);
+                watch.window.truncate(WINDOW);
+                let judged = gray
                     .nodes
                     .iter()
-                    .find_map(|node| judge(node, &gray.nodes, &window))
-                {
+                    .find_map(|node| judge(node, &gray.nodes, &watch.window));
+                if let Some(reason) = judged.or(crash) {
                     self.abort(&id, &gray.version, reason, false).await;
                 }
-                windows.insert(key, window);
+                watches.insert(key, watch);
             }
         }
+    }
+
+    /// `None` if only the node's announced health can tell: its agent does not launch the app or does not respond, or
+    /// something there has been failing since before the release.
+    async fn condition(&self, node: &str, watch: &mut Watch) -> Option<Condition> {
+        let members = self.0.cluster.members();
+        let member = members.iter().find(|it| it.id.as_str() == node)?;
+        let reason = AppReason::waiting(member.metadata.app.reason.as_deref());
+        if reason.is_some_and(|it| it.cause == Cause::Update) {
+            // A deployment judges what it changes.
+            watch.observers.remove(node);
+            return Some(Condition::Stopped);
+        }
+        let asking =
+            self.0
+                .rpc
+                .call::<Vec<ServiceProcess>>(member, SERVICES_METHOD, &(), CALL_TIMEOUT);
+        let services = asking.await.ok()?;
+        services.iter().find(|it| it.kind == ServiceKind::App)?;
+        let has_crashed = |it| matches!(Condition::of(it), Condition::Crashed(_));
+        if !watch.observers.contains_key(node) && services.iter().any(has_crashed) {
+            return None;
+        }
+        Some(
+            watch
+                .observers
+                .entry(node.to_owned())
+                .or_default()
+                .observe(&services),
+        )
     }
 
     /// Aborts `version` if it is the gray release or, with `even_current`, the current version.

@@ -251,6 +251,7 @@ impl Plan {
             ));
         }
         self.installation.user = name;
+        self.installation.directory = super::launch::directory(app);
         self.installation.paths = observed.configuration.paths();
         self.installation
             .configuration

@@ -3,6 +3,7 @@
 use std::env;
 use std::path::PathBuf;
 
+use crate::inspect::app::App;
 use crate::inspect::names;
 use crate::inspect::process::Process;
 use crate::inspect::roots::Account;
@@ -178,6 +179,21 @@ fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<
         Array::from_iter(prefix.into_iter().flatten().chain(words)),
     );
     Ok(())
+}
+
+/// The directory of the app's code: where its process works, or else the project that its web server serves.
+pub(super) fn directory(app: &App) -> Option<PathBuf> {
+    let projects = app.front.iter().flat_map(|it| it.projects());
+    let mut candidates = app.main.directory().into_iter().chain(projects);
+    let found = candidates.find(|it| !names::is_shared(it) && !names::is_system(it))?;
+    // The kernel names the release to which a link leads now, and the next deployment moves that link.
+    let links = found
+        .ancestors()
+        .skip(1)
+        .take(2)
+        .map(|it| it.join("current"));
+    let mut links = links.filter(|link| link.canonicalize().is_ok_and(|it| it == found));
+    Some(links.next().unwrap_or_else(|| found.clone()))
 }
 
 /// A process's command line, with an absolute path for the program. `None` if it has overwritten that.

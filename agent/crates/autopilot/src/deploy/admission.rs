@@ -1,0 +1,201 @@
+//! Decides whether a deployment may start, and which nodes take part in which order. No IO.
+
+use std::time::Duration;
+
+use basic_agent_api_types::deploy::SkippedNode;
+
+use super::DeployError;
+use super::protocol::Fitness;
+
+const VERSION_BYTES_MAX: usize = 200;
+
+/// A member of the cluster, and its response to the check.
+pub(super) struct Candidate {
+    pub(super) node: String,
+    pub(super) is_witness: bool,
+    pub(super) is_serving: bool,
+    pub(super) response: Response,
+}
+
+pub(super) enum Response {
+    Report(Box<Fitness>),
+    /// Its agent has stopped in order. It has given up its vote, so it counts for no majority.
+    Stopped,
+    /// The membership has lost it.
+    Down,
+    /// It seems to be up, and the call has failed.
+    Failed(String),
+}
+
+/// The nodes of a deployment.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// In the order of their updates. The one that serves most comes last.
+    pub(super) nodes: Vec<String>,
+    pub(super) skipped: Vec<SkippedNode>,
+    pub(super) changed_by_hand: Vec<String>,
+    /// The nodes on which a change by hand would not be noticed.
+    pub(super) unchecked: Vec<String>,
+    /// That of the node which serves most.
+    pub(super) trial_timeout: Option<Duration>,
+}
+
+/// With `overwrites`, code that was changed by hand is no reason to refuse.
+pub(super) fn admit(
+    candidates: Vec<Candidate>,
+    overwrites: bool,
+) -> Result<Admission, DeployError> {
+    require_majority(&candidates)?;
+    let mut admission = Admission::default();
+    let mut ranked = Vec::new();
+    let mut changes = Vec::new();
+    for candidate in candidates {
+        let node = candidate.node;
+        let fitness = match candidate.response {
+            Response::Report(fitness) => fitness,
+            Response::Failed(error) => {
+                let text = format!("{node} does not respond, or runs an older agent: {error}");
+                return Err(DeployError::Unfit(text));
+            }
+            Response::Stopped | Response::Down if candidate.is_witness => continue,
+            Response::Stopped | Response::Down => {
+                admission.skip(node, "is down");
+                continue;
+            }
+        };
+        if fitness.is_busy {
+            return Err(DeployError::Busy(node));
+        } else if let Some(problem) = fitness.problem {
+            return Err(DeployError::Unfit(format!("{node}: {problem}")));
+        } else if candidate.is_witness {
+            continue;
+        }
+        if !fitness.changed_by_hand.is_empty() {
+            let files = fitness.changed_by_hand.iter();
+            let files = Vec::from_iter(files.map(|it| it.display().to_string()));
+            changes.push(format!("on {node}, {}", files.join(", ")));
+            admission.changed_by_hand.push(node.clone());
+        }
+        if fitness.is_passive {
+            admission.skip(node, "is starting");
+            continue;
+        } else if fitness.lacks_fingerprint {
+            admission.unchecked.push(node.clone());
+        }
+        let rank = [
+            fitness.is_writer,
+            !fitness.is_withdrawn,
+            candidate.is_serving,
+        ];
+        ranked.push(((rank, node), fitness.trial_timeout));
+    }
+    if !changes.is_empty() && !overwrites {
+        return Err(DeployError::ChangedByHand(changes.join("; ")));
+    }
+    ranked.sort();
+    let Some((_, trial_timeout)) = ranked.last() else {
+        return Err(DeployError::Unfit("no node runs the app".to_owned()));
+    };
+    admission.trial_timeout = *trial_timeout;
+    admission.nodes = ranked.into_iter().map(|((_, node), _)| node).collect();
+    Ok(admission)
+}
+
+pub(super) fn check_version(version: &str) -> Result<(), DeployError> {
+    let is_text =
+        (1..=VERSION_BYTES_MAX).contains(&version.len()) && !version.contains(char::is_control);
+    if is_text && !version.starts_with('-') {
+        return Ok(());
+    }
+    Err(DeployError::Invalid(
+        "a version has 1 to 200 bytes without control characters, and does not begin with -",
+    ))
+}
+
+impl Admission {
+    fn skip(&mut self, node: String, reason: &str) {
+        let reason = reason.to_owned();
+        self.skipped.push(SkippedNode { node, reason });
+    }
+}
+
+/// The other side of a partition must not be able to deploy too.
+fn require_majority(candidates: &[Candidate]) -> Result<(), DeployError> {
+    let responses = || candidates.iter().map(|it| &it.response);
+    let reports = Vec::from_iter(responses().filter_map(|it| match it {
+        Response::Report(fitness) => Some(fitness),
+        _ => None,
+    }));
+    let expected = responses().filter(|it| !matches!(it, Response::Stopped));
+    if 2 * reports.len() > expected.count() || reports.iter().any(|it| it.is_writer) {
+        return Ok(());
+    }
+    Err(DeployError::Unfit(
+        "neither the writer nor a majority of the nodes responds".to_owned(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidate(node: &str, response: Response) -> Candidate {
+        Candidate {
+            node: node.to_owned(),
+            is_witness: node == "witness",
+            is_serving: false,
+            response,
+        }
+    }
+
+    fn reporting(node: &str, change: fn(&mut Fitness)) -> Candidate {
+        let mut fitness = Box::default();
+        change(&mut fitness);
+        candidate(node, Response::Report(fitness))
+    }
+
+    #[test]
+    fn the_writer_comes_last_and_every_other_node_with_the_app_is_updated_or_named() {
+        let candidates = vec![
+            reporting("n1", |it| it.is_writer = true),
+            reporting("n2", |_| {}),
+            reporting("n3", |it| it.is_passive = true),
+            candidate("n4", Response::Stopped),
+            candidate("n5", Response::Down),
+            candidate("witness", Response::Down),
+        ];
+        let admission = admit(candidates, false).unwrap();
+        assert_eq!(admission.nodes, ["n2", "n1"]);
+        let skipped = Vec::from_iter(admission.skipped.iter().map(|it| &it.node));
+        assert_eq!(skipped, ["n3", "n4", "n5"]);
+    }
+
+    #[test]
+    fn a_change_by_hand_is_overwritten_only_on_request() {
+        let changed = || vec![reporting("n1", |it| it.changed_by_hand.push("a.py".into()))];
+        let refusal = admit(changed(), false).unwrap_err();
+        assert!(matches!(refusal, DeployError::ChangedByHand(it) if it == "on n1, a.py"));
+        assert_eq!(admit(changed(), true).unwrap().changed_by_hand, ["n1"]);
+    }
+
+    #[test]
+    fn a_minority_and_a_failed_check_refuse() {
+        for other in [Response::Down, Response::Failed(String::new())] {
+            let candidates = vec![reporting("n1", |_| {}), candidate("n2", other)];
+            assert!(matches!(
+                admit(candidates, false),
+                Err(DeployError::Unfit(_))
+            ));
+        }
+    }
+
+    #[test]
+    fn a_version_is_any_text_that_cannot_pass_for_an_option() {
+        for version in ["v1.2", "feature/梁", "a b; $(c)"] {
+            assert!(check_version(version).is_ok(), "{version}");
+        }
+        for version in ["", "-rf", "--help", "a\nb", &"a".repeat(201)] {
+            assert!(check_version(version).is_err(), "{version}");
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! Starts a deployment, and performs the calls of its state machine.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant, SystemTime};
+
+use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep, NewDeployment};
+use basic_agent_api_types::{millis, rfc3339};
+use basic_agent_config::WITNESS_LABEL;
+use basic_agent_control::operations::Actor;
+use basic_membership::{Member, MemberState};
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::admission::{Admission, Candidate, Response, admit, check_version};
+use super::machine::{Action, CallError, Event, Machine, Migration, Plan, Report, Seen, View};
+use super::protocol::{CHECK, DECIDE, Decision, Fitness, PROGRESS, Request, STEP, Step};
+use super::{DeployError, Deployments, TABLE, history};
+use crate::CALL_TIMEOUT;
+use crate::proxies::Tally;
+
+const HISTORY_MAX: usize = 50;
+/// The check scans the app's files.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+/// A node that does not respond delays a whole view by this long.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A step may wait for another script, run its own, and drain and restart the app. This is the time for the last two.
+const STEP_MARGIN: Duration = Duration::from_secs(900);
+const VIEW_INTERVAL: Duration = Duration::from_millis(200);
+const VIEW_INTERVAL_PAUSED: Duration = Duration::from_secs(1);
+/// The events that may wait for the machine, which never blocks.
+const EVENTS_MAX: usize = 16;
+
+/// The deployment that this agent coordinates.
+pub(super) struct Coordination {
+    id: String,
+    events: mpsc::Sender<Event>,
+}
+
+impl Deployments {
+    /// Starts a deployment, which goes on in the background, or decides about a paused one.
+    pub async fn start(
+        self: &Arc<Self>,
+        new: NewDeployment,
+        actor: Actor,
+    ) -> Result<Deployment, DeployError> {
+        let paused = self.active().filter(|it| it.is_paused);
+        let by = self.parts.audit.order(&actor).by;
+        match paused {
+            Some(paused) if new.resume => {
+                return self
+                    .send_decision(paused, Decision::Continue { by }, &actor)
+                    .await;
+            }
+            Some(paused) if new.rollback => {
+                return self
+                    .send_decision(paused, Decision::Rollback { by }, &actor)
+                    .await;
+            }
+            Some(paused) => return Err(DeployError::Paused(paused.version)),
+            None if new.resume => {
+                return Err(DeployError::Unfit("no deployment is paused".to_owned()));
+            }
+            None => {}
+        }
+        let this = self.clone();
+        // The task finishes even if the caller stops waiting.
+        let starting = tokio::spawn(async move {
+            // The flag is set before the others are asked, so that two nodes that start at once see each other.
+            if this.is_coordinating.swap(true, SeqCst) {
+                return Err(DeployError::Busy(this.node().to_owned()));
+            }
+            let prepared = this.prepare(new, &actor).await;
+            let (plan, record) =
+                prepared.inspect_err(|_| this.is_coordinating.store(false, SeqCst))?;
+            let started = record.clone();
+            tokio::spawn(this.coordinate(plan, record));
+            Ok(started)
+        });
+        starting
+            .await
+            .unwrap_or_else(|error| Err(DeployError::Unfit(error.to_string())))
+    }
+
+    /// Passes an operator's decision to the machine.
+    pub(super) fn decide(&self, id: &str, decision: Decision) -> Result<(), String> {
+        let coordination = self.coordination.lock();
+        let own = coordination.as_ref().filter(|it| it.id == id);
+        let events = &own.ok_or("the deployment has ended")?.events;
+        (events.try_send(Event::Decided(decision))).map_err(|error| error.to_string())
+    }
+
+    /// Ends the deployments that this agent coordinated before it was restarted.
+    pub(super) async fn abandon_own(&self) {
+        let is_own = |it: &Deployment| it.state.is_active() && it.coordinator == self.node();
+        let ending = async {
+            for (id, mut deployment) in self.parts.records.some(TABLE, is_own)? {
+                deployment.state = DeploymentState::Interrupted;
+                deployment.is_paused = false;
+                deployment.ended = Some(rfc3339(SystemTime::now()));
+                self.parts.records.put(TABLE, &id, &deployment).await?;
+            }
+            Ok::<(), DeployError>(())
+        };
+        if let Err(error) = ending.await {
+            warn!(%error, "cannot mark a deployment as interrupted");
+        }
+    }
+
+    async fn send_decision(
+        &self,
+        paused: Deployment,
+        decision: Decision,
+        actor: &Actor,
+    ) -> Result<Deployment, DeployError> {
+        let action = match decision {
+            Decision::Continue { .. } => "deploy-continue",
+            Decision::Rollback { .. } => "deploy-rollback",
+        };
+        let details = json!({ "version": paused.version });
+        self.parts.audit.note(action, actor, details).await?;
+        let node = &paused.coordinator;
+        let unfit = |cause: String| {
+            DeployError::Unfit(format!(
+                "its coordinator {node} does not take the decision: {cause}"
+            ))
+        };
+        let member = self
+            .member(node)
+            .ok_or_else(|| unfit("it has left".to_owned()))?;
+        let request = (&paused.id, decision);
+        let sending = self
+            .parts
+            .rpc
+            .call::<()>(&member, DECIDE, &request, CALL_TIMEOUT);
+        sending.await.map_err(|error| unfit(error.to_string()))?;
+        Ok(paused)
+    }
+
+    /// Checks the nodes, and stores the record.
+    async fn prepare(
+        &self,
+        new: NewDeployment,
+        actor: &Actor,
+    ) -> Result<(Plan, Deployment), DeployError> {
+        let unfit = |cause| DeployError::Unfit(format!("{}: {cause}", self.node()));
+        let config = self.config().map_err(unfit)?;
+        let supervisor = self.parts.apps.supervisor();
+        if !supervisor.is_started() {
+            return Err(unfit("its agent is starting; use another node".to_owned()));
+        }
+        new.version.as_deref().map(check_version).transpose()?;
+        let admission = admit(self.candidates().await, new.overwrite)?;
+        // The history is read after the check, which has shown that no other deployment is about to change it.
+        let history = self.list()?.items;
+        let earlier = history::rollback_target(&history).map(str::to_owned);
+        let version = new.version.or(earlier).ok_or(DeployError::Invalid(
+            "there is no earlier deployment to return to; `basic-agent deploy VERSION` installs any version",
+        ))?;
+        let record = self.new_record(version, &history, &admission, actor);
+        let migration = if new.rollback || config.migrate.words().is_empty() {
+            Migration::None
+        } else if self.migrates_on_writer() {
+            Migration::OnWriter
+        } else {
+            Migration::OnAnyNode
+        };
+        let plan = Plan {
+            nodes: admission.nodes,
+            is_app_on_writer: self.is_app_on_writer(),
+            migration,
+            pauses: new.pause,
+            previous: history::current(&history).map(|it| it.id.clone()),
+            has_own_image: self.deploys_tags().is_some(),
+            script_timeout: config.timeout,
+            observe: config.observe,
+            start_timeout: supervisor.context.start_timeout(),
+            trial_timeout: admission.trial_timeout,
+        };
+        let details = json!({ "version": record.version });
+        self.parts.audit.note("deploy", actor, details).await?;
+        self.parts.records.put(TABLE, &record.id, &record).await?;
+        for old in history.iter().skip(HISTORY_MAX - 1) {
+            if plan.previous.as_ref() != Some(&old.id) {
+                // The next deployment tries again.
+                let _ = self.parts.records.delete(TABLE, &old.id).await;
+            }
+        }
+        Ok((plan, record))
+    }
+
+    fn new_record(
+        &self,
+        version: String,
+        history: &[Deployment],
+        admission: &Admission,
+        actor: &Actor,
+    ) -> Deployment {
+        let now = SystemTime::now();
+        // The order must not depend on the clocks.
+        let last = history
+            .first()
+            .and_then(|it| it.id.split('-').next()?.parse::<u64>().ok());
+        let number = millis(now).max(last.map_or(0, |last| last + 1));
+        let skipped = (admission.skipped.iter()).map(|it| {
+            format!(
+                "{} {}; it is updated before it serves again",
+                it.node, it.reason
+            )
+        });
+        let unchecked = admission.unchecked.iter().map(|node| {
+            format!("warning: the last deployment has left no fingerprint on {node}, so changes by hand cannot be found there")
+        });
+        let step = |text| DeploymentStep {
+            at: rfc3339(now),
+            text,
+        };
+        Deployment {
+            id: format!("{number:015}-{}", self.node()),
+            version,
+            previous: history::current(history).map(|it| it.version.clone()),
+            state: DeploymentState::Running,
+            coordinator: self.node().to_owned(),
+            by: self.parts.audit.order(actor).by,
+            started: rfc3339(now),
+            steps: skipped.chain(unchecked).map(step).collect(),
+            skipped: admission.skipped.clone(),
+            changed_by_hand: admission.changed_by_hand.clone(),
+            ..Deployment::default()
+        }
+    }
+
+    async fn candidates(&self) -> Vec<Candidate> {
+        let members = self.parts.cluster.members();
+        let members = members.iter().filter(|it| it.state != MemberState::Removed);
+        join_all(members.map(|it| self.candidate(it))).await
+    }
+
+    async fn candidate(&self, member: &Member) -> Candidate {
+        let node = member.id.to_string();
+        let checking = self
+            .parts
+            .rpc
+            .call::<Fitness>(member, CHECK, &(), CHECK_TIMEOUT);
+        let response = match checking.await {
+            Ok(mut fitness) => {
+                if member.is_self {
+                    fitness.is_busy = self.is_migrating.load(SeqCst);
+                }
+                Response::Report(Box::new(fitness))
+            }
+            Err(error) => match self.member(&node) {
+                Some(now) if now.is_present() => Response::Failed(error.to_string()),
+                Some(now) if now.state == MemberState::Left => Response::Stopped,
+                _ => Response::Down,
+            },
+        };
+        Candidate {
+            is_witness: member.metadata.labels.contains_key(WITNESS_LABEL),
+            is_serving: self.parts.apps.is_serving(&node),
+            node,
+            response,
+        }
+    }
+
+    async fn coordinate(self: Arc<Self>, plan: Plan, record: Deployment) {
+        let (sender, mut events) = mpsc::channel(EVENTS_MAX);
+        let id = record.id.clone();
+        *self.coordination.lock() = Some(Coordination {
+            id: id.clone(),
+            events: sender.clone(),
+        });
+        let step_timeout = 2 * plan.script_timeout + STEP_MARGIN;
+        let wants_view = Arc::new(Notify::new());
+        // Dropping these tasks ends no step, which each node runs in a task of its own.
+        let mut tasks = JoinSet::new();
+        tasks.spawn((self.clone()).keep_observing(
+            id,
+            plan.nodes.clone(),
+            wants_view.clone(),
+            sender.clone(),
+        ));
+        let mut machine = Machine::new(plan, record, Instant::now(), SystemTime::now());
+        while !machine.has_ended() {
+            let event = events.recv().await.expect("this task has a sender");
+            // A refused handover is repeated with the next view, which must therefore not come at once.
+            if matches!(
+                event,
+                Event::Returned(_, Ok(())) | Event::Stored(Ok(())) | Event::Decided(_)
+            ) {
+                wants_view.notify_one();
+            }
+            for action in machine.step(event, Instant::now()) {
+                let this = self.clone();
+                let sender = sender.clone();
+                tasks.spawn(async move {
+                    let _ = sender.send(this.perform(action, step_timeout).await).await;
+                });
+            }
+            while tasks.try_join_next().is_some() {}
+        }
+        let Deployment {
+            version,
+            state,
+            error,
+            ..
+        } = machine.record();
+        info!(
+            version,
+            ?state,
+            cause = error.as_deref(),
+            "a deployment has ended"
+        );
+        *self.coordination.lock() = None;
+        self.is_coordinating.store(false, SeqCst);
+    }
+
+    async fn perform(&self, action: Action, step_timeout: Duration) -> Event {
+        match action {
+            Action::Call(id, node, request) => {
+                Event::Returned(id, self.request_step(&node, &request, step_timeout).await)
+            }
+            Action::HandOver(id, node) => {
+                let outcome = self.parts.writer.hand_over(&node).await;
+                Event::Returned(id, outcome.map_err(CallError::of))
+            }
+            Action::Store(record) => {
+                let storing = self.parts.records.put(TABLE, &record.id, &*record);
+                Event::Stored(match timeout(STORE_TIMEOUT, storing).await {
+                    Ok(stored) => stored.map_err(|error| error.to_string()),
+                    Err(_) => Err("the store does not respond".to_owned()),
+                })
+            }
+        }
+    }
+
+    async fn request_step(
+        &self,
+        node: &str,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<(), CallError> {
+        let member = self
+            .member(node)
+            .ok_or_else(|| CallError::of("it has left"))?;
+        let Err(error) = self
+            .parts
+            .rpc
+            .call::<()>(&member, STEP, request, limit)
+            .await
+        else {
+            return Ok(());
+        };
+        let mut error = CallError::of(error);
+        // The error has the script's last line already, so nothing essential is lost if this call fails.
+        if matches!(request.step, Step::Install | Step::Migrate)
+            && let Ok(fitness) = self.fitness(&member).await
+        {
+            error.output = fitness.output;
+        }
+        Err(error)
+    }
+
+    async fn keep_observing(
+        self: Arc<Self>,
+        id: String,
+        nodes: Vec<String>,
+        wants_view: Arc<Notify>,
+        events: mpsc::Sender<Event>,
+    ) {
+        let mut tally = Tally::default();
+        loop {
+            let asked = Instant::now();
+            let seen = join_all(nodes.iter().map(|node| self.see(node)));
+            let (seen, responses) =
+                tokio::join!(seen, tally.advance(&self.parts.apps.proxies, &nodes));
+            // A history that cannot be read shows no later deployment, but the nodes would refuse this one's steps.
+            let newest = self.list().ok().and_then(|it| it.items.into_iter().next());
+            let view = View {
+                asked,
+                nodes: BTreeMap::from_iter(nodes.iter().cloned().zip(seen)),
+                responses,
+                named_writer: self.parts.writer.status().status.report.writer,
+                is_superseded: newest.as_ref().is_some_and(|it| it.id > id),
+            };
+            if events.send(Event::Observed(view)).await.is_err() {
+                return;
+            }
+            let is_paused = newest.is_some_and(|it| it.is_paused);
+            let interval = if is_paused {
+                VIEW_INTERVAL_PAUSED
+            } else {
+                VIEW_INTERVAL
+            };
+            let _ = timeout(interval, wants_view.notified()).await;
+        }
+    }
+
+    async fn see(&self, node: &str) -> Seen {
+        let Some(member) = self.member(node).filter(Member::is_present) else {
+            return Seen::Down;
+        };
+        let apps = &self.parts.apps;
+        let services = timeout(REPORT_TIMEOUT, apps.services(&member));
+        let (Ok(fitness), Ok(Ok(services))) = tokio::join!(self.fitness(&member), services) else {
+            return Seen::Silent;
+        };
+        let is_used = member.weight() > 0 && !member.directive.drain;
+        Seen::Up(Box::new(Report {
+            fitness,
+            services,
+            is_eligible: member.metadata.app.healthy,
+            is_in_rotation: apps.is_serving(node) || !is_used,
+        }))
+    }
+
+    async fn fitness(&self, member: &Member) -> std::io::Result<Fitness> {
+        self.parts
+            .rpc
+            .call(member, PROGRESS, &(), REPORT_TIMEOUT)
+            .await
+    }
+}

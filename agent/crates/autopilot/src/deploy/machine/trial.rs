@@ -1,0 +1,187 @@
+//! Judges the new version by every view, on all nodes that have started it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::condition::{Condition, Observer};
+
+use super::plan::Plan;
+use super::view::{Seen, View};
+use super::{HANDOVER_TIMEOUT, SILENCE_MAX};
+use crate::error_rate::Responses;
+
+#[derive(Debug)]
+pub(super) struct Trial {
+    /// The id of the deployment.
+    deployment: String,
+    is_app_on_writer: bool,
+    start_limit: Duration,
+    /// The limit is shorter than `[app] start_timeout`.
+    is_limit_short: bool,
+    nodes: BTreeMap<String, Node>,
+    /// From this time on, the app on the writer must be the new one.
+    has_writer_since: Option<Instant>,
+    lacks_writer_since: Option<Instant>,
+    /// When the previous view was asked, which is when the next one's responses begin.
+    counted_until: Option<Instant>,
+    /// The old version's responses.
+    baseline: Responses,
+    responses: Responses,
+    is_serving: bool,
+}
+
+#[derive(Debug)]
+struct Node {
+    /// When it was told to start the new version.
+    started: Instant,
+    /// When it confirmed that.
+    confirmed: Option<Instant>,
+    observer: Observer,
+    starting_since: Option<Instant>,
+    silent_since: Option<Instant>,
+}
+
+impl Trial {
+    pub(super) fn new(deployment: &str, plan: &Plan, now: Instant) -> Self {
+        Self {
+            deployment: deployment.to_owned(),
+            is_app_on_writer: plan.is_app_on_writer,
+            start_limit: plan.start_limit(),
+            is_limit_short: plan.start_limit() < plan.start_timeout,
+            nodes: BTreeMap::new(),
+            has_writer_since: (plan.nodes.len() == 1).then_some(now),
+            lacks_writer_since: None,
+            counted_until: None,
+            baseline: Responses::default(),
+            responses: Responses::default(),
+            is_serving: false,
+        }
+    }
+
+    pub(super) fn start(&mut self, node: &str, now: Instant) {
+        let started = Node {
+            started: now,
+            confirmed: None,
+            observer: Observer::default(),
+            starting_since: None,
+            silent_since: None,
+        };
+        self.nodes.insert(node.to_owned(), started);
+    }
+
+    pub(super) fn confirm(&mut self, node: &str, now: Instant) {
+        let node = self.nodes.get_mut(node).expect("it was started");
+        node.confirmed = Some(now);
+    }
+
+    pub(super) fn note_handover(&mut self, now: Instant) {
+        self.has_writer_since = Some(now);
+    }
+
+    /// Whether the last view showed the new version ready wherever it must run.
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_serving
+    }
+
+    /// Whether the site has visitors, of whom none has reached the new version.
+    pub(super) fn lacks_requests(&self) -> bool {
+        self.responses.all == 0 && self.baseline.all > 0
+    }
+
+    /// Fails with the cause if the new version has failed.
+    pub(super) fn judge(&mut self, view: &View, is_paused: bool) -> Result<(), String> {
+        self.count(view, is_paused);
+        self.is_serving = true;
+        let is_due = |node: &Node| node.confirmed.is_some_and(|at| at <= view.asked);
+        let due = self.nodes.iter().filter(|(_, node)| is_due(node));
+        let due = Vec::from_iter(due.map(|(name, _)| name.clone()));
+        for name in &due {
+            self.is_serving &= self.judge_node(name, view)?;
+        }
+        if self.is_app_on_writer && !due.is_empty() {
+            self.is_serving &= self.judge_writer(view)?;
+        }
+        self.responses.compare_with(self.baseline)
+    }
+
+    /// The old version's errors stop counting once the new one runs, which may cause them. A pause may last for hours,
+    /// however, and what fails both versions then is no fault of the new one.
+    fn count(&mut self, view: &View, is_paused: bool) {
+        let since = self.counted_until.replace(view.asked);
+        for (name, responses) in &view.responses {
+            match self.nodes.get(name) {
+                Some(node) if since >= Some(node.started) => {
+                    self.responses = self.responses.plus(*responses);
+                }
+                None if self.nodes.is_empty() || is_paused => {
+                    self.baseline = self.baseline.plus(*responses);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns whether the node is as it should be.
+    fn judge_node(&mut self, name: &str, view: &View) -> Result<bool, String> {
+        let node = self.nodes.get_mut(name).expect("it was started");
+        let report = match &view.nodes[name] {
+            Seen::Up(report) => report,
+            // A standby serves nobody. If it was the writer, `judge_writer` notices.
+            Seen::Down | Seen::Silent if self.is_app_on_writer => return Ok(true),
+            Seen::Down => return Err(format!("{name} is down")),
+            Seen::Silent if has_lasted(&mut node.silent_since, view, SILENCE_MAX) => {
+                return Err(format!("{name} does not respond"));
+            }
+            Seen::Silent => return Ok(false),
+        };
+        node.silent_since = None;
+        // A node that has lost contact with the coordinator returns to the previous version by itself.
+        if report.fitness.installed.as_ref() != Some(&self.deployment) {
+            return Err(format!("{name} no longer has the new version"));
+        }
+        let condition = node.observer.observe(&report.services);
+        if condition != Condition::Starting {
+            node.starting_since = None;
+        }
+        match condition {
+            Condition::Crashed(crash) => Err(crash.on(name)),
+            Condition::Starting if has_lasted(&mut node.starting_since, view, self.start_limit) => {
+                let limit = self.start_limit;
+                let key = if self.is_limit_short {
+                    "trial"
+                } else {
+                    "start"
+                };
+                Err(format!(
+                    "the app on {name} does not serve after {limit:?}; if this version needs longer to start, raise [app] {key}_timeout"
+                ))
+            }
+            Condition::Starting => Ok(false),
+            Condition::Stopped => Ok(self.is_app_on_writer && !report.fitness.is_writer),
+            Condition::Ready => Ok(true),
+        }
+    }
+
+    /// Returns whether the writer has the new version. A failover to another updated node changes nothing.
+    fn judge_writer(&mut self, view: &View) -> Result<bool, String> {
+        if self.has_writer_since.is_none_or(|since| view.asked < since) {
+            return Ok(false);
+        }
+        let writers = Vec::from_iter(view.nodes.keys().filter(|it| view.is_writer(it)));
+        if writers.iter().any(|it| self.nodes.contains_key(*it)) {
+            self.lacks_writer_since = None;
+            Ok(true)
+        } else if let Some(writer) = writers.first() {
+            Err(format!("{writer} has become the writer before its update"))
+        } else if has_lasted(&mut self.lacks_writer_since, view, HANDOVER_TIMEOUT) {
+            Err("no node with the new version is the writer".to_owned())
+        } else {
+            Ok(false)
+        }
+    }
+}
+
+/// Notes that a state holds in this view, and returns whether it has held for `limit`.
+fn has_lasted(since: &mut Option<Instant>, view: &View, limit: Duration) -> bool {
+    view.asked >= *since.get_or_insert(view.asked) + limit
+}

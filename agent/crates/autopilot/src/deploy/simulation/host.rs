@@ -1,0 +1,338 @@
+//! A model of one node: its disk, its app, and the agent's part in a deployment.
+//!
+//! It decides with the product's own rules, which are in `history` and `protocol`.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant, SystemTime};
+
+use basic_agent_api_types::autopilot::{Phase, ServiceKind, ServiceProcess};
+use basic_agent_api_types::condition::Condition;
+use basic_agent_api_types::deploy::Deployment;
+
+use crate::deploy::history::{self, Duty};
+use crate::deploy::machine::{CallId, Report};
+use crate::deploy::protocol::{Fitness, Request, Step};
+
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIME: Duration = Duration::from_secs(1);
+const SCRIPT_TIME: Duration = Duration::from_secs(3);
+const MIGRATION_TIME: Duration = Duration::from_secs(8);
+/// The release `flaps` crashes this often, and systemd restarts it at once.
+const FLAP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A version's name says how it behaves.
+pub(super) const BAD_VERSIONS: [&str; 6] = [
+    "exits",
+    "flaps",
+    "hangs",
+    "errors",
+    "bad-script",
+    "bad-migration",
+];
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Code {
+    /// The id of its deployment.
+    pub(super) id: String,
+    pub(super) version: String,
+}
+
+/// Where the response to a step goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caller {
+    pub(super) coordinator: usize,
+    pub(super) call: CallId,
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) name: String,
+    pub(super) is_up: bool,
+    /// Its agent has caught up.
+    pub(super) is_started: bool,
+    /// `None` is half installed.
+    pub(super) disk: Option<Code>,
+    pub(super) app: Option<App>,
+    /// Its copy of the history, as its agent lists it.
+    pub(super) history: Vec<Deployment>,
+    pub(super) requests: VecDeque<(Caller, Request)>,
+    pub(super) is_withdrawn: bool,
+    /// The scheduled run that is in progress: when it began, and when it ends.
+    pub(super) job: Option<(SystemTime, Instant)>,
+    holds_launches: bool,
+    crashes: u64,
+    work: Option<Work>,
+}
+
+#[derive(Debug)]
+pub(super) struct App {
+    pub(super) code: Code,
+    launched: Instant,
+}
+
+#[derive(Debug)]
+struct Work {
+    /// `None` if the node returns to the current version by itself.
+    caller: Option<Caller>,
+    step: Step,
+    code: Code,
+    ends: Instant,
+}
+
+/// What a host has done in one tick.
+pub(super) enum Effect {
+    Responded(Caller, Result<(), String>),
+    BeganMigration(Code),
+    Migrated(Code),
+    Launched(Code),
+}
+
+impl Code {
+    pub(super) fn of(deployment: &Deployment) -> Self {
+        Self {
+            id: deployment.id.clone(),
+            version: deployment.version.clone(),
+        }
+    }
+}
+
+impl Host {
+    pub(super) fn new(name: String, code: Code, history: Vec<Deployment>) -> Self {
+        Self {
+            name,
+            is_up: true,
+            is_started: true,
+            disk: Some(code),
+            app: None,
+            history,
+            requests: VecDeque::new(),
+            is_withdrawn: false,
+            job: None,
+            holds_launches: false,
+            crashes: 0,
+            work: None,
+        }
+    }
+
+    /// Only the disk and the history survive.
+    pub(super) fn die(&mut self) {
+        let history = std::mem::take(&mut self.history);
+        let placeholder = Code::of(&Deployment::default());
+        *self = Self {
+            is_up: false,
+            is_started: false,
+            disk: self.disk.take(),
+            ..Self::new(self.name.clone(), placeholder, history)
+        };
+    }
+
+    pub(super) fn is_migrating(&self) -> bool {
+        self.work
+            .as_ref()
+            .is_some_and(|it| it.step == Step::Migrate)
+    }
+
+    pub(super) fn is_eligible(&self) -> bool {
+        self.is_up && self.is_started && !self.is_withdrawn
+    }
+
+    /// The version whose app takes requests here now.
+    pub(super) fn serving(&self, now: Instant) -> Option<&str> {
+        let is_ready = self.is_eligible() && self.process(now).phase == Phase::Ready;
+        Some(
+            self.app
+                .as_ref()
+                .filter(|_| is_ready)?
+                .code
+                .version
+                .as_str(),
+        )
+    }
+
+    pub(super) fn report(&self, is_writer: bool, now: Instant) -> Report {
+        let fitness = Fitness {
+            is_passive: !self.is_started,
+            is_busy: self.is_migrating(),
+            is_writer,
+            is_withdrawn: self.is_withdrawn,
+            is_settled: !self.is_withdrawn && self.work.is_none(),
+            installed: self.disk.as_ref().map(|it| it.id.clone()),
+            runs: self
+                .job
+                .iter()
+                .map(|(began, _)| ("report".to_owned(), *began))
+                .collect(),
+            trial_timeout: Some(TRIAL_TIMEOUT),
+            ..Fitness::default()
+        };
+        Report {
+            fitness,
+            services: vec![self.process(now)],
+            is_eligible: self.is_eligible(),
+            is_in_rotation: self.serving(now).is_some(),
+        }
+    }
+
+    /// With `runs_app`, the app is meant to run here now.
+    pub(super) fn tick(&mut self, runs_app: bool, now: Instant) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        if !runs_app || !self.is_started {
+            self.stop_app(now);
+        } else if self.app.is_none() && !self.holds_launches {
+            let code = self
+                .disk
+                .clone()
+                .expect("nothing starts on half installed code");
+            effects.push(Effect::Launched(code.clone()));
+            self.app = Some(App {
+                code,
+                launched: now,
+            });
+        }
+        self.job.take_if(|(_, ends)| *ends <= now);
+        if self.work.is_some() {
+            self.finish_work(now, &mut effects);
+        } else if let Some((caller, request)) = self.requests.pop_front() {
+            self.begin_step(caller, &request, now, &mut effects);
+        } else {
+            self.follow_history(now);
+        }
+        effects
+    }
+
+    pub(super) fn stop_app(&mut self, now: Instant) {
+        self.crashes = self.process(now).unit_crashes;
+        self.app = None;
+    }
+
+    fn begin_step(
+        &mut self,
+        caller: Caller,
+        request: &Request,
+        now: Instant,
+        effects: &mut Vec<Effect>,
+    ) {
+        let installed = self.disk.as_ref().map(|it| it.id.as_str());
+        let deployment = history::running(&self.history, &request.deployment);
+        let Some(deployment) = deployment.filter(|it| history::fits(request.step, it, installed))
+        else {
+            return effects.push(Effect::Responded(caller, Err("refused".to_owned())));
+        };
+        let code = Code::of(deployment);
+        if request.step == Step::Migrate {
+            effects.push(Effect::BeganMigration(code.clone()));
+        }
+        let start_timeout = request.start_timeout.unwrap_or(START_TIMEOUT);
+        self.begin_work(Some(caller), request.step, code, start_timeout, now);
+    }
+
+    fn begin_work(
+        &mut self,
+        caller: Option<Caller>,
+        step: Step,
+        code: Code,
+        start_timeout: Duration,
+        now: Instant,
+    ) {
+        self.holds_launches = step.holds_launches();
+        let time = match step {
+            Step::Withdraw | Step::AwaitMigration => {
+                self.is_withdrawn = step == Step::Withdraw;
+                Duration::ZERO
+            }
+            Step::Install => {
+                self.disk = None;
+                SCRIPT_TIME
+            }
+            Step::Migrate => MIGRATION_TIME,
+            Step::Activate => {
+                self.stop_app(now);
+                start_timeout
+            }
+        };
+        self.work = Some(Work {
+            caller,
+            step,
+            code,
+            ends: now + time,
+        });
+    }
+
+    fn finish_work(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let process = self.process(now);
+        let is_over = |it: &mut Work| {
+            it.ends <= now || it.step == Step::Activate && Condition::is_decided(&process)
+        };
+        let Some(work) = self.work.take_if(is_over) else {
+            return;
+        };
+        let is_good = match work.step {
+            Step::Withdraw | Step::AwaitMigration => true,
+            Step::Install => work.code.version != "bad-script",
+            Step::Migrate => work.code.version != "bad-migration",
+            Step::Activate => matches!(
+                Condition::of(&process),
+                Condition::Ready | Condition::Stopped
+            ),
+        };
+        match work.step {
+            Step::Install if is_good => self.disk = Some(work.code.clone()),
+            Step::Migrate if is_good => effects.push(Effect::Migrated(work.code.clone())),
+            Step::Activate => self.is_withdrawn = false,
+            _ => {}
+        }
+        match work.caller {
+            Some(caller) => {
+                let result = is_good
+                    .then_some(())
+                    .ok_or_else(|| "it has failed".to_owned());
+                effects.push(Effect::Responded(caller, result));
+            }
+            None if work.step == Step::Install => {
+                self.begin_work(None, Step::Activate, work.code, START_TIMEOUT, now)
+            }
+            None => {}
+        }
+    }
+
+    fn follow_history(&mut self, now: Instant) {
+        let installed = self.disk.as_ref().map(|it| it.id.as_str());
+        match history::duty(&self.history, &self.name, installed, self.is_started) {
+            Duty::Wait => {}
+            Duty::Install(current) => {
+                self.is_withdrawn = true;
+                self.begin_work(None, Step::Install, Code::of(current), START_TIMEOUT, now);
+            }
+            Duty::Serve => {
+                self.is_started = true;
+                self.is_withdrawn = false;
+                self.holds_launches = false;
+            }
+            Duty::ServeOwn | Duty::StayOut(_) => unreachable!("the history begins with a success"),
+        }
+    }
+
+    fn process(&self, now: Instant) -> ServiceProcess {
+        let mut process = ServiceProcess::default();
+        process.kind = ServiceKind::App;
+        process.is_checked = true;
+        process.unit_crashes = self.crashes;
+        process.phase = Phase::Stopped;
+        let Some(App { code, launched }) = &self.app else {
+            return process;
+        };
+        let age = now - *launched;
+        process.phase = match code.version.as_str() {
+            _ if age < START_TIME => Phase::Starting,
+            "hangs" | "exits" => Phase::Starting,
+            _ => Phase::Ready,
+        };
+        if code.version == "exits" && age >= START_TIME {
+            process.error = Some("exited".to_owned());
+        } else if code.version == "flaps" {
+            process.unit_crashes += age.as_secs() / FLAP_INTERVAL.as_secs();
+        }
+        process
+    }
+}
