@@ -7,6 +7,7 @@ version and the variable KEY. The version's name says what is wrong with it.
 import os
 import runpy
 import sys
+import time
 from contextlib import closing, suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -18,6 +19,12 @@ if URL.startswith("sqlite"):
     import sqlite3
 
     connect = partial(sqlite3.connect, urlsplit(URL).path, timeout=30)
+elif URL.startswith("mysql"):
+    import pymysql
+
+    parts = urlsplit(URL)
+    login = {"user": parts.username, "password": parts.password or "", "database": parts.path[1:]}
+    connect = partial(pymysql.connect, host=parts.hostname, port=parts.port or 3306, **login)
 else:
     import psycopg
 
@@ -26,7 +33,7 @@ else:
 
 def execute(statement):
     with closing(connect()) as connection:
-        connection.execute(statement)
+        connection.cursor().execute(statement)
         connection.commit()
 
 
@@ -37,7 +44,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         name = self.rfile.read(int(self.headers["Content-Length"])).decode()
-        if VERSION == "errors":
+        if VERSION == "errors" or KEY == "read-only":
             return self.respond(500)
         execute(f"INSERT INTO orders (name) VALUES ('{name}')")
         self.respond(200)
@@ -55,10 +62,12 @@ class Handler(BaseHTTPRequestHandler):
 
 
 if COMMAND and VERSION == "bad-migration":
+    print("adding a column", flush=True)
     sys.exit("the column exists already")
 elif COMMAND:
     execute(f"INSERT INTO migrations (version) VALUES ('{VERSION}')")
 elif VERSION == "exits" or KEY == "wrong":
     sys.exit("cannot start")
 else:
+    time.sleep(3600 if VERSION == "hangs" else 5 if KEY == "slow" else 0)
     ThreadingHTTPServer(("127.0.0.1", int(PORT)), Handler).serve_forever()

@@ -1,5 +1,6 @@
 """A team changes its Compose project in a running cluster. Run by `scripts/soak containers`."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -153,6 +154,10 @@ def test_a_deployment_goes_behind_the_web_server_and_migrates(boot):
     }
     start_alone(host, replace(TEAM, files=files))
     assert "the command of migrate" in host.sh(f"{INIT} 2>&1")
+    # No registry has these images, so the app and the commands start only if the agent never pulls.
+    own = files["compose.override.yaml"]
+    eager = re.sub(r"(\n  (?:web|migrate):\n)", r"\1    pull_policy: always\n", own)
+    host.write("shop/compose.override.yaml", eager)
     host.start_agent()
     wait(lambda: host.request(PROXY, "/all").expect(200))
     assert host.sh("basic-agent exec -- printenv VERSION") == "1\n"

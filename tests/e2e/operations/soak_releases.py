@@ -1,5 +1,6 @@
 """Deployments that meet faults. Run by `scripts/soak deploy`, as root."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -7,9 +8,9 @@ import pytest
 from harness.cluster import hosts_of
 from harness.steps.releases import Shop
 from harness.stores import primary_store
-from harness.support import wait
+from harness.support import repeating, wait
 
-pytestmark = pytest.mark.engines("postgres", "sqlite")
+pytestmark = pytest.mark.engines("mariadb", "postgres", "sqlite")
 
 
 @pytest.fixture
@@ -70,7 +71,12 @@ def test_a_first_deployment_that_fails_leaves_the_old_code_serving(shop):
         assert "stays out of rotation" in client.cli("deploy errors", code=1)
     wait(lambda: {client.read().text for _ in range(12)} == {"v1 first"})
     wait(lambda: "app-outdated" in [each["kind"] for each in client.findings()])
-    client.cli("deploy v2")
+    [held] = [host for host in shop.hosts if [host.name] == shop.history(client)[0]["held"]]
+    began = time.monotonic()
+    held.stop()
+    print(f"the held node has stopped in {time.monotonic() - began:.1f} s")
+    held.start()
+    wait(client.cli, "deploy v2")
     shop.wait_version("v2")
     wait(lambda: "app-outdated" not in [each["kind"] for each in client.findings()])
 
@@ -83,3 +89,36 @@ def test_lasting_errors_are_reported(shop):
     client.cli("restart --rolling")
     with shop.visitors(client):
         wait(lambda: "app-errors" in client.cli("status"))
+
+
+def test_a_failover_in_the_middle_ends_the_deployment_and_the_next_one_succeeds(shop):
+    shop.hosts[0].cli("deploy v1")
+    coordinator = shop.hosts.roles()[0]
+    coordinator.cli("deploy v2 --pause")
+    [updated] = [host for host in shop.hosts if shop.installed(host) == "v2"]
+    updated.kill()
+    wait(lambda: shop.history(coordinator)[0]["state"] == "failed")
+    others = shop.hosts.without(updated)
+    shop.wait_version("v1", hosts=others)
+    wait(lambda: "failed" in coordinator.cli("members"))
+    assert f"{updated.name} was skipped" in coordinator.cli("deploy v3")
+    updated.start()
+    shop.wait_version("v3")
+
+
+def test_a_release_that_never_serves_only_delays_the_visitors(engine, directory):
+    with hosts_of(directory, engine, primary_store(engine)) as hosts:
+        shop = Shop(hosts, {"app": {"run_on": "writer"}})
+        client, waits = hosts[0], []
+
+        def visit():
+            began = time.monotonic()
+            shop.visit(client)
+            waits.append(time.monotonic() - began)
+
+        client.cli("deploy v1")
+        with repeating(visit):
+            assert "v1 is back on every node" in client.cli("deploy hangs", code=1)
+        print(f"{engine}: a release that never serves: the longest wait was {max(waits):.1f} s")
+        assert shop.failures == []
+        shop.wait_version("v1")

@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from harness.servers.mail import MailServer
 from harness.servers.receivers import Receiver, put
 from harness.steps.observing import wait_finding
 from harness.support import Process, free_ports, request, wait
@@ -206,11 +207,44 @@ def test_robots_signing_limits_and_errors_inside_a_200(agents, receiver, directo
     assert "310000" in node.cli("alerts test ding", code=1)
 
 
+def test_slack_feishu_and_email(agents, receiver, directory):
+    node, secret = agents[0], directory / "secret"
+    secret.write_text("SECret\n")
+    feishu = {"url": f"{receiver.url}/feishu", "secret_file": str(secret)}
+    agents.configure("alert_receivers.feishu", format="feishu", **feishu)
+    agents.configure("alert_receivers.slack", format="slack", url=f"{receiver.url}/slack")
+    node.settings["alert_rules.busy"] = ALWAYS
+    responses = {"/feishu": b'{"code": 0, "msg": "success"}', "/slack": b"ok"}
+    receiver.script = lambda call: (200, responses[call.path])
+    with MailServer("alerts@example.org", "SECret") as mails:
+        mailing = {"from": "alerts@example.org", "to": ["a@example.org", "b@example.org"]}
+        mailing |= {"server": f"127.0.0.1:{mails.port}", "secret_file": str(secret)}
+        agents.configure("alert_receivers.mail", format="email", **mailing)
+        agents.start(nodes=1)
+        recipients, mail = wait(lambda: mails.received[0])
+        assert recipients == mailing["to"] and mail["Message-ID"] and mail["Date"]
+        assert mail["Subject"].startswith("[FIRING]") and "busy (warning" in mail.get_content()
+        sent = wait(lambda: len(receiver.calls) > 1 and {it.path: it.json for it in receiver.calls})
+        assert "[FIRING] busy" in sent["/slack"]["text"]
+        body = sent["/feishu"]
+        assert body["msg_type"] == "text" and "[FIRING] busy" in body["content"]["text"]
+        digest = hmac.digest(f"{body['timestamp']}\nSECret".encode(), b"", "sha256")
+        assert base64.b64decode(body["sign"]) == digest
+        assert abs(int(body["timestamp"]) - time.time()) < 3600
+
+        secret.write_text("wrong")
+        responses["/feishu"] = b'{"code": 19021, "msg": "sign match fail"}'
+        assert "19021" in node.cli("alerts test feishu", code=1)
+        assert "535" in node.cli("alerts test mail", code=1)
+
+
 def test_incomplete_settings_are_refused(agents):
+    agents.configure("alert_receivers.mail", format="email")
     agents.configure("alert_rules.member-faild", enabled=False)
     agents.configure("alert_rules.errors", metric="traffic_error_ratio")
     agents.configure("alert_receivers.chat", format="wecom")
     agents[0].write_config()
     output = agents[0].cli("config check", code=2)
     assert 'did you mean "member-failed"?' in output
-    assert all(f"needs {what}" in output for what in ("metric", "above or below", "url")), output
+    lacking = "metric", "above or below", "url", "server, from and to"
+    assert all(f"needs {what}" in output for what in lacking), output

@@ -57,7 +57,10 @@ def renew(internet, machines):
         assert new != old
         return new
 
-    return wait(new_everywhere)
+    new = wait(new_everywhere)
+    # A handover would interrupt what certbot does after it has saved the certificate.
+    wait(lambda: "running" not in machines[0].sh("basic-agent jobs --json"))
+    return new
 
 
 def upgrade(machine):

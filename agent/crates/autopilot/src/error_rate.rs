@@ -57,6 +57,11 @@ impl Responses {
         }
     }
 
+    /// Whether there are more errors than chance explains.
+    pub(crate) fn has_many_errors(self) -> bool {
+        self.errors >= ERRORS_MIN
+    }
+
     /// The one with the greater share of errors.
     pub(crate) fn worse(self, other: Self) -> Self {
         std::cmp::max_by_key(self, other, |it| it.percent())

@@ -86,7 +86,9 @@ impl Deploy {
             )?;
         }
         let is_as_asked = if is_taken_back {
-            deployment.state == DeploymentState::RolledBack
+            // Before a first deployment there is no version whose return the coordinator could wait for.
+            let is_first = deployment.previous.is_none() && deployment.held.is_empty();
+            deployment.state == DeploymentState::RolledBack || deployment.is_cancelled && is_first
         } else {
             deployment.state == DeploymentState::Succeeded || deployment.is_paused
         };

@@ -20,7 +20,7 @@ REPORT = "cp release.py ../reported; while [ -e ../hold-report ]; do sleep 0.1; 
 class Shop:
     """With SQLite the app runs on the writer, and otherwise on all nodes."""
 
-    def __init__(self, hosts):
+    def __init__(self, hosts, settings=None):
         self.hosts, self.orders, self.failures = hosts, [], []
         self._numbers = itertools.count()
         for host in hosts:
@@ -50,6 +50,8 @@ class Shop:
                 "migrate": [*app, "migrate"],
                 "observe": "2s",
             }
+        for table, values in (settings or {}).items():
+            hosts.configure(table, **values)
         hosts.start(*SCHEMA)
 
     def visit(self, host):

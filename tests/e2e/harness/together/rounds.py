@@ -37,6 +37,8 @@ class Round:
         self.stack = stack
         self.traffic = traffic
         self.report = report
+        if any(event.kind == "rollback" for event in plan.actions):
+            stack.ensure_earlier_release(f"b{report.round}")
         self.began = time.time()
         self.freezes: list[Freeze] = []
         self._roles = self._current_roles()

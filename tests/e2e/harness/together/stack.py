@@ -136,6 +136,12 @@ class Stack:
                 deleted.append(f"{host.name}:{path}")
         return deleted
 
+    def ensure_earlier_release(self, name: str) -> None:
+        """Each rollback goes further back, so a series of them would end in refusals."""
+        if not self.hosts[0].api("/v1/deployments").get("rollback_to"):
+            self.hosts[0].agent(f"deploy {name}").expect()
+            self.wait_well()
+
     def wait_well(self) -> None:
         def is_well() -> bool:
             self.delete_saved_copies()

@@ -72,12 +72,16 @@ impl Apps {
         let mut responses = Responses::default();
         loop {
             responses = responses.plus(tally.advance(&self.proxies, &nodes).await[&nodes[0]]);
-            responses
-                .compare_with(baseline)
-                .map_err(RestartFailure::Erring)?;
+            let is_over = began.elapsed() >= time;
+            // The first response may be an error by chance.
+            if is_over || responses.has_many_errors() {
+                responses
+                    .compare_with(baseline)
+                    .map_err(RestartFailure::Erring)?;
+            }
             if let Condition::Crashed(crash) = observer.observe(&self.supervisor.describe()) {
                 return Err(RestartFailure::Crashed(crash.on(&nodes[0])));
-            } else if began.elapsed() >= time {
+            } else if is_over {
                 return Ok(());
             }
             sleep(JUDGING_INTERVAL).await;

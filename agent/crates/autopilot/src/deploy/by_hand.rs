@@ -1,6 +1,6 @@
 //! Notices what a person has changed in the app's files since this node's last update, and saves it from the next.
 //!
-//! Each update leaves a fingerprint: the hash of every file that the nodes also compare with each other.
+//! Each update leaves a fingerprint: the hash of every file of the app's code and settings.
 //!
 //! - Code that has changed or is gone is a finding, and makes `deploy` refuse.
 //! - New files and settings files are not, because most update scripts leave them alone.

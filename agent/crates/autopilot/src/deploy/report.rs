@@ -112,7 +112,7 @@ fn failures(history: &[Deployment], recent: &str) -> Vec<Finding> {
             (None, _) => "and there is no earlier one to return to".to_owned(),
         };
         let interrupted = || format!("its coordinator {} has stopped", it.coordinator);
-        Finding::warning(Kind::DeploymentFailed, format!("the deployment of {} has failed, {outcome}", it.version))
+        Finding::error(Kind::DeploymentFailed, format!("the deployment of {} has failed, {outcome}", it.version))
             .subject(format!("deployment {}", it.id))
             .cause(it.error.clone().unwrap_or_else(interrupted))
             .next("`basic-agent deploy --list` shows it, and `basic-agent logs --all --source deploy` the scripts' output")

@@ -20,6 +20,13 @@ const BUILD_DIRECTORIES: [&str; 4] = [".next", ".bundle", "build", "target"];
 /// Lists of dependencies. They stand for the installed packages, which are not read.
 const MANIFESTS: [&str; 4] = ["Gemfile", "package.json", "composer.json", "go.sum"];
 
+/// Sources that earlier releases do not compare between nodes. Only a node's own fingerprint has them, or nodes would seem
+/// to differ during an upgrade.
+const LOCAL_EXTENSIONS: [&str; 14] = [
+    "ejs", "hbs", "htm", "j2", "jinja", "jinja2", "less", "phtml", "scss", "sql", "svelte", "tpl",
+    "twig", "vue",
+];
+
 /// The hash of each file. A file in the app's directory has a relative name, since that directory may differ.
 pub(super) type Hashes = BTreeMap<String, blake3::Hash>;
 
@@ -210,7 +217,7 @@ fn walk(
             continue;
         } else if kind.is_dir() && !is_skipped(&path) {
             walk(places, &path, &name, budget, found);
-        } else if !kind.is_dir() && is_wanted(&path) && path.is_file() {
+        } else if !kind.is_dir() && (is_wanted(&path) || is_local(&path)) && path.is_file() {
             found.insert(name, path);
         }
     }
@@ -222,6 +229,11 @@ fn is_skipped(directory: &Path) -> bool {
     name == "releases"
         || BUILD_DIRECTORIES.contains(&name)
         || names::is_disposable_directory(directory)
+}
+
+/// Whether a file counts only for the changes by hand.
+pub(super) fn is_local(file: &Path) -> bool {
+    (file.extension()).is_some_and(|found| LOCAL_EXTENSIONS.iter().any(|it| found == *it))
 }
 
 fn is_wanted(file: &Path) -> bool {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use super::files::{Hashes, Places, Scanner};
+use super::files::{Hashes, Places, Scanner, is_local};
 use super::images::{self, Images};
 use crate::command::UnitFacts;
 
@@ -38,6 +38,8 @@ pub(crate) struct Scan {
     pub(super) directory: PathBuf,
     /// Those of the files, and of a Compose project's images.
     pub(super) hashes: Hashes,
+    /// Those of the files that the nodes do not compare with each other.
+    local: Hashes,
     /// The files that are known to hold the app's settings.
     pub(crate) settings: BTreeSet<PathBuf>,
 }
@@ -107,12 +109,16 @@ impl Scans {
                 .expect("they are recent, or were set above");
             places.others.extend_from_slice(&images.places);
             let mut hashes = state.scanner.scan(&places);
+            let local = hashes
+                .extract_if(.., |name, _| is_local(name.as_ref()))
+                .collect();
             *cost.lock() = state.scanner.cost;
             let directory = places.directory.unwrap_or_default();
             images.add_to(&mut hashes, &directory, &settings.node.data_dir);
             let scan = Arc::new(Scan {
                 directory,
                 hashes,
+                local,
                 settings: places.settings,
             });
             state.last = Some((Instant::now(), scan.clone()));
@@ -129,6 +135,8 @@ impl Scan {
             .hashes
             .iter()
             .filter(|(name, _)| !Path::new(name).starts_with(images::DIRECTORY));
-        files.map(|(name, hash)| (self.directory.join(name), hash))
+        files
+            .chain(&self.local)
+            .map(|(name, hash)| (self.directory.join(name), hash))
     }
 }

@@ -171,7 +171,7 @@ pub(crate) static WORKING_DIR: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/srv/app",
     },
-    "The working directory of the command and the jobs; by default the agent's.",
+    "The working directory of the command and the jobs; by default the agent's. exec and the scripts of [deploy] run there too, and by default in the app's directory.",
 );
 
 pub(crate) static ENVIRONMENT_FILE: Key<PathBuf> = Key::new(
@@ -200,7 +200,7 @@ pub(crate) static START_TIMEOUT: Key<Duration> = Key::new(
 pub(crate) static TRIAL_TIMEOUT: Key<Duration> = Key::new(
     id("trial_timeout"),
     Initial::Unset { example: "30s" },
-    "How long visitors wait for a new release or shared file to start, before the old one returns; by default three times as long as the last start, and at least 10s.",
+    "How long visitors wait for a new release or shared file to start, before the old one returns; by default three times as long as the last start, between 10s and start_timeout.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(3600));
 
@@ -261,7 +261,7 @@ pub(crate) static WIPES: Key<Wipes> = Key::new(
 pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
     id("dismiss"),
     Initial::Default(""),
-    "State of the app that need not be replicated or backed up, and is not reported, such as paths or addresses. Each finding names its entry.",
+    "State of the app that need not be replicated or backed up, and is not reported, such as paths or addresses, and files that may differ between hosts or change between deployments. Each finding names its entry.",
 );
 
 pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(

@@ -291,7 +291,7 @@ fn keys_variables_and_flags_are_each_unique() {
 fn every_key_of_the_schema_takes_effect_when_set() {
     // A unit excludes a command, and an environment file hides its arguments from `show`.
     let detected = "[app]\nunit = \"shop\"\nworking_dir = \"/srv\"\nenvironment_file = \"app.env\"\ndismiss = [\"locks\"]\n\
-        start_timeout = '1m'\nbusy_timeout = '1m'\n\
+        start_timeout = '1m'\ntrial_timeout = '1m'\nbusy_timeout = '1m'\n\
         [deploy]\nupdate = ['u']\nmigrate = ['m']\nuser = 'deploy'\ntimeout = '1m'\nobserve = '1s'\n\
         [redis]\nurl = 'redis://localhost'\npassword_file = 'p'\ndata_dir = 'r'\ncommand = ['valkey-server']\nlisten = ['10.0.0.1:6379']\nsocket = 's'";
     let offsite = "[backup]\nurl = 's3://b/p'\nendpoint = 'http://127.0.0.1:1'\nregion = 'r'\n\

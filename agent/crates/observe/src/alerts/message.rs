@@ -52,8 +52,9 @@ fn web_capacity(format: WebFormat, alerts: &[Alert]) -> usize {
     let bytes_max = match format {
         // The limit is 20,000 bytes of JSON, in which escaping can double the text.
         DingTalk | Feishu => 9900,
-        // Slack takes 40,000 characters, but Discord's imitation of it only 2,000.
-        WeCom | Slack => 2000,
+        WeCom => 2048,
+        // Slack takes 40,000 characters, but Discord's imitation of it only 2,000. Escaping adds a few.
+        Slack => 1800,
         Webhook | Alertmanager => return alerts.len(),
     };
     let mut bytes = TITLE_BYTES;

@@ -53,9 +53,15 @@ pub(crate) fn forget(settings: &mut DocumentMut) -> Result<bool> {
             .map(|(port, _)| *port)
             .or(proxied.filter(|_| public.get("server").is_none()));
         let key = Vec::from(["app", "url"].map(str::to_owned));
-        changes.extend(
-            port.map(|it| Edit::set(key, Value::from(format!("{start}:{it}")).to_string())),
-        );
+        // The plan finds a container by its plain port, and only then moves on to TLS with one of the site's names.
+        let is_front = start.starts_with("https:") && public.get("server").is_none();
+        changes.extend(port.map(|it| {
+            if is_front && it == HTTPS {
+                Edit::unset(key)
+            } else {
+                Edit::set(key, Value::from(format!("{start}:{it}")).to_string())
+            }
+        }));
     }
     edits::apply(settings, &changes)?;
     // The names may be the operator's.
@@ -108,6 +114,10 @@ mod tests {
             project,
             ["app.ports=[40000]", "app.url=http://127.0.0.1:8080"]
         );
+        let front = forgotten(
+            "public.ports = [80]\n[app]\nurl = 'https://127.0.0.1:9443'\nports = ['443:9443']",
+        );
+        assert_eq!(front, (true, vec!["app.ports=[]".to_owned()]));
         let plain = forgotten("app.url = \"http://127.0.0.1:8080\"");
         assert_eq!(
             plain,

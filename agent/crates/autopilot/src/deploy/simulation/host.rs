@@ -21,20 +21,11 @@ const MIGRATION_TIME: Duration = Duration::from_secs(8);
 /// The release `flaps` crashes this often, and systemd restarts it at once.
 const FLAP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A version's name says how it behaves.
-pub(super) const BAD_VERSIONS: [&str; 6] = [
-    "exits",
-    "flaps",
-    "hangs",
-    "errors",
-    "bad-script",
-    "bad-migration",
-];
-
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Code {
     /// The id of its deployment.
     pub(super) id: String,
+    /// It says how the code behaves.
     pub(super) version: String,
 }
 
@@ -290,7 +281,7 @@ impl Host {
                 effects.push(Effect::Responded(caller, result));
             }
             None if work.step == Step::Install => {
-                self.begin_work(None, Step::Activate, work.code, START_TIMEOUT, now)
+                self.begin_work(None, Step::Activate, work.code, START_TIMEOUT, now);
             }
             None => {}
         }

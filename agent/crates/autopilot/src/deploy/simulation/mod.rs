@@ -13,7 +13,6 @@ use std::time::Duration;
 use basic_agent_api_types::deploy::DeploymentState;
 use rand::RngExt as _;
 
-use self::host::BAD_VERSIONS;
 use self::world::{Coordinator, World};
 use super::history;
 use super::protocol::Decision;
@@ -89,9 +88,10 @@ fn disturb(world: &mut World) {
         8..12 => world.hosts[host].stop_app(world.now),
         12..40 => world.start_job(time),
         40..80 => {
-            let choice = world.rng.random_range(0..2 * BAD_VERSIONS.len());
+            let bad = world.bad_versions();
+            let choice = world.rng.random_range(0..2 * bad.len());
             let pauses = world.rng.random_bool(0.2);
-            world.deploy(host, BAD_VERSIONS.get(choice).unwrap_or(&"good"), pauses);
+            world.deploy(host, bad.get(choice).unwrap_or(&"good"), pauses);
         }
         80..120 => end_pauses(world),
         _ => {}
@@ -138,7 +138,7 @@ fn under_faults_every_deployment_ends_with_a_true_message_and_the_next_one_succe
             world.tick();
         }
         for record in &world.store {
-            let is_bad = BAD_VERSIONS.contains(&record.version.as_str());
+            let is_bad = world.bad_versions().contains(&record.version.as_str());
             assert!(
                 !(is_bad && record.state == DeploymentState::Succeeded),
                 "{record:?}"
@@ -157,7 +157,7 @@ fn under_faults_every_deployment_ends_with_a_true_message_and_the_next_one_succe
 #[test]
 fn a_bad_release_is_rolled_back_and_costs_the_visitors_of_a_cluster_seconds() {
     for_each_seed(SEEDS / 10, |world| {
-        for version in BAD_VERSIONS.into_iter().filter(|it| *it != "bad-migration") {
+        for version in world.bad_versions() {
             world.outage = Duration::ZERO;
             assert_eq!(
                 deploy(world, version),

@@ -110,6 +110,13 @@ impl World {
         }
     }
 
+    /// The versions that must fail here.
+    pub(super) fn bad_versions(&self) -> Vec<&'static str> {
+        let mut versions = vec!["exits", "flaps", "hangs", "errors", "bad-script"];
+        versions.extend((self.migration != Migration::None).then_some("bad-migration"));
+        versions
+    }
+
     /// Whether visitors wait for the migration too.
     pub(super) fn migrates_on_writer(&self) -> bool {
         self.migration == Migration::OnWriter
@@ -445,7 +452,7 @@ impl World {
             let has_it = host.disk.as_ref().is_some_and(|it| it.id == record.id);
             match record.state {
                 DeploymentState::Succeeded => {
-                    assert!(has_it, "{} lacks the version that is deployed", host.name)
+                    assert!(has_it, "{} lacks the version that is deployed", host.name);
                 }
                 DeploymentState::RolledBack => assert!(
                     !has_it,
