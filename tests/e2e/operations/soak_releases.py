@@ -11,6 +11,7 @@ from harness.stores import primary_store
 from harness.support import repeating, wait
 
 pytestmark = pytest.mark.engines("mariadb", "postgres", "sqlite")
+OF_A_START = {"app-outdated", "catching-up"}
 
 
 @pytest.fixture
@@ -71,11 +72,12 @@ def test_a_first_deployment_that_fails_leaves_the_old_code_serving(shop):
         assert "stays out of rotation" in client.cli("deploy errors", code=1)
     wait(lambda: {client.read().text for _ in range(12)} == {"v1 first"})
     wait(lambda: "app-outdated" in [each["kind"] for each in client.findings()])
-    [held] = [host for host in shop.hosts if [host.name] == shop.history(client)[0]["held"]]
+    [held] = [host for host in shop.hosts if host.name == shop.history(client)[0]["held"][0]]
     began = time.monotonic()
     held.stop()
     print(f"the held node has stopped in {time.monotonic() - began:.1f} s")
     held.start()
+    wait(lambda: {each["kind"] for each in held.findings()} & OF_A_START == {"app-outdated"})
     wait(client.cli, "deploy v2")
     shop.wait_version("v2")
     wait(lambda: "app-outdated" not in [each["kind"] for each in client.findings()])

@@ -58,6 +58,7 @@ def test_a_domain_is_added_and_removed_on_every_node_without_a_restart(agents, a
         request(node.http, "/health", headers={"Host": WWW}).expect(200)
     authority.point(WWW, "127.0.0.1")
     assert "expires" in second.cli("certificates add", WWW.upper())
+    assert WWW in second.cli("certificates list")
     certificate = served(authority, agents, WWW)
     for node in agents:
         assert presented(node.https, WWW) == certificate

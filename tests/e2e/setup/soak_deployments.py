@@ -127,3 +127,34 @@ def test_good_and_bad_releases_under_traffic(boot, kind):
         second.sh("(cat /etc/shop.env; echo KEY=new) | basic-agent config set agent/app.env")
         assert served("Key") == {"new"}
     wait_well(machines)
+
+
+def test_code_beside_data_a_supervisors_child_and_crashes_that_systemd_hides(boot):
+    """The unit's main process works in `/`, as pm2 does, and the code's directory is replicated."""
+    [machine] = boot(1)
+    install_agent(machine)
+    app = "import http.server as h\nh.test(h.SimpleHTTPRequestHandler, port=8080, bind='127.0.0.1')"
+    flaps = "import os, threading\nthreading.Timer(2, os._exit, [1]).start()\n"
+    machine.sh("useradd --system shop; install -d -o shop /srv/shop /srv/dist")
+    for version, text in {"v1": app, "flaps": flaps + app}.items():
+        machine.write(f"/srv/dist/{version}", text + "\n")
+    machine.write("/usr/local/bin/update-shop", "#!/bin/sh\ncp /srv/dist/$1 shop.py\n")
+    machine.write(
+        "/etc/systemd/system/shop.service",
+        "[Service]\nUser=shop\nRestart=always\n"
+        "ExecStart=/bin/sh -c '(cd /srv/shop; exec python3 shop.py); exit 1'\n"
+        "[Install]\nWantedBy=multi-user.target\n",
+    )
+    machine.sh("""chmod 755 /usr/local/bin/update-shop; chmod 644 /srv/dist/*
+        install -o shop -m 644 /srv/dist/v1 /srv/shop/shop.py
+        systemctl enable --now shop""")
+    wait(Client(machine, 8080).send, "GET", "/")
+    script = """--set 'deploy.update=["/usr/local/bin/update-shop"]'"""
+    data = """--database none --directory /srv/shop --set 'app.ignore=["/shop.py"]'"""
+    set_up(machine, init(machine, 8080, f"{data} {script}"))
+    assert machine.sh("basic-agent exec -- pwd") == "/srv/shop\n"
+    machine.sh("basic-agent deploy v1")
+    said = machine.sh("basic-agent deploy flaps 2>&1", code=1)
+    assert "systemd" in said or "was restarted" in said, said
+    machine.sh("echo '# a hotfix' >>/srv/shop/shop.py")
+    assert "/srv/shop/shop.py" in machine.sh("basic-agent deploy v1 2>&1", code=1)

@@ -1,8 +1,10 @@
 """`init` and `join`, a new node's own data, and what a healthy or a dead node reports."""
 
 import os
+import pty
 import shutil
 import sqlite3
+import subprocess
 import tomllib
 from contextlib import closing
 
@@ -11,7 +13,7 @@ import pytest
 from harness.engines import SERVERS
 from harness.launching import supervise
 from harness.nodes import AGENT, ITEMS
-from harness.support import free_ports, holds, run, wait, wait_no_findings
+from harness.support import TIMEOUT, free_ports, holds, run, wait, wait_no_findings
 
 sqlite_only = pytest.mark.engines("sqlite")
 APP_USER, AGENT_USER = 61001, 61002
@@ -26,6 +28,15 @@ def init(directory, *flags, code=0):
 
 def seed(node):
     return (*ITEMS, f"INSERT INTO items (name, amount) VALUES ('{node.name}', 0)")
+
+
+def test_join_prompts_for_the_token_in_a_terminal_and_needs_no_end_of_input(directory):
+    keyboard, terminal = pty.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
+        keys.write(b"mistyped\n")
+        options = {"stdin": stdin, "cwd": directory, "timeout": TIMEOUT, "capture_output": True}
+        ended = subprocess.run([AGENT, "join", "-"], text=True, check=False, **options)
+    assert ended.returncode != 0 and ended.stderr.startswith("Paste the join token")
 
 
 def test_init_writes_a_short_file_with_absolute_paths(directory):

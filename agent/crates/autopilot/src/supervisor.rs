@@ -157,6 +157,10 @@ impl Supervisor {
     /// Launches what runs on every node, and waits a bounded time until it is healthy or has failed.
     pub async fn start(&self) {
         self.started.cancel();
+        // A node that is unfit to serve launches nothing until a deployment has repaired it.
+        if *self.context.is_updating.borrow() {
+            return;
+        }
         let services = self.kept(false);
         join_all(services.iter().map(|it| it.await_launch(0, STARTUP_WAIT))).await;
         if self.status().state == ProcessState::Starting && !self.follows_writer() {

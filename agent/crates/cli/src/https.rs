@@ -24,12 +24,20 @@ const ORDER_POLL: Duration = Duration::from_millis(500);
 #[command(mut_args = |arg| if arg.get_id() == "renew" { arg } else { arg.global(true) })]
 pub(super) struct Certificates {
     #[command(subcommand)]
-    action: Option<Action>,
+    action: Option<Command>,
     #[command(flatten)]
     change: ChangeArgs,
     /// Order this domain's certificate now, without waiting for the result. It counts against the authority's limits.
     #[arg(long, value_name = "DOMAIN")]
     renew: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the certificates (the default).
+    List,
+    #[command(flatten)]
+    Change(Action),
 }
 
 #[derive(Debug, Subcommand)]
@@ -70,7 +78,7 @@ impl Certificates {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let Some(Action::Add { public, force, .. }) = &self.action else {
+        let Some(Command::Change(Action::Add { public, force, .. })) = &self.action else {
             return Ok(());
         };
         let may_ask = !force && !self.change.format.json && std::io::stdin().is_terminal();
@@ -100,15 +108,17 @@ impl Certificates {
         let response = match (&self.action, &self.renew) {
             (Some(_), Some(_)) => {
                 return Err(CliError::Agent(
-                    "--renew cannot be combined with add or remove".into(),
+                    "--renew cannot be combined with list, add or remove".into(),
                 ));
             }
-            (Some(action), None) => return self.change(action, &client, output).await,
+            (Some(Command::Change(action)), None) => {
+                return self.change(action, &client, output).await;
+            }
             (None, Some(domain)) => {
                 let target = target.segment(domain).segment("renew");
                 client.post(target, self.change.body(json!({}))).await?
             }
-            (None, None) => client.get(target).await?,
+            (Some(Command::List) | None, None) => client.get(target).await?,
         };
         if self.change.format.json {
             return output.document(&response.body);

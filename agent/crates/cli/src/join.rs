@@ -3,7 +3,7 @@
 //! A node that is already set up, such as a removed one, keeps its configuration. The token's secret replaces the
 //! one in the data directory, and the node counts as newly joined.
 
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::time::SystemTime;
 
 use basic_agent_config::{Environment, write_secret};
@@ -140,6 +140,10 @@ impl Join {
         output: &mut Output,
     ) -> Result<JoinToken, SetupError> {
         match self.token.as_deref() {
+            // A person would wait for a prompt, and the command for the end of its input.
+            Some("-") if io::stdin().is_terminal() => Ok(output
+                .ask("Paste the join token, and press Enter:")
+                .parse()?),
             Some("-") => {
                 let input = io::stdin().take(INPUT_MAX);
                 let text = basic_os::text::read_from(input).map_err(SetupError::Input)?;

@@ -60,7 +60,8 @@ impl Deployments {
                 sleep(WATCH_INTERVAL).await;
                 continue;
             }
-            if self.converge().await {
+            // Only another deployment can help a node that must stay out. It keeps its copy of the data meanwhile.
+            if self.converge().await || self.has_duty(|it| matches!(it, Duty::StayOut(_))).await {
                 return;
             }
             // The code's source may be lost with the cluster, and no other node would serve. `follow` tries again.
@@ -180,20 +181,48 @@ impl Deployments {
             }
             Step::Migrate => self.migrate().await?,
             Step::Activate => {
-                self.activate(request.start_timeout).await?;
+                let has_failed_before = deployment.error.is_some();
+                tokio::select! {
+                    outcome = self.activate(request.start_timeout) => outcome?,
+                    // A start that only returns errors would otherwise delay the rollback until its timeout.
+                    () = self.await_failure(&deployment.id), if !has_failed_before => {
+                        return Err("the deployment has failed meanwhile".to_owned());
+                    }
+                }
                 context.is_migrating.send_replace(false);
             }
         }
         Ok(())
     }
 
+    async fn await_failure(&self, id: &str) {
+        let has_failed = |it: Deployment| it.error.is_some();
+        while !self
+            .parts
+            .records
+            .get(TABLE, id)
+            .is_ok_and(|it| it.is_some_and(has_failed))
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Whether a deployment is running, whose outcome decides which version this node must have.
     async fn must_wait(&self) -> bool {
+        self.has_duty(|it| it == Duty::Wait).await
+    }
+
+    /// `converge` reports a history that cannot be read.
+    async fn has_duty(&self, is_wanted: fn(Duty<'_>) -> bool) -> bool {
         let installed = self.installed_id().await;
         let is_started = self.parts.apps.supervisor().is_started();
-        // `converge` reports a history that cannot be read.
         self.list().is_ok_and(|list| {
-            history::duty(&list.items, self.node(), installed.as_deref(), is_started) == Duty::Wait
+            is_wanted(history::duty(
+                &list.items,
+                self.node(),
+                installed.as_deref(),
+                is_started,
+            ))
         })
     }
 
@@ -284,6 +313,7 @@ impl Deployments {
         }
         self.install(current).await?;
         if !supervisor.is_started() {
+            supervisor.context.is_updating.send_replace(false);
             self.withdraw(None);
         } else if let Err(cause) = self.activate(None).await {
             // The supervisor reports and restarts an app that fails.

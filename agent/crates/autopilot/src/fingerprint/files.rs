@@ -41,7 +41,9 @@ pub(super) struct Places {
     pub(super) settings: BTreeSet<PathBuf>,
     /// Data, and what the agent itself writes.
     excluded: Vec<PathBuf>,
-    /// Directories of code within those.
+    /// The single files that `[app] ignore` exempts from a replicated directory. Only the changes by hand count them.
+    pub(super) exempted: Vec<PathBuf>,
+    /// Directories of code within the excluded ones.
     code: Vec<PathBuf>,
 }
 
@@ -109,13 +111,14 @@ impl Places {
             others,
             settings: own_settings,
             excluded: excluded.filter_map(|it| it.canonicalize().ok()).collect(),
+            exempted: exempted(settings),
             code: installation.code,
         }
     }
 
     fn is_excluded(&self, path: &Path) -> bool {
         let is_in = |trees: &[PathBuf]| trees.iter().any(|tree| path.starts_with(tree));
-        is_in(&self.excluded) && !is_in(&self.code)
+        is_in(&self.excluded) && !is_in(&self.code) && !is_in(&self.exempted)
     }
 }
 
@@ -134,6 +137,7 @@ impl Scanner {
             .iter()
             .chain(&places.others)
             .chain(&places.code)
+            .chain(&places.exempted)
         {
             let Ok(real) = paths::canonicalize(root, paths::Intent::Read) else {
                 continue;
@@ -186,6 +190,24 @@ impl Stamp {
             changed_nanoseconds: metadata.ctime_nsec(),
         }
     }
+}
+
+/// `--detect` names each file of code that lies beside data with a pattern such as `/shop.py`.
+fn exempted(settings: &Settings) -> Vec<PathBuf> {
+    let names = settings
+        .directories
+        .ignore
+        .iter()
+        .filter_map(|it| it.strip_prefix('/'));
+    let files = names.flat_map(|name| {
+        settings
+            .directories
+            .paths
+            .values()
+            .map(move |it| it.join(name))
+    });
+    let files = files.filter(|it| it.is_file() && (is_wanted(it) || is_local(it)));
+    files.filter_map(|it| it.canonicalize().ok()).collect()
 }
 
 fn walk(
@@ -279,5 +301,15 @@ mod tests {
         assert_eq!(scanner.scan(&places), first);
         fs::write(root.join("app.py"), "22").unwrap();
         assert_ne!(scanner.scan(&places)["app.py"], first["app.py"]);
+
+        let places = Places {
+            excluded: vec![root.clone()],
+            exempted: vec![root.join("app.py")],
+            ..places
+        };
+        assert_eq!(
+            Vec::from_iter(scanner.scan(&places).into_keys()),
+            ["app.py"]
+        );
     }
 }

@@ -109,11 +109,13 @@ impl Scans {
                 .expect("they are recent, or were set above");
             places.others.extend_from_slice(&images.places);
             let mut hashes = state.scanner.scan(&places);
-            let local = hashes
-                .extract_if(.., |name, _| is_local(name.as_ref()))
-                .collect();
             *cost.lock() = state.scanner.cost;
             let directory = places.directory.unwrap_or_default();
+            let home = directory.canonicalize().unwrap_or_default();
+            let is_own = |name: &String| {
+                is_local(name.as_ref()) || places.exempted.contains(&home.join(name))
+            };
+            let local = hashes.extract_if(.., |name, _| is_own(name)).collect();
             images.add_to(&mut hashes, &directory, &settings.node.data_dir);
             let scan = Arc::new(Scan {
                 directory,

@@ -48,7 +48,7 @@ impl Monitored for Files {
             if let Some(copy) = Swap::new(path).ok().and_then(|it| it.kept_edit()) {
                 findings.push(Finding::warning(Kind::ConfigConflict, format!("a local edit of {} was overwritten", path.display()))
                     .about(self.node()).cause(format!("the file is a copy of the shared file {id}"))
-                    .evidence(format!("the edit is kept beside it as {copy}"))
+                    .evidence(format!("the edit is kept beside it as {copy}; the copies of earlier edits have a number in their names"))
                     .next(format!("publish what you need of it with `basic-agent config set {id}`, and delete {copy}")));
             }
         }

@@ -3,7 +3,8 @@
 //! The old file stays beside it as `.NAME.previous` until the change is committed. The leading dot keeps it out of
 //! patterns such as `conf.d/*`. A file's first version can be aborted later still, and the cluster then has no version
 //! to return to, so the file that it replaced is kept as `.NAME.original`. The empty files `.NAME.absent` and
-//! `.NAME.created` stand for these two if there was no file. A local edit is kept as `.NAME.edited`.
+//! `.NAME.created` stand for these two if there was no file. A local edit is kept as `.NAME.edited`, and earlier ones as
+//! `.NAME.1.edited` and so on.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -62,7 +63,18 @@ impl Swap {
     pub(super) fn keep_edit(&self, is_known: impl Fn(&[u8]) -> bool) -> io::Result<()> {
         match optional(self.read())? {
             Some(old) if !self.is_unfinished() && !is_known(&old.content) => {
-                self.write(&self.sibling("edited"), &old.content, old.access)
+                let copy = self.sibling("edited");
+                if optional(paths::read(&copy))?.is_some_and(|earlier| earlier != old.content) {
+                    let mut numbered =
+                        (1_u32..).map(|number| self.sibling(&format!("{number}.edited")));
+                    fs::rename(
+                        &copy,
+                        numbered
+                            .find(|it| !it.exists())
+                            .expect("some number is free"),
+                    )?;
+                }
+                self.write(&copy, &old.content, old.access)
             }
             _ => Ok(()),
         }
@@ -236,6 +248,22 @@ mod tests {
         assert!(swap.holds(b"old"));
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_second_edit_does_not_replace_the_copy_of_the_first() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("app.conf");
+        for edit in ["one", "two", "two", "three"] {
+            fs::write(&path, edit).unwrap();
+            Swap::new(&path).unwrap().keep_edit(|_| false).unwrap();
+        }
+        let read =
+            |name| fs::read_to_string(directory.path().join(format!(".app.conf.{name}"))).unwrap();
+        assert_eq!(
+            ["1.edited", "2.edited", "edited"].map(read),
+            ["one", "two", "three"]
+        );
     }
 
     #[test]

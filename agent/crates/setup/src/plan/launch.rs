@@ -1,5 +1,6 @@
 //! Finds out how the agent can start and stop the app: by its systemd unit, or else by its command.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::path::PathBuf;
 
@@ -183,9 +184,26 @@ fn decide_command(plan: &mut Plan, request: &Request, main: &Process) -> Result<
 
 /// The directory of the app's code: where its process works, or else the project that its web server serves.
 pub(super) fn directory(app: &App) -> Option<PathBuf> {
+    let is_own = |it: &PathBuf| !names::is_shared(it) && !names::is_system(it);
     let projects = app.front.iter().flat_map(|it| it.projects());
-    let mut candidates = app.main.directory().into_iter().chain(projects);
-    let found = candidates.find(|it| !names::is_shared(it) && !names::is_system(it))?;
+    // A supervisor such as pm2 works in `/`. Its children name the directory if they agree.
+    let of_children = app
+        .family
+        .iter()
+        .filter_map(Process::directory)
+        .filter(is_own);
+    let of_children = BTreeSet::from_iter(of_children);
+    let agreed = of_children
+        .first()
+        .filter(|_| of_children.len() == 1)
+        .cloned();
+    let found = app
+        .main
+        .directory()
+        .into_iter()
+        .chain(projects)
+        .chain(agreed)
+        .find(is_own)?;
     // The kernel names the release to which a link leads now, and the next deployment moves that link.
     let links = found
         .ancestors()

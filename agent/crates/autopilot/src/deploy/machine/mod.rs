@@ -283,6 +283,9 @@ impl Machine {
                 let is_over = self
                     .fresh(progress)
                     .is_some_and(|it| it.asked >= progress.began + *time);
+                if is_over {
+                    self.trial.judge_responses()?;
+                }
                 return self.await_serving(is_over, *time, progress, now);
             }
             Stage::Pause => return Ok(self.pause(progress, now)),

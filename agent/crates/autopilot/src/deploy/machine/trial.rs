@@ -101,6 +101,14 @@ impl Trial {
         if self.is_app_on_writer && !due.is_empty() {
             self.is_serving &= self.judge_writer(view)?;
         }
+        // The first responses may be errors by chance, so a few count only at the end of an observation.
+        if self.responses.has_many_errors() {
+            self.judge_responses()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn judge_responses(&self) -> Result<(), String> {
         self.responses.compare_with(self.baseline)
     }
 
