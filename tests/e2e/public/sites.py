@@ -224,7 +224,9 @@ def join(machine, member):
 
 def wait_settled(machines):
     """Two nodes rightly ask for a witness."""
-    wait_well(machines, (*EXPECTED, *["database-redundancy"] * (len(machines) == 2)))
+    wait_well(
+        machines, (*EXPECTED, *["database-redundancy"] * (len(machines) == 2)), is_public=True
+    )
 
 
 def writer_of(machines):

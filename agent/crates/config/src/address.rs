@@ -164,6 +164,12 @@ impl<T: Listed> Setting for Vec<T> {
     const FLAG_SHAPE: FlagShape = FlagShape::Many;
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
+        // A flag may spell a list as the file does. As one item, that text would be a pattern that matches nothing.
+        if let Ok(Value::Array(array)) = text.parse()
+            && array.iter().all(Value::is_str)
+        {
+            return Self::from_toml(&Value::Array(array));
+        }
         let texts: Vec<_> = text
             .split(',')
             .map(str::trim)

@@ -1,40 +1,50 @@
-"""An SMTP server on loopback that keeps what one account sends."""
+"""An SMTP server on loopback that keeps what one account sends. It has no TLS."""
 
+import base64
+import threading
 from email import message_from_bytes, policy
-
-from aiosmtpd.controller import Controller
-from aiosmtpd.smtp import AuthResult
-
-from harness.support import free_ports
+from socketserver import StreamRequestHandler, ThreadingTCPServer
 
 
-class MailServer:
+class Session(StreamRequestHandler):
+    def handle(self):
+        self.is_known, self.recipients = False, []
+        self.wfile.write(b"220 localhost\r\n")
+        for line in self.rfile:
+            verb, _, rest = line.decode().strip().partition(" ")
+            self.wfile.write(f"{self.respond(verb, rest)}\r\n".encode())
+
+    def respond(self, verb, rest):
+        match verb:
+            case "EHLO":
+                return "250-localhost\r\n250 AUTH PLAIN"
+            case "AUTH":
+                self.is_known = base64.b64decode(rest.removeprefix("PLAIN ")) == self.server.login
+                return "235 OK" if self.is_known else "535 Authentication failed"
+            case "QUIT":
+                return "221 Bye"
+            case _ if not self.is_known:
+                return "530 Authentication required"
+            case "RCPT":
+                self.recipients.append(rest.removeprefix("TO:").strip("<>"))
+            case "DATA":
+                self.wfile.write(b"354 Go on\r\n")
+                lines = [line.removeprefix(b".") for line in iter(self.rfile.readline, b".\r\n")]
+                message = message_from_bytes(b"".join(lines), policy=policy.default)
+                self.server.received.append((self.recipients, message))
+        return "250 OK"
+
+
+class MailServer(ThreadingTCPServer):
+    daemon_threads = True
+
     def __init__(self, user, password):
-        self.port = free_ports()
+        super().__init__(("127.0.0.1", 0), Session)
+        self.port = self.server_address[1]
+        self.login = f"\0{user}\0{password}".encode()
         self.received = []
-        self._login = user.encode(), password.encode()
-        self._controller = Controller(
-            self,
-            hostname="127.0.0.1",
-            port=self.port,
-            server_hostname="localhost",
-            authenticator=self._authenticate,
-            auth_require_tls=False,
-        )
-
-    def __enter__(self):
-        self._controller.start()
-        return self
+        threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def __exit__(self, *_):
-        self._controller.stop()
-
-    def _authenticate(self, _server, _session, _envelope, _mechanism, login):
-        return AuthResult(success=tuple(login) == self._login, handled=False)
-
-    async def handle_DATA(self, _server, session, envelope):  # noqa: N802
-        if not session.authenticated:
-            return "530 Authentication required"
-        message = message_from_bytes(envelope.content, policy=policy.default)
-        self.received.append((envelope.rcpt_tos, message))
-        return "250 OK"
+        self.shutdown()
+        self.server_close()

@@ -52,8 +52,12 @@ def report(machine, command):
     return json.loads(machine.sh(f"basic-agent {command} --json"))
 
 
-def wait_well(machines, expected=()):
-    """Waits until no node has an unexpected finding, and all but the writer can take over."""
+def wait_well(machines, expected=(), is_public=False):
+    """Waits until no node has an unexpected finding, and all but the writer can take over.
+
+    Unless the set-up `is_public`, the agent rightly warns that a web server's port stays behind.
+    """
+    expected = expected if is_public else (*expected, "address-on-one-host")
 
     def well():
         for machine in machines:

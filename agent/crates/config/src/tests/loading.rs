@@ -277,6 +277,20 @@ fn every_default_and_example_of_the_schema_is_valid() {
 }
 
 #[test]
+fn a_list_in_a_flag_has_commas_or_is_spelled_as_in_the_file() {
+    use crate::value::Setting as _;
+
+    for (text, expected) in [
+        ("/a.py,*.log", ["/a.py", "*.log"]),
+        (r#"["/a,b", '*.log']"#, ["/a,b", "*.log"]),
+        ("[0],[ab]", ["[0]", "[ab]"]),
+    ] {
+        let items = Vec::<crate::sink::Text>::from_text(text).unwrap();
+        assert_eq!(Vec::from_iter(items.iter().map(|it| &it.0)), expected);
+    }
+}
+
+#[test]
 fn keys_variables_and_flags_are_each_unique() {
     let ids: BTreeSet<_> = KEYS.iter().map(|key| key.id()).collect();
     let variables: BTreeSet<_> = KEYS.iter().map(|key| key.id().variable()).collect();
