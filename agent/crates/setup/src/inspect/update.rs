@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use basic_os::{atomic, paths};
 
@@ -53,6 +54,24 @@ pub fn replicated(data_dir: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
 /// Notes when the update script has ended, or when it will have ended at the latest. It blocks.
 pub fn note_end(data_dir: &Path, time: SystemTime) -> io::Result<()> {
     atomic::replace(&data_dir.join(FILE), &serde_json::to_vec(&time)?)
+}
+
+/// Whether a file's last change is known to lie within the last run of the update script. It blocks.
+pub(crate) fn was_running_at_change(data_dir: &Path, file: &Path) -> bool {
+    let noted =
+        |name| serde_json::from_slice::<SystemTime>(&paths::read(data_dir.join(name)).ok()?).ok();
+    // An archive restores the time of modification, but not that of the inode's change.
+    let changed = file.symlink_metadata().ok().and_then(|it| {
+        let age = Duration::new(
+            it.ctime().try_into().ok()?,
+            it.ctime_nsec().try_into().ok()?,
+        );
+        Some(SystemTime::UNIX_EPOCH + age)
+    });
+    match (noted(START_FILE), noted(FILE), changed) {
+        (Some(start), Some(end), Some(changed)) => (start..=end).contains(&changed),
+        _ => false,
+    }
 }
 
 /// Returns a test of whether an update may have made a file's last change.

@@ -141,8 +141,13 @@ impl Inventory {
             file,
             by,
             is_deployment,
+            is_guessed,
             time,
         } = write;
+        // An update script runs as the app's account too, and on a busy host its `git` or `tar` is gone at once.
+        if is_guessed && update::was_running_at_change(&self.data_dir, &file) {
+            return false;
+        }
         if is_deployment {
             let directory = self.covered.directory_of_file(&file);
             let noted =

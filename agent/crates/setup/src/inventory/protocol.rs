@@ -56,6 +56,8 @@ pub(super) struct Write {
     /// The unit or the program, in words.
     pub(super) by: String,
     pub(super) is_deployment: bool,
+    /// The process had exited before the watcher could identify it, so only the file's owner points to the app.
+    pub(super) is_guessed: bool,
     /// When the file was closed, which may be [`HOLD`] ago.
     pub(super) time: SystemTime,
 }

@@ -83,6 +83,7 @@ impl Disk {
             file: self.top.join(file),
             by,
             is_deployment,
+            is_guessed: false,
             time: std::time::SystemTime::now(),
         })
     }
@@ -305,4 +306,30 @@ fn data_in_a_release_or_below_vendor_is_open_with_advice_that_lasts() {
     assert!(
         findings[0].next.contains("outside the releases") && findings[1].next.contains("--add")
     );
+}
+
+#[test]
+fn an_unidentified_process_during_an_update_is_the_updates_and_the_app_is_still_seen() {
+    use std::time::{Duration, SystemTime};
+
+    use crate::inspect::update;
+
+    let disk = Disk::with(&["one/a.pdf", "two/a.pdf"]);
+    let mut inventory = disk.inventory("");
+    let now = SystemTime::now();
+    let minute = Duration::from_secs(60);
+    let mut is_news = |file: &str, is_guessed, end| {
+        update::note_start(&inventory.data_dir, now - 2 * minute).unwrap();
+        update::note_end(&inventory.data_dir, end).unwrap();
+        inventory.note_write(Write {
+            file: disk.top.join(file),
+            by: String::new(),
+            is_deployment: false,
+            is_guessed,
+            time: now,
+        })
+    };
+    assert!(!is_news("one/a.pdf", true, now + minute));
+    assert!(is_news("one/a.pdf", true, now - minute));
+    assert!(is_news("two/a.pdf", false, now + minute));
 }

@@ -83,6 +83,8 @@ struct Writer {
 #[derive(Clone, Copy, PartialEq)]
 enum WriterKind {
     App,
+    /// A process that has exited unidentified, and whose file has the app's owner.
+    Unknown,
     /// A job or a command of the app, unless the file is a server's.
     LaunchedByAgent,
     Deployment,
@@ -276,7 +278,7 @@ impl Watcher {
             .is_some_and(|it| it.elapsed() < INSTALLATION_TIME);
         let exited = |name: &str| Writer {
             name: name.to_owned(),
-            kind: WriterKind::App,
+            kind: WriterKind::Unknown,
         };
         let writer = match writer {
             Some(Some(writer)) if writer.kind == WriterKind::LaunchedByAgent && is_servers => {
@@ -420,6 +422,7 @@ impl Watcher {
             file: as_text(&file).to_owned(),
             by: writer.name.clone(),
             is_deployment,
+            is_guessed: writer.kind == WriterKind::Unknown,
             time: SystemTime::now() - held.since.elapsed(),
         };
         send(self.agent.get_ref(), &Report::Write(write))
