@@ -152,6 +152,7 @@ def test_the_advice_about_open_places_and_replicated_code_works(host):
     wait(lambda: "basic-agent" not in host.sh("systemctl list-units --type=service"))
 
 
+@pytest.mark.soak
 def test_without_fanotify_the_scan_is_repeated_and_status_says_so(monkeypatch, boot):
     monkeypatch.setattr(Machine, "has_fanotify", False)
     [host] = boot(1)

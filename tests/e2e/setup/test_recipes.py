@@ -30,6 +30,7 @@ add_action('remind', fn($title) => wp_insert_post(['post_title' => $title]));
 
 
 @pytest.mark.engines("mariadb")
+@pytest.mark.soak
 def test_wordpress(managed, directory):
     hosts, (first, second, third), site = managed, managed, "blog.example.org"
     content, etc = "/var/lib/wordpress/wp-content", directory / "etc"
