@@ -14,7 +14,7 @@ pub enum Condition {
     /// It has a health check, and has neither passed that nor exited since its launch.
     Starting,
     Ready,
-    /// It has exited without being asked to, whoever restarts it, or it fails its health check.
+    /// It fails its health check, or has exited unexpectedly. A restart by systemd or by the agent does not undo that.
     Crashed(Crash),
 }
 

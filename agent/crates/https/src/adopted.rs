@@ -1,4 +1,4 @@
-//! The certificates of a web server whose ports the proxy has taken. Whoever renewed them goes on doing so.
+//! The certificates of a web server whose ports the proxy has taken. The program that renewed them keeps doing so.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -33,7 +33,7 @@ pub(super) fn reload(
     )))
 }
 
-/// Gives the server the `public` ports again, once the agent has let go of them.
+/// Gives the server the `public` ports again, once the agent has released them.
 pub(super) fn restore(host: &mut RealHost<'_, '_>, unit: &str, public: &[u16]) -> Result<()> {
     let are_free = || {
         let own = holders(public)
