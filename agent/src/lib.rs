@@ -2,7 +2,7 @@
 //!
 //! This crate is the composition root: [`agent`] opens, starts and stops the parts, which live in `agent/crates/`.
 //! The re-exports below are the supported public paths; those crates' own paths may change.
-//! `agent/docs/architecture.md` has the map.
+//! `agent/docs/concepts/architecture.md` has the map.
 
 #![forbid(unsafe_code)]
 

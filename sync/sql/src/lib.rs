@@ -3,7 +3,7 @@
 //! Triggers write the keys of changed rows to an outbox. The agent folds them into a shadow table,
 //! which holds one CRDT record per row, and peers pull the records that their version vector lacks.
 //! The shadow and the vector live in the application's database, so each capture and each apply is
-//! one SQL transaction. `agent/docs/database-internals.md` has the reasons and the formats.
+//! one SQL transaction. `agent/docs/extras/database-internals.md` has the reasons and the formats.
 //!
 //! From the inside out:
 //! - `value`, `vector`, `record`, `multiset`, `schema`, `history`, `object`, `fragment`: data and merge rules, without IO.

@@ -22,7 +22,7 @@ def status_for(user, node, line, *options):
 
 
 def documented_rules():
-    page = (REPOSITORY / "agent/docs/security.md").read_text()
+    page = (REPOSITORY / "agent/docs/concepts/security.md").read_text()
     for requests, *allowed in re.findall(r"\| (`.*`) \| (yes|no) \| (yes|no) \| (yes|no) \|", page):
         for line in re.findall(r"`(.*?)`", requests):
             method, path = line.split()

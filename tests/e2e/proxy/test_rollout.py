@@ -284,7 +284,7 @@ def test_blue_green_affinity_and_refusals(agents, apps):
 @pytest.mark.engines("sqlite")
 @pytest.mark.soak
 def test_one_server_becomes_a_cluster_and_one_server_again(cluster):
-    """Follows agent/docs/traffic-splits.md."""
+    """Follows agent/docs/extras/traffic-splits.md."""
     old, *new = cluster
     cluster.start(nodes=1)
     old.register("before").expect(200)

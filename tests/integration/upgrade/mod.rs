@@ -1,4 +1,4 @@
-//! Compatibility with the released agent. See `agent/docs/contributing.md`.
+//! Compatibility with the released agent. See `agent/docs/reference/contributing.md`.
 
 mod fixtures;
 mod incompatible;

@@ -1,4 +1,4 @@
-//! Refuses a system on which the node would not work, before anything changes. The manual's `platforms.md` lists these
+//! Refuses a system on which the node would not work, before anything changes. The manual's `reference/platforms.md` lists these
 //! limits.
 
 use std::fs;

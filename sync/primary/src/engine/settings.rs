@@ -1,6 +1,6 @@
 //! The servers' settings on which replication, recovery and durability depend. No IO.
 //!
-//! `agent/docs/primary-settings.md` lists them for operators.
+//! `agent/docs/reference/primary-settings.md` lists them for operators.
 
 use basic_sql::{Code, Error};
 
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_setting() {
-        let manual = include_str!("../../../../agent/docs/primary-settings.md");
+        let manual = include_str!("../../../../agent/docs/reference/primary-settings.md");
         for (name, _) in [Postgres(15), Mariadb, Mysql].into_iter().flat_map(rules) {
             assert!(manual.contains(&format!("`{name}")), "{name}");
         }

@@ -1,5 +1,5 @@
 //! Redis and Valkey: the agents run the servers and relay the clients, and the engine replicates.
-//! `agent/docs/redis.md` has the guarantees.
+//! `agent/docs/concepts/redis.md` has the guarantees.
 //!
 //! Redis has a writer record of its own, with the same election as every other store. So it works beside
 //! any topology, and its standbys and failures do not affect the database's. Redis hands over to the

@@ -15,7 +15,7 @@ from urllib.parse import urlencode, urlsplit
 
 from harness.support import REPOSITORY, repeating, run, wait
 
-MANUAL = REPOSITORY / "agent/docs/recipes.md"
+MANUAL = REPOSITORY / "agent/docs/extras/recipes.md"
 PASSWORD = "correct-horse-1"
 OFTEN = "*/2 * * * * *"
 

@@ -58,7 +58,7 @@ fn the_configuration_reference_is_current() {
 }
 
 fn check(page: &str, generated: &str) {
-    let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../docs/reference/{page}", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(&path).unwrap();
     let (introduction, rest) = text.split_once(MARKER).unwrap();
     if env::var_os("UPDATE_DOCS").is_some() {
