@@ -1,4 +1,7 @@
-"""The WordPress recipe, on Debian's package. The other recipes are in soak_recipes.py."""
+"""The WordPress recipe on Debian's package, and the Chinese copy of Basic Server's recipe.
+
+The other recipes run in soak_recipes.py.
+"""
 
 import json
 import secrets
@@ -7,7 +10,18 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from harness.steps.recipes import PASSWORD, Browser, destroyed, follow, load, own, verify, wait_job
+from harness.steps.recipes import (
+    CHINESE,
+    PASSWORD,
+    Browser,
+    destroyed,
+    follow,
+    load,
+    own,
+    read_recipe,
+    verify,
+    wait_job,
+)
 from harness.support import run, wait
 
 WORDPRESS_SETTINGS = f"""<?php
@@ -27,6 +41,10 @@ PLUGIN = """<?php
 add_filter('pre_wp_mail', '__return_true');
 add_action('remind', fn($title) => wp_insert_post(['post_title' => $title]));
 """
+
+
+def test_the_chinese_recipe_has_the_same_settings():
+    assert read_recipe("JobFirst 配置示例", CHINESE / "recipe.md") == read_recipe("Basic Server")
 
 
 @pytest.mark.engines("mariadb")

@@ -16,14 +16,20 @@ from urllib.parse import urlencode, urlsplit
 from harness.support import REPOSITORY, repeating, run, wait
 
 MANUAL = REPOSITORY / "agent/docs/extras/recipes.md"
+CHINESE = REPOSITORY / "agent/docs/zh"
 PASSWORD = "correct-horse-1"
 OFTEN = "*/2 * * * * *"
 
 
+def read_recipe(title, page=MANUAL):
+    """The first settings below a heading."""
+    block = re.search(rf"^#+ {title}\n.*?```toml\n(.*?)```", page.read_text(), re.M | re.S)
+    return tomllib.loads(block[1])
+
+
 def follow(host, title, **replacements):
     """Applies a recipe, except for the ports and the test's own database server."""
-    block = re.search(rf"^## {title}\n.*?```toml\n(.*?)```", MANUAL.read_text(), re.M | re.S)
-    recipe = tomllib.loads(block[1])
+    recipe = read_recipe(title)
     host.settings["app"] = {"probes_down": 5} | recipe["app"] | replacements
     host.app_port = urlsplit(recipe["app"]["url"]).port
     for key, value in recipe["database"].items():
