@@ -6,7 +6,7 @@
 use std::io::{self, IsTerminal as _, Read as _};
 use std::time::SystemTime;
 
-use basic_agent_config::{Environment, write_secret};
+use basic_agent_config::{Environment, FlagValue, write_secret};
 use basic_agent_control::keys::JoinToken;
 use basic_agent_setup::join::{
     Attempt, Outcome, choices_of, contact, kept, place_of_secret, refuse_taken, with_access,
@@ -60,18 +60,19 @@ impl Join {
         } else if is_kept {
             self.setup.check(kept(file, &flags, &token)?, output)?
         } else if self.setup.detect {
-            let mut flags = with_seeds(with_own_address(flags, &token), &token);
-            flags.extend(basic_agent_setup::id::for_joining(
-                &flags,
-                self.setup.service,
-                &token,
-            ));
+            let flags = self.with_address_and_id(flags, &token);
             let (choices, contact) = choices_of(&flags, &token)?;
             let origin = (Origin::Cluster(choices.into()), Some(contact));
             self.setup
                 .prepare(file, flags, transaction, origin, output)?
         } else {
-            let flags = with_access(with_seeds(flags, &token), &token);
+            // A witness cannot take `--detect`, and is of use only on another host than the cluster's.
+            let flags = if flags.iter().any(|it| it.flag == "--witness") {
+                self.with_address_and_id(flags, &token)
+            } else {
+                with_seeds(flags, &token)
+            };
+            let flags = with_access(flags, &token);
             self.setup
                 .prepare(file, flags, None, (Origin::App, None), output)?
         };
@@ -107,6 +108,14 @@ impl Join {
             Service::start(attempts.iter().any(Attempt::has_reached), None, output)?;
         }
         Ok(())
+    }
+
+    /// Adds the token's seeds, and this host's address and name unless the flags give them.
+    fn with_address_and_id(&self, flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
+        let mut flags = with_seeds(with_own_address(flags, token), token);
+        let id = basic_agent_setup::id::for_joining(&flags, self.setup.service, token);
+        flags.extend(id);
+        flags
     }
 
     /// A standby has never run the app, so only a test shows that it can.

@@ -75,7 +75,7 @@ impl Failover {
         if others == 1 && quorum.voters.len() == 1 && quorum.witnesses.is_empty() {
             warn(
                 "two nodes cannot outvote each other, so a failure of the writer needs an operator",
-                "add a witness on a third host with `basic-agent join TOKEN --witness`",
+                "add a witness on a third host: `sudo basic-agent token` prints TOKEN here, and `sudo basic-agent join TOKEN --witness --service` joins there",
             );
         }
         warnings
@@ -188,7 +188,7 @@ impl View {
                     );
                 } else if others == 1 && self.membership.others.len() == 1 {
                     let message = "both nodes write if the network between them fails, and updates can then be lost";
-                    let next = "set [database] require_majority = true, and add a witness on a third host with `basic-agent join TOKEN --witness`";
+                    let next = "set [database] require_majority = true, and add a witness on a third host: `sudo basic-agent token` prints TOKEN here, and `sudo basic-agent join TOKEN --witness --service` joins there";
                     problems.push(Error::new(Code::Hint, message).next(next));
                 }
             }
