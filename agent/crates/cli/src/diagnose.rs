@@ -14,7 +14,7 @@ use basic_agent_setup::{Error, Operator, block_on};
 
 use super::CliError;
 use super::credentials::TokenArgs;
-use super::flags::{FormatArgs, file_or_default, warn_of_unreadable_file};
+use super::flags::{FormatArgs, file_or_default};
 use super::output::{Colour, Output};
 use super::running::Agent;
 use super::settings::SettingsArgs;
@@ -53,7 +53,6 @@ impl Doctor {
         let credentials = self.token.headers(&environment)?;
         let mut sources = self.settings.sources(environment);
         complete(&mut sources, output);
-        warn_of_unreadable_file(&sources, output);
         let report = block_on(doctor::examine_with(&sources, &credentials))?;
         if self.format.json {
             // Serializing a struct of strings and numbers cannot fail.

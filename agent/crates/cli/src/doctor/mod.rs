@@ -1,7 +1,7 @@
 //! `doctor`: checks this host for problems, whether or not the agent is running.
 //!
 //! It takes the same input as `run` and produces a [`Report`] with a verdict, evidence and a next step for each
-//! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app and its
+//! check. The checks cover node removal, the configuration and secret, the systemd service, ports and their holders, the local app and its
 //! unreplicated state, Redis, the seeds and advertised address (over TLS), the round trip to the writer, peer clocks, the disk, process limits, the hook command, the access
 //! log, the configured paths, the proxy's certificate, and conflicts with another agent.
 //!
@@ -31,6 +31,7 @@ mod round_trip;
 mod running;
 mod sandbox;
 mod seeds;
+mod service;
 mod standby_site;
 mod state;
 pub(crate) mod trust;
@@ -97,6 +98,9 @@ pub async fn examine(sources: &Sources) -> Report {
 
 /// Runs all checks, sending `credentials` to the agent's API.
 pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> Report {
+    if let Some(checks) = service::examine_without_access(sources) {
+        return Report::of(checks);
+    }
     let loaded = match Config::load(sources) {
         Ok(loaded) => loaded,
         Err(errors) => return Report::of(configuration::refused(&errors)),
@@ -127,6 +131,10 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let copy = loaded.clone();
     let configured = blocking(move || paths::examine(&copy));
     checks.extend(limited("paths", configured).await);
+    if service::uses(loaded.file.as_deref()) {
+        let unit = blocking(|| Vec::from_iter(service::examine()));
+        checks.extend(limited("service", unit).await);
+    }
     let subject = Subject {
         at_api: running::probe(loaded.config.api.listen, credentials).await,
         config: loaded.config,

@@ -5,13 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Loaded;
-use basic_agent_setup::systemd::service;
 use basic_os::account::Names;
 use basic_os::atomic::directory_of;
 use basic_os::paths::{self, Intent};
 
 use super::report::Check;
-use super::sandbox;
+use super::{sandbox, service};
 
 const NAME: &str = "paths";
 /// The keys, in any table, of files that the agent only reads.
@@ -45,11 +44,7 @@ pub(super) fn examine(loaded: &Loaded) -> Vec<Check> {
     let file = loaded.file.as_deref();
     let configured = configured(loaded);
     let mut checks = Vec::from_iter(configured.iter().filter_map(refused_link));
-    let is_service = file.is_some_and(|file| {
-        let [own, services] = [file, service::CONFIG.as_ref()].map(|it| it.canonicalize().ok());
-        own.is_some() && own == services
-    });
-    if is_service {
+    if service::uses(file) {
         checks.extend(sandbox::examine(&configured));
     }
     // An agent that is not root owns its data directory.

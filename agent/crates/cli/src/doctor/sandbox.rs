@@ -12,9 +12,9 @@ use basic_os::program::Program;
 
 use super::paths::Configured;
 use super::report::Check;
+use super::service::UNIT;
 
 const NAME: &str = "sandbox";
-const UNIT: &str = "basic-agent.service";
 /// The properties that decide a unit's access to files.
 const COPIED: &str = "User,Group,SupplementaryGroups,CapabilityBoundingSet,AmbientCapabilities,ProtectSystem,ProtectHome,\
     PrivateTmp,ReadWritePaths,ReadOnlyPaths,InaccessiblePaths,BindPaths,BindReadOnlyPaths,TemporaryFileSystem";
