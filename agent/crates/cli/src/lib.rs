@@ -128,6 +128,9 @@ enum Command {
     /// Undo the pending steps of an interrupted set-up.
     #[command(hide = true)]
     UndoSetup { journal: std::path::PathBuf },
+    /// Wait for the process that undoes an interrupted set-up.
+    #[command(hide = true)]
+    AwaitUndo { guardian: i32 },
     /// Run a scratch database server with these settings.
     #[command(hide = true)]
     TryServer { config: std::path::PathBuf },
@@ -322,6 +325,7 @@ impl Cli {
             Command::UndoSetup { journal } => {
                 Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
             }
+            Command::AwaitUndo { guardian } => basic_agent_setup::journal::await_undo(guardian),
             Command::WatchWrites { socket } => {
                 Ok(basic_agent_setup::inventory::watch_writes(&socket)?)
             }

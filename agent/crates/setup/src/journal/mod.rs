@@ -4,6 +4,7 @@
 //! backwards, and removes each step that it has undone, so that another process can go on after an interruption.
 //! `transaction` makes sure that one does.
 
+mod interrupt;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transaction;
@@ -17,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::host::{Access, Host};
 use crate::steps::{Entry, Reason, Stage};
 
+pub use interrupt::await_undo;
 pub use transaction::{Transaction, undo_interrupted};
 
 /// The journal of `--service`. It holds commands, so it is in a directory that only root can write to.
@@ -49,6 +51,8 @@ pub(crate) struct Pending {
 /// The result of an undo.
 #[derive(Debug, Default)]
 pub(crate) struct Undone {
+    /// The lines that the undone steps had in the plan, in the order of the undo.
+    pub(crate) steps: Vec<String>,
     /// What the operator should know.
     pub(crate) notes: Vec<String>,
     /// Why some steps are not undone. They stay in the journal.
@@ -148,6 +152,7 @@ impl Journal {
             }
             match outcome {
                 Ok(notes) => {
+                    undone.steps.extend(step.action().describe());
                     undone.notes.extend(notes);
                     if !step.stays(reason) {
                         self.entries.remove(index);

@@ -13,7 +13,7 @@ use std::process::Child;
 use basic_os::atomic::directory_of;
 use basic_os::program::Program;
 
-use super::{Journal, SERVICE_JOURNAL, Undone};
+use super::{Journal, SERVICE_JOURNAL, Undone, interrupt};
 use crate::error::{Error, Result, about, refuse};
 use crate::host::Work;
 use crate::host::real::RealHost;
@@ -143,6 +143,7 @@ impl Transaction {
             shell.args(["-c", GUARDIAN]).arg(std::env::current_exe()?);
             shell.arg(&self.journal.path).process_group(0);
             let process = shell.stdin(reader).stdout(self.lock.try_clone()?).spawn()?;
+            interrupt::wait_for(&process);
             Ok(Guardian { process, pipe })
         };
         if self.guardian.is_none() {
@@ -169,16 +170,29 @@ pub fn undo_interrupted(path: &Path) -> Result<()> {
     let mut host = RealHost::default();
     let mut journal = Journal::load(&mut host, path)?;
     if journal.pending.is_none() {
+        say(
+            "nothing is undone, because the changes to this host are complete; `sudo basic-agent status` shows the node's state",
+        );
         return Ok(());
     }
     report(path, || journal.undo(&mut host))
 }
 
 /// The terminal may be gone, which must not end the work.
+fn say(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
 fn report(journal: &Path, undo: impl FnOnce() -> Undone) -> Result<()> {
-    let say = |line: &str| drop(writeln!(io::stderr(), "{line}"));
     say("undoing the set-up");
-    let Undone { notes, failures } = undo();
+    let Undone {
+        steps,
+        notes,
+        failures,
+    } = undo();
+    for step in &steps {
+        say(&format!("  undone: {step}"));
+    }
     notes.iter().for_each(|note| say(note));
     if failures.is_empty() {
         say("the set-up is undone");

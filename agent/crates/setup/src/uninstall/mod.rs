@@ -99,7 +99,9 @@ impl Uninstall {
 
     pub fn finish(mut self, removal: Removal, output: &mut dyn Operator) -> Result<()> {
         self.transaction.journal.entries = removal.entries;
-        let Undone { notes, failures } = self
+        let Undone {
+            notes, failures, ..
+        } = self
             .transaction
             .undo_from(0, Reason::Uninstall(removal.role))?;
         for note in notes {
