@@ -25,7 +25,9 @@ pub enum LaunchError {
     #[error("cannot run {0}")]
     Spawn(String, #[source] io::Error),
     /// A port of the local cluster is taken.
-    #[error("cannot listen on port {0}; free it, or choose other ports with --base-port")]
+    #[error(
+        "cannot listen on port {0}; free it, or choose other ports with --base-port or --app-ports"
+    )]
     Port(u16, #[source] io::Error),
     /// The local cluster's directory cannot be written.
     #[error("cannot write to {0}; choose another directory with --dir")]

@@ -1,8 +1,10 @@
 //! `dev`: a local cluster of the user's own server, in the foreground.
 
+mod recipe;
+
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
@@ -13,6 +15,7 @@ use clap::{Args, value_parser};
 use futures_util::future::{join_all, select_all};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
+use toml_edit::DocumentMut;
 
 use crate::CliError;
 use crate::client::{Client, Target};
@@ -22,14 +25,23 @@ use crate::table::{Cell, Table};
 
 /// How long an agent may take to drain and to stop its app.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const NODES_MAX: u16 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of `dev`.
 #[derive(Debug, Args)]
 pub(super) struct Dev {
     /// The number of nodes.
-    #[arg(short, long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=16))]
+    #[arg(short, long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
+    /// The apps' ports, one for each node, such as 8080,8180,8280 [default: see --base-port]
+    #[arg(long, value_name = "PORTS", value_delimiter = ',', value_parser = value_parser!(u16).range(1..), conflicts_with = "nodes")]
+    app_ports: Vec<u16>,
+    /// A node's configuration file, from which the health check, the balancing strategy and the routes are taken.
+    ///
+    /// The command names the settings that it leaves out, such as units, directories and the database.
+    #[arg(long, value_name = "FILE")]
+    recipe: Option<PathBuf>,
     /// The database to replicate, such as sqlite:{node}.db. Without a placeholder, all nodes share it.
     #[arg(long, value_name = "URL")]
     database: Option<String>,
@@ -60,19 +72,26 @@ struct Node {
     api: u16,
     proxy: u16,
     app: u16,
+    database: u16,
+}
+
+/// The configuration that all agents share.
+struct Settings {
+    file: String,
+    /// Whether a recipe says how to check the app's health.
+    has_probe: bool,
 }
 
 impl Dev {
     pub(super) async fn execute(self, output: &mut Output) -> Result<(), CliError> {
         let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::Runtime)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(CliError::Runtime)?;
-        let nodes: Vec<_> = (0..self.nodes)
-            .map(|index| Node::new(index, self.base_port))
-            .collect();
+        let nodes = self.nodes()?;
         self.prepare(&nodes)?;
+        let settings = self.settings(output)?;
         let mut agents = Vec::new();
         let outcome = tokio::select! {
-            outcome = self.run(&nodes, &mut agents, output) => outcome,
+            outcome = self.run(&nodes, &settings, &mut agents, output) => outcome,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
         };
@@ -80,12 +99,55 @@ impl Dev {
         outcome
     }
 
+    fn nodes(&self) -> Result<Vec<Node>, CliError> {
+        let node = |index| Node::new(index, self.base_port);
+        if self.app_ports.is_empty() {
+            return Ok((0..self.nodes).map(node).collect());
+        } else if self.app_ports.len() > NODES_MAX.into() {
+            let message = format!("--app-ports takes at most {NODES_MAX} ports");
+            return Err(CliError::Agent(message.into()));
+        }
+        let ports = (0..).zip(&self.app_ports);
+        Ok(Vec::from_iter(
+            ports.map(|(index, &app)| Node { app, ..node(index) }),
+        ))
+    }
+
+    /// With a recipe, writes a file that has both its settings and those of agent.toml.
+    fn settings(&self, output: &mut Output) -> Result<Settings, CliError> {
+        let own = format!("{}/agent.toml", self.dir);
+        let Some(recipe) = &self.recipe else {
+            return Ok(Settings {
+                file: own,
+                has_probe: false,
+            });
+        };
+        let mut settings = read_toml(own.as_ref())?;
+        let left_out = recipe::apply(&read_toml(recipe)?, &mut settings);
+        if !left_out.is_empty() {
+            output.remark(format!(
+                "these settings of {} are left out, because they are for a real host: {}",
+                recipe.display(),
+                left_out.join(", ")
+            ));
+        }
+        let file = format!("{}/with-recipe.toml", self.dir);
+        let text = format!("# `dev --recipe` writes this file at each start.\n{settings}");
+        fs::write(&file, text).map_err(|error| LaunchError::Directory(self.dir.clone(), error))?;
+        Ok(Settings {
+            file,
+            has_probe: recipe::has_probe(&settings),
+        })
+    }
+
     fn prepare(&self, nodes: &[Node]) -> Result<(), CliError> {
+        // All ports are held at once, so that one that is given twice is refused.
+        let mut listeners = Vec::new();
         for node in nodes {
             launch::check(&[node.substitute(&self.command[0])])?;
             for port in [node.peer, node.api, node.proxy, node.app] {
-                TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-                    .map_err(|error| LaunchError::Port(port, error))?;
+                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+                listeners.push(listener.map_err(|error| LaunchError::Port(port, error))?);
             }
         }
         let directory = Path::new(&self.dir);
@@ -108,6 +170,7 @@ impl Dev {
     async fn run(
         &self,
         nodes: &[Node],
+        settings: &Settings,
         agents: &mut Vec<Process>,
         output: &mut Output,
     ) -> Result<(), CliError> {
@@ -127,7 +190,7 @@ impl Dev {
                     node.name, node.app
                 ));
                 agents.push(
-                    self.spawn(node)
+                    self.spawn(node, settings)
                         .map_err(|error| LaunchError::Spawn("an agent".to_owned(), error))?,
                 );
             }
@@ -155,17 +218,16 @@ impl Dev {
         (1..).take_while(has_data).count()
     }
 
-    fn spawn(&self, node: &Node) -> io::Result<Process> {
-        let (
-            Node {
-                name,
-                peer,
-                api,
-                proxy,
-                app,
-            },
-            dir,
-        ) = (node, &self.dir);
+    fn spawn(&self, node: &Node, shared: &Settings) -> io::Result<Process> {
+        let Node {
+            name,
+            peer,
+            api,
+            proxy,
+            app,
+            ..
+        } = node;
+        let dir = &self.dir;
         let mut settings = vec![
             "node.cluster=dev".to_owned(),
             format!("node.id={name}"),
@@ -178,12 +240,12 @@ impl Dev {
             "log.level=warn,basic_agent::agent=info".to_owned(),
             "proxy.shutdown_timeout=5s".to_owned(),
             format!("app.url=http://127.0.0.1:{app}"),
-            self.health
-                .as_ref()
-                .map_or("app.probe=tcp".to_owned(), |path| {
-                    format!("app.health={path}")
-                }),
         ];
+        if let Some(path) = &self.health {
+            settings.push(format!("app.health={path}"));
+        } else if !shared.has_probe {
+            settings.push("app.probe=tcp".to_owned());
+        }
         if let Some(url) = &self.database {
             settings.push(format!("database.url={}", node.substitute(url)));
             settings.push("database.require_majority=true".to_owned());
@@ -199,7 +261,7 @@ impl Dev {
         let mut words = vec![
             binary,
             "run".to_owned(),
-            format!("--config={dir}/agent.toml"),
+            format!("--config={}", shared.file),
         ];
         words.extend(settings.iter().map(|setting| format!("--set={setting}")));
         words.push("--".to_owned());
@@ -248,14 +310,23 @@ impl Node {
             api: peer + 1,
             proxy: peer + 2,
             app: peer + 3,
+            database: peer + 4,
         }
     }
 
     fn substitute(&self, text: &str) -> String {
         text.replace("{port}", &self.app.to_string())
-            .replace("{database_port}", &(self.app + 1).to_string())
+            .replace("{database_port}", &self.database.to_string())
             .replace("{node}", &self.name)
     }
+}
+
+fn read_toml(path: &Path) -> Result<DocumentMut, CliError> {
+    let unusable = |cause: &dyn std::fmt::Display| {
+        CliError::Agent(format!("cannot read {}: {cause}", path.display()).into())
+    };
+    let text = fs::read_to_string(path).map_err(|error| unusable(&error))?;
+    text.parse().map_err(|error| unusable(&error))
 }
 
 /// Waits until every app runs and, with `serving`, until every proxy uses all of them.
