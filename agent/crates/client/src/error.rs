@@ -16,7 +16,7 @@ use super::sse::EventError;
 pub enum ClientError {
     /// The connection failed, so nothing was changed.
     #[error(
-        "no agent responds at {url}: {}. Is it running? Start it with `basic-agent run`, or set its address with --api", plain_cause(.cause)
+        "no agent responds at {url}: {}. Is it running? Start it with `sudo systemctl start basic-agent` if it is a service, or else with `basic-agent run`. If it has another address, give that with --api", plain_cause(.cause)
     )]
     Unreachable {
         /// The agent's expected address.

@@ -219,6 +219,9 @@ impl Restore {
             )),
             None => Summary::Text(format!("restored the state of {moment:.3}\n")),
         };
+        if (self.to.as_ref()).is_some_and(|it| it.join("database.sql").exists()) {
+            output.remark("warning: load database.sql only outside the cluster. On a node, the database's port leads to the live data, which the dump would overwrite");
+        }
         render::print_report(&reached.report, summary, output)?;
         Ok(reached.report)
     }

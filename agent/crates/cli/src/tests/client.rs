@@ -39,7 +39,7 @@ fn every_command_exits_with_3_and_advice_if_the_agent_is_unreachable() {
         assert_eq!(
             outcome.stderr,
             format!(
-                "error: no agent responds at {api}: connection refused. Is it running? Start it with `basic-agent run`, or set its address with --api"
+                "error: no agent responds at {api}: connection refused. Is it running? Start it with `sudo systemctl start basic-agent` if it is a service, or else with `basic-agent run`. If it has another address, give that with --api"
             )
         );
     }
