@@ -125,6 +125,7 @@ export async function loadCluster() {
   ]);
   const { writer, failover } = election;
   const onWitness = members.some(({ id, labels }) => id === status.self && WITNESS_LABEL in labels);
+  const replicatesDatabase = ["replicated", "primary"].includes(status.database.mode);
   const nodes = members
     .sort((a, b) => naturalOrder.compare(a.id, b.id))
     .map((member) => {
@@ -151,12 +152,13 @@ export async function loadCluster() {
         latency: silent ? null : endpoint?.latency_ms,
         role: role(member, election),
         standsBy,
+        hasData: !replicatesDatabase || replica?.state === "ready",
         serving: accepting && !standsBy && replica?.serving !== false,
         condition: condition(member, endpoint),
       };
     });
   const agents = members.filter(({ agent }) => agent).map(({ id }) => id);
-  return { ...status, writer, failover, nodes, agents, loaded: Date.now() };
+  return { ...status, writer, failover, nodes, agents, onWitness, loaded: Date.now() };
 }
 
 /** One word for the agent and its app together. */

@@ -9,6 +9,9 @@ export interface Resource<T> {
   error?: ApiError;
 }
 
+/** The polling interval for what rarely changes. */
+export const SLOW_POLL_MS = 30_000;
+
 const refreshes = new Store(null);
 
 /** Polls everything now, and repeats the one-time loads that failed. */

@@ -33,6 +33,7 @@ import { Icon } from "./ui/basics";
 import { Preferences } from "./ui/preferences";
 import { Failure, Loaded } from "./ui/states";
 import { Toast } from "./ui/toast";
+import { useUnusedViews } from "./usage";
 import { Activity } from "./views/activity";
 import { AlertCount, Alerts, useOpenAlerts } from "./views/alerts";
 import { Backups } from "./views/backups";
@@ -51,33 +52,37 @@ import { TrafficSplit } from "./views/traffic-split";
 
 const POLL_MS = 750;
 
-/** A view shows either the cluster or one tenant's data. `section` starts a group in the menu. */
-type View = { id: string; title: Message; icon: IconNode; section?: Message } & (
+/** The headings of the menu. A view moves to the last one while its feature is unused. */
+const SECTIONS = ["Cluster", "Data", "Monitoring", "Not in use"] as const;
+
+/** A view shows either the cluster or one tenant's data. */
+type View = { id: string; title: Message; icon: IconNode; section: (typeof SECTIONS)[number] } & (
   { OfCluster: ComponentType<ClusterProps> } | { OfTenant: ComponentType }
 );
 
 const VIEWS: View[] = [
   { id: "overview", title: "Overview", icon: LayoutDashboard, OfCluster: Overview, section: "Cluster" },
-  { id: "nodes", title: "Nodes", icon: Server, OfCluster: Nodes },
-  { id: "jobs", title: "Jobs", icon: CalendarClock, OfCluster: Jobs },
-  { id: "migration", title: "Traffic split", icon: Split, OfCluster: TrafficSplit },
-  { id: "links", title: "Links", icon: Cable, OfCluster: Links },
+  { id: "nodes", title: "Nodes", icon: Server, OfCluster: Nodes, section: "Cluster" },
+  { id: "jobs", title: "Jobs", icon: CalendarClock, OfCluster: Jobs, section: "Cluster" },
+  { id: "migration", title: "Traffic split", icon: Split, OfCluster: TrafficSplit, section: "Cluster" },
+  { id: "links", title: "Links", icon: Cable, OfCluster: Links, section: "Cluster" },
   { id: "data", title: "Documents", icon: Braces, OfTenant: Data, section: "Data" },
-  { id: "config", title: "Configuration", icon: FileCog, OfTenant: Configuration },
-  { id: "database", title: "Database", icon: Database, OfCluster: DatabaseView },
-  { id: "directories", title: "Directories", icon: FolderSync, OfCluster: Directories },
-  { id: "sinks", title: "Sinks", icon: Send, OfCluster: Sinks },
-  { id: "backups", title: "Backups", icon: Archive, OfCluster: Backups },
+  { id: "config", title: "Configuration", icon: FileCog, OfTenant: Configuration, section: "Data" },
+  { id: "database", title: "Database", icon: Database, OfCluster: DatabaseView, section: "Data" },
+  { id: "directories", title: "Directories", icon: FolderSync, OfCluster: Directories, section: "Data" },
+  { id: "sinks", title: "Sinks", icon: Send, OfCluster: Sinks, section: "Data" },
+  { id: "backups", title: "Backups", icon: Archive, OfCluster: Backups, section: "Data" },
   { id: "charts", title: "Charts", icon: ChartLine, OfCluster: Charts, section: "Monitoring" },
-  { id: "alerts", title: "Alerts", icon: Bell, OfCluster: Alerts },
-  { id: "logs", title: "Logs", icon: ScrollText, OfCluster: Logs },
-  { id: "activity", title: "Events and audit", icon: History, OfCluster: Activity },
+  { id: "alerts", title: "Alerts", icon: Bell, OfCluster: Alerts, section: "Monitoring" },
+  { id: "logs", title: "Logs", icon: ScrollText, OfCluster: Logs, section: "Monitoring" },
+  { id: "activity", title: "Events and audit", icon: History, OfCluster: Activity, section: "Monitoring" },
 ];
 
 export function Shell() {
   const identity = useContext(IdentityContext);
   const cluster = useResource(identity.tenant ? null : "cluster", loadCluster, POLL_MS);
   const alerts = useOpenAlerts(cluster.data);
+  const unused = useUnusedViews(cluster.data);
   const requested = useStore(route).view;
   const selectedTenant = useStore(tenant);
   const [menuOpen, setMenuOpen] = useState(false);
@@ -114,16 +119,27 @@ export function Shell() {
           </button>
         </div>
         <nav>
-          {views.map(({ id, title, icon, section }) => (
-            <>
-              {section && <small>{t(section)}</small>}
-              <a href={link(id)} aria-current={id === view?.id && "page"} onClick={enterView}>
-                <Icon of={icon} />
-                {t(title)}
-                {id === "alerts" && <AlertCount alerts={alerts} />}
-              </a>
-            </>
-          ))}
+          {SECTIONS.map((section) => {
+            const listed = views.filter((view) => section === (unused.includes(view.id) ? "Not in use" : view.section));
+            if (!listed.length) return null;
+            return (
+              <div
+                key={section}
+                role="group"
+                aria-label={t(section)}
+                class={section === "Not in use" ? "unused" : undefined}
+              >
+                <small aria-hidden="true">{t(section)}</small>
+                {listed.map(({ id, title, icon }) => (
+                  <a key={id} href={link(id)} aria-current={id === view?.id && "page"} onClick={enterView}>
+                    <Icon of={icon} />
+                    {t(title)}
+                    {id === "alerts" && <AlertCount alerts={alerts} />}
+                  </a>
+                ))}
+              </div>
+            );
+          })}
         </nav>
         <footer>
           {identity.name && (

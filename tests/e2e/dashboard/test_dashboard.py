@@ -131,13 +131,13 @@ def test_draining_a_killed_node_and_a_lost_connection(agents, serve, ui):
 
     ui.link("Overview").click()
     expect(ui.link("n3 active")).to_be_visible()
-    expect(ui.degraded().filter(has_text="Nodes serving")).to_have_count(0)
+    expect(ui.degraded().filter(has_text="Nodes ready")).to_have_count(0)
     with target("a killed node shows as failed", 3):
         third.kill()
         wait(ui.link("n3 failed").is_visible)
     ui.sees("member-failed")
     ui.inspect("failed")
-    expect(ui.degraded()).to_contain_text(["Nodes serving"])
+    expect(ui.degraded()).to_contain_text(["Nodes ready"])
     ui.link("n3 failed").click()
     ui.sees("The agent of n3 is down")
     expect(ui.card("App").locator(".badge")).to_have_text("unknown")

@@ -31,7 +31,7 @@ def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):
 
     ui.link("Overview").click()
     expect(ui.stat("Jobs")).to_have_text("2 (1 running, 1 failed)")
-    expect(ui.stat("Nodes serving")).to_have_text("1 / 2")
+    expect(ui.stat("Nodes ready")).to_have_text("2 / 2 1 serving, 1 standing by")
     expect(ui.degraded()).to_have_text(["Jobs"])
     expect(ui.card("Is my data safe?")).to_contain_text(re.compile("Latest backup.*In a directory"))
     ui.inspect("writer")
@@ -50,4 +50,4 @@ def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):
     standby.kill()
     ui.link("Overview").click()
     expect(ui.stat("In-sync standbys")).to_have_text("None")
-    expect(ui.degraded()).to_contain_text(["Nodes serving", "In-sync standbys"])
+    expect(ui.degraded()).to_contain_text(["Nodes ready", "In-sync standbys"])

@@ -12,8 +12,8 @@ export interface Parent {
 
 const TONES = {
   good: "active healthy up-to-date connected ready applied released completed joined returned app-healthy succeeded",
-  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict overdue partial refilling",
-  bad: "error disconnected failed unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open timed-out",
+  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict overdue partial refilling rolling-back rolled-back",
+  bad: "error disconnected failed failing unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open timed-out",
   info: "joining catching-up starting copying gray running operator writer current",
 };
 
@@ -42,11 +42,19 @@ export const Time = ({ at }: { at?: string | null }) =>
     <>{NONE}</>
   );
 
-export const Card = ({ title, actions, children }: Parent & { title?: string; actions?: ComponentChildren }) => (
+interface CardProps extends Parent {
+  title?: string;
+  /** It stands beside the title. */
+  status?: ComponentChildren;
+  actions?: ComponentChildren;
+}
+
+export const Card = ({ title, status, actions, children }: CardProps) => (
   <section class="card">
     {title && (
       <header>
         <h2>{visible(title)}</h2>
+        {status}
         <div class="row">{actions}</div>
       </header>
     )}

@@ -24,6 +24,8 @@ interface OpenerProps extends Parent {
 interface DialogProps extends Omit<OpenerProps, "needs"> {
   /** What the change applies to. */
   subject?: string;
+  /** The confirmation after `run`, for a change that goes on in the background. */
+  done?: Message;
   /** Without it, the dialog only shows its content. */
   run?: (values: Values) => Promise<unknown>;
 }
@@ -44,7 +46,7 @@ export function Opener({ label, needs = "admin", look, disabled, children }: Ope
   );
 }
 
-export function Dialog({ label, subject, look = "primary", disabled, run, children }: DialogProps) {
+export function Dialog({ label, subject, look = "primary", disabled, done = "Done: {0}", run, children }: DialogProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const heading = useId();
   const [busy, setBusy] = useState(false);
@@ -59,7 +61,7 @@ export function Dialog({ label, subject, look = "primary", disabled, run, childr
     try {
       await run(Object.fromEntries([...new FormData(form)].filter(([, value]) => value)) as Values);
       dialog.current?.close();
-      toast(t("Done: {0}", title));
+      toast(t(done, title));
       refresh();
     } catch (error) {
       setError(ApiError.from(error));

@@ -14,6 +14,13 @@ export const Field = ({ label, children }: Parent & { label: Message }) => (
   </label>
 );
 
+export const Checkbox = ({ label, name }: { label: Message; name: string }) => (
+  <label class="checkbox">
+    <input type="checkbox" name={name} />
+    {t(label)}
+  </label>
+);
+
 /** `by` and `why` for the audit log. */
 export const Reason = ({ label = "Reason (optional)", name = "why" }: { label?: Message; name?: string }) => (
   <Field label={label}>

@@ -19,10 +19,15 @@ export function useFindings(cluster: Cluster) {
   return { report, findings: [...own, ...remote].sort((a, b) => a.severity.localeCompare(b.severity)) };
 }
 
-export const FindingList = ({ findings }: { findings: Finding[] }) => (
+/** The first finding is expanded, unless the list is `collapsed`. */
+export const FindingList = ({ findings, collapsed }: { findings: Finding[]; collapsed?: boolean }) => (
   <div class="findings">
     {findings.map((finding, index) => (
-      <FindingItem key={[finding.kind, finding.node, finding.subject].join()} finding={finding} open={index === 0} />
+      <FindingItem
+        key={[finding.kind, finding.node, finding.subject].join()}
+        finding={finding}
+        open={index === 0 && !collapsed}
+      />
     ))}
   </div>
 );

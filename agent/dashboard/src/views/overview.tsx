@@ -1,83 +1,76 @@
-// The cluster at a glance: key figures, topology, findings and traffic.
-import { CircleCheck } from "lucide";
-import { ERROR_RATE_HIGH, LAG_HIGH_MS, LATENCY_HIGH_MS, type ClusterProps } from "../cluster";
+// The first page: current problems, the app, the data's safety, and then the nodes and their traffic.
+import { ERROR_RATE_HIGH, LAG_HIGH_MS, LATENCY_HIGH_MS, type ClusterNode, type ClusterProps } from "../cluster";
 import { duration, number, percent } from "../format";
 import { t } from "../i18n";
-import { link } from "../router";
-import { Card, Stat } from "../ui/basics";
+import { Stat } from "../ui/basics";
 import { latest } from "../ui/chart";
-import { Empty, Loaded, Unreachable } from "../ui/states";
+import { Loaded } from "../ui/states";
+import { AppCard } from "./app/card";
 import { SeriesCharts, useSeries } from "./charts";
-import { FindingList, useFindings } from "./findings";
 import { JobStat } from "./jobs";
-import { Safety } from "./safety";
+import { CurrentProblems, useHealth } from "./problems";
+import { Safety, useSafety } from "./safety";
 import { Topology } from "./topology";
 import { useIdleServers } from "./traffic-split";
 import { WriterStats } from "./writer";
 
 export function Overview({ cluster }: ClusterProps) {
   const series = useSeries("1h");
+  const safety = useSafety();
+  const health = useHealth(cluster, safety.error ? null : safety.data?.outage);
   const idle = useIdleServers(cluster);
-  const nodes = cluster.nodes.map((node) => ({ ...node, serving: node.serving && !idle.includes(node.id) }));
+  const nodes = cluster.nodes.map((node) =>
+    idle.includes(node.id) ? { ...node, serving: false, standsBy: true } : node,
+  );
   const total = series.data?.total;
   const requests = latest(total?.requests);
   const lag = latest(total?.lag_seconds);
   const errorRate = requests ? (latest(total?.errors) ?? 0) / requests : null;
   const latency = requests ? latest(total?.latency_p99_ms) : null;
-  const servers = nodes.filter(({ role, state }) => role !== "witness" && !["left", "removed"].includes(state));
-  const isDegraded = servers.some(
-    ({ id, condition, serving, standsBy }) => condition !== "active" || !(serving || standsBy || idle.includes(id)),
-  );
-  const serving = servers.filter((node) => node.serving).length;
   return (
     <>
-      <Safety />
-      <div class="stats">
-        <Stat label="Nodes serving" bad={!serving} warn={isDegraded}>
-          {serving} <small>/ {servers.length}</small>
-        </Stat>
-        <Stat label="Requests per second">{number(requests)}</Stat>
-        <Stat label="Error rate" warn={(errorRate ?? 0) >= ERROR_RATE_HIGH}>
-          {percent(errorRate)}
-        </Stat>
-        <Stat label="Latency, p99" warn={(latency ?? 0) >= LATENCY_HIGH_MS}>
-          {duration(latency)}
-        </Stat>
-        <Stat label="Replication lag" warn={(lag ?? 0) * 1000 >= LAG_HIGH_MS}>
-          {duration(lag && lag * 1000)}
-        </Stat>
-      </div>
-      <div class="stats">
-        <WriterStats cluster={cluster} />
-        <JobStat />
-      </div>
+      <CurrentProblems health={health} />
+      <AppCard cluster={cluster}>
+        {health.isAllClear && !safety.error && <span class="badge good">{t("No node reports a problem")}</span>}
+      </AppCard>
+      <Safety cluster={cluster} safety={safety} />
       <div class="columns">
+        <div class="key-figures">
+          <NodesReady nodes={nodes} />
+          <WriterStats cluster={cluster} />
+          <JobStat />
+          <Stat label="Requests per second">{number(requests)}</Stat>
+          <Stat label="Error rate" warn={(errorRate ?? 0) >= ERROR_RATE_HIGH}>
+            {percent(errorRate)}
+          </Stat>
+          <Stat label="Latency, p99" warn={(latency ?? 0) >= LATENCY_HIGH_MS}>
+            {duration(latency)}
+          </Stat>
+          <Stat label="Replication lag" warn={(lag ?? 0) * 1000 >= LAG_HIGH_MS}>
+            {duration(lag && lag * 1000)}
+          </Stat>
+        </div>
         <Topology cluster={{ ...cluster, nodes }} flowing={!!requests} />
-        <Findings cluster={cluster} />
       </div>
       <Loaded from={series}>{(data) => <SeriesCharts series={data} brief />}</Loaded>
     </>
   );
 }
 
-function Findings({ cluster }: ClusterProps) {
-  const { report, findings } = useFindings(cluster);
+/** A node is ready if it does what its role requires: it serves, stands by, or votes as a witness. */
+function NodesReady({ nodes }: { nodes: ClusterNode[] }) {
+  const members = nodes.filter(({ state }) => !["left", "removed"].includes(state));
+  const active = members.filter(({ condition }) => condition === "active");
+  const witnesses = active.filter(({ role }) => role === "witness").length;
+  const servers = active.filter(({ role }) => role !== "witness");
+  const serving = servers.filter((node) => node.serving).length;
+  const standing = servers.filter(({ standsBy, hasData }) => standsBy && hasData).length;
+  const ready = serving + standing + witnesses;
+  const isAnyServing = members.some((node) => node.serving);
   return (
-    <Card title={t("Findings")} actions={<a href={link("alerts")}>{t("All alerts")}</a>}>
-      <FindingList findings={findings} />
-      <Loaded from={report}>
-        {(data) =>
-          findings.length || data.unreachable.length ? (
-            <Unreachable of={data} />
-          ) : (
-            <div class="all-clear">
-              <Empty icon={CircleCheck} title="Everything is healthy">
-                {t("No node reports a problem.")}
-              </Empty>
-            </div>
-          )
-        }
-      </Loaded>
-    </Card>
+    <Stat label="Nodes ready" bad={!isAnyServing} warn={ready < members.length}>
+      {ready} <small>/ {members.length}</small>{" "}
+      {standing > 0 && <small class="note">{t("{0} serving, {1} standing by", serving, standing)}</small>}
+    </Stat>
   );
 }

@@ -1,14 +1,14 @@
 // Whether the data is safe: how many hosts may fail, the newest backup, the last drill and the last change of writer.
+import type { ClusterProps } from "../cluster";
 import { duration, visible } from "../format";
-import { explain, t, type Message } from "../i18n";
-import { useApi } from "../resource";
+import { t, type Message } from "../i18n";
+import { useApi, type Resource } from "../resource";
 import { link } from "../router";
 import { Card, Figure, Time } from "../ui/basics";
+import { Failure } from "../ui/states";
+import { HostsThatMayFail, type Redundancy } from "./redundancy";
 
-interface Report {
-  outage: string | null;
-  redundancy: string;
-  hosts_may_fail: number;
+interface Report extends Redundancy {
   backups: string;
   backup_taken: string | null;
   backup_is_offsite: boolean;
@@ -34,43 +34,31 @@ interface RedisStatus {
 /** Beyond this age of the newest restorable moment, the agents warn too. */
 const RESTORABLE_AGE_MAX_MS = 60_000;
 
-const REDUNDANCY: Record<string, Message> = {
-  automatic: "No commit is lost, and another node takes over",
-  manual: "No commit is lost, but failover may need an operator",
-  asynchronous: "The latest writes can be lost",
-  external: "The shared database is not replicated by the agent",
-};
-
 const BACKUP_FAULTS: Record<string, Message> = {
   failing: "Backups are failing",
   stopped: "Backups have stopped",
   none: "No scheduled backups",
 };
 
-export function Safety() {
+export const useSafety = () => useApi<Report>("safety", 1000);
+
+export function Safety({ cluster, safety: { data: report, error } }: ClusterProps & { safety: Resource<Report> }) {
   // A report that could not be refreshed proves nothing.
-  const { data: report, error } = useApi<Report>("safety", 1000);
-  if (!report || error) return null;
-  const { outage, redundancy, backups, backup_taken: taken, restorable_until: restorable } = report;
+  if (error) {
+    return (
+      <Card title={t("Is my data safe?")}>
+        <Failure error={{ message: t("Unknown"), next: error.message }} />
+      </Card>
+    );
+  }
+  if (!report) return null;
+  const { redundancy, backups, backup_taken: taken, restorable_until: restorable } = report;
   const place = report.backup_is_offsite ? "Off-site" : "In a directory";
   const note = BACKUP_FAULTS[backups] ?? (taken ? place : "There is no backup yet");
   return (
     <Card title={t("Is my data safe?")} actions={<a href={link("backups")}>{t("All backups")}</a>}>
-      {outage && (
-        <div class="notice bad" role="alert">
-          <p>{t("Outage: {0}", visible(explain(outage)))}</p>
-        </div>
-      )}
-      <dl class="safety">
-        <div>
-          <dt>{t("Hosts that may fail")}</dt>
-          <dd>
-            <Figure warn={["none", "manual"].includes(redundancy)} bad={!!outage}>
-              {redundancy === "external" ? t("Unknown") : report.hosts_may_fail}
-            </Figure>
-            <small>{t(REDUNDANCY[redundancy] ?? "No other host is known to be up to date")}</small>
-          </dd>
-        </div>
+      <dl class="summary">
+        <HostsThatMayFail cluster={cluster} report={report} />
         <div>
           <dt>{t("Latest backup")}</dt>
           <dd>

@@ -63,6 +63,14 @@ class Dashboard:
     def menu(self, view):
         return self.page.locator(f"nav a[href='#/{view}']")
 
+    def unused(self):
+        """The menu's links under the heading for unused features."""
+        return self.page.get_by_role("group", name="Not in use").get_by_role("link")
+
+    def reading(self, label):
+        """A value of the app's card or of the safety summary, with its notes."""
+        return self.page.locator(f"section dt:text-is('{label}') + dd")
+
     def stat(self, label):
         """The value of a key figure."""
         name = self.page.get_by_text(label, exact=True)
