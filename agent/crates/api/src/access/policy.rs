@@ -44,6 +44,7 @@ pub(super) fn rule(reads: bool, path: &str) -> Rule {
 
 /// Paths below `/v1/` that show no database rows or secrets. A final `*` is one segment.
 const CLUSTER_READS: &[&str] = &[
+    "addresses",
     "alerts",
     "alerts/rules",
     "apps",
@@ -80,6 +81,7 @@ const CLUSTER_READS: &[&str] = &[
     "sync/stats",
     "sync/targets",
     "writer",
+    "writer/proofs",
     "sync/tasks",
     "sync/tasks/*",
     "sync/verify",
