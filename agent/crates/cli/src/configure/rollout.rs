@@ -291,11 +291,11 @@ impl<'a> Rollout<'a> {
         let Some(writer) = writer.filter(|it| self.nodes.iter().any(|node| node.id == **it)) else {
             return;
         };
-        if self
-            .agent
-            .writer()
-            .is_ok_and(|it| it.status.report.writer.as_ref() == Some(writer))
-        {
+        let is_restored = || {
+            let known = self.agent.writer();
+            known.is_ok_and(|it| it.status.report.writer.as_ref() == Some(writer))
+        };
+        if is_restored() {
             return;
         }
         output.remark(format_args!("making {} the writer again", shown(writer)));
@@ -316,6 +316,12 @@ impl<'a> Rollout<'a> {
             output.remark(format_args!(
                 "warning: another node stays the writer: {error}"
             ));
+            return;
+        }
+        // The standbys now have to follow another writer. Until they do, the operator's next command could be refused.
+        wait(SETTLE_MAX, is_restored);
+        for node in &self.nodes {
+            self.await_standby(node, output);
         }
     }
 }
