@@ -109,6 +109,10 @@ fn retired(node: &NewNode, data_dir: PathBuf, role: Role) -> Vec<Retire> {
 }
 
 fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<String> {
+    // A witness has neither visitors nor data.
+    if settings.node.is_witness() {
+        return Vec::new();
+    }
     let proxy = settings.proxy.listen;
     let mut notes = vec![if settings.is_public() {
         format!(
