@@ -1,7 +1,9 @@
 //! The database of each node in a local cluster.
 
-use std::fs::File;
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
@@ -72,7 +74,7 @@ impl Engine {
     /// When the file cannot be written.
     pub fn configure_primary(self, node: &NodeLayout) -> io::Result<()> {
         let url = serde_json::json!(self.url(node));
-        let data_dir = serde_json::json!(node.directory().join("database"));
+        let data_dir = serde_json::json!(server_home(node)?.join("database"));
         let command = match self {
             Self::Mariadb => r#"["mariadbd", "--no-defaults", "--character-set-server=utf8mb4"]"#,
             _ => "[]",
@@ -98,4 +100,30 @@ impl Engine {
              [routes.\"/api/v1/auth/login\"]\naccess = \"read\""
         )
     }
+}
+
+/// Where a node's database server may keep its data.
+///
+/// A root agent runs the server under the engine's own account, which cannot reach a clone in a private directory such
+/// as /root. The data then lies in /var/tmp behind the link `relocated`, as with `scripts/database-server`.
+fn server_home(node: &NodeLayout) -> io::Result<PathBuf> {
+    let directory = node.directory().canonicalize()?;
+    let is_private = |it: &Path| {
+        it.metadata()
+            .is_ok_and(|it| it.permissions().mode() & 0o001 == 0)
+    };
+    if !rustix::process::geteuid().is_root() || !directory.ancestors().any(is_private) {
+        return Ok(directory);
+    }
+    let link = directory.join("relocated");
+    if !link.exists() {
+        let home = tempfile::Builder::new()
+            .prefix("basic-cluster.")
+            .permissions(Permissions::from_mode(0o755))
+            .tempdir_in("/var/tmp")?;
+        // The link dangles once the system has cleaned /var/tmp.
+        let _ = fs::remove_file(&link);
+        symlink(home.keep(), &link)?;
+    }
+    link.canonicalize()
 }
