@@ -13,7 +13,17 @@ from harness.cluster import Cluster
 from harness.launching import SERVER, supervise
 from harness.nodes import AGENT
 from harness.steps.dev import try_dev
-from harness.support import TIMEOUT, free_ports, processes_in, repeating, request, run, wait
+from harness.steps.manual import Page
+from harness.support import (
+    TIMEOUT,
+    background,
+    free_ports,
+    processes_in,
+    repeating,
+    request,
+    run,
+    wait,
+)
 
 # A child that ignores SIGTERM, and a daemon that also leaves the process group.
 LEFTOVERS = "(trap '' TERM; sleep 300 & setsid sleep 300 &)"
@@ -37,6 +47,28 @@ def test_dev_replicates_the_database_and_resumes_with_it(directory):
     assert all(f"n{number} | " in output for number in (1, 2, 3))
     _, users = try_dev(directory, [AGENT], user="bob")
     assert "ann" in users and "bob" in users
+
+
+def test_dev_runs_the_recipe_of_basic_server_as_the_manual_prints_it(network, directory):
+    page = Page("agent/docs/extras/recipes.md")
+    (directory / "jobfirst.toml").write_text(page.example("cluster-status"))
+    (directory / "basic-server").symlink_to(SERVER)
+    command = page.example("--app-ports", {"basic-agent": f"exec {AGENT}"})
+    with background(directory / "dev.log", "env", "-C", directory, "sh", "-c", command) as dev:
+        wait(lambda: "dashboard: " in dev.log.read_text() or not dev.running)
+        assert "[app] unit" in dev.log.read_text() and "[services]" in dev.log.read_text()
+        for port in 8080, 8180, 8280:
+            request(port, "/health").expect(200)
+        # The recipe's strategy is round-robin, and the proxy itself responds to its route.
+        assert len({request(9412, "/whoami").expect(200).text for _ in range(3)}) == 3
+        nodes = request(9402, "/api/v1/cluster/nodes").expect(200).json()["nodes"]
+        assert sorted(nodes) == ["n1", "n2", "n3"]
+        dev.kill(signal.SIGINT)
+    assert not processes_in(directory)
+
+    dev = ("env", "-C", directory, AGENT, "dev")
+    assert "port 8080" in run(*dev, "--app-ports=8080,8080", "--", SERVER, code=1)
+    assert "cannot read none.toml" in run(*dev, "--recipe=none.toml", "--", SERVER, code=1)
 
 
 def test_dev_explains_why_it_cannot_start(directory):
