@@ -65,6 +65,7 @@ Examples:
   scripts/bench database --parts latency,copy --rows 100000
   scripts/bench acceptance --minutes 60 --check
   scripts/bench inventory                  the scan for the app's files, and the watcher; as root
+  scripts/bench idle                       the CPU time of an idle agent under systemd; as root
   scripts/bench public                     1,000 users of a site with HTTPS, with and without the agent; as root
   BENCH_MINUTES=60 scripts/bench writer    failover after a kill and a cut, and stability; as root
 
