@@ -17,6 +17,7 @@ from lifecycle.steps import (
 )
 
 INVOICES = "/srv/invoices"
+SCANS = "/srv/scans"
 
 
 @pytest.mark.ci_engine("postgres")
@@ -44,12 +45,22 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
         assert "0.0.0.0:9402 is held by this agent" in second.agent("doctor").text
 
         first.sh(f"install -d -o shop -m 700 {INVOICES}; echo 1 >{INVOICES}/first")
+        first.sh(f"install -d -o shop -m 755 {SCANS}")
+        second.sh(f"install -d -o shop -m 700 {SCANS}")
         with visitor(first) as at_first, visitor(second) as at_second:
-            configure(first, f"--add app.directories={INVOICES}")
+            configure(first, f"--add app.directories={INVOICES} --add app.directories={SCANS}")
         assert at_first.failures + at_second.failures == []
         wait(second.sh, f"grep 1 {INVOICES}/first")
-        assert second.sh(f"stat -c '%U %a' {INVOICES}") == "shop 700\n"
+        assert second.sh(f"stat -c '%U %a' {INVOICES} {SCANS}") == "shop 700\nshop 755\n"
         assert stack.roles()[0] is first
+        stack.wait_well()
+
+        # The manual's backups without a bucket.
+        second.sh("mkdir /srv/backups; umask 077; openssl rand -hex 32 >/etc/backup.key")
+        configure(
+            second, "--local --set backup.dir=/srv/backups --set backup.key_file=/etc/backup.key"
+        )
+        wait(second.sh, "ls /srv/backups/*.backup")
         stack.wait_well()
 
         print(second.agent("uninstall --yes").expect())

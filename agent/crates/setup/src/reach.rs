@@ -265,7 +265,7 @@ fn any_port(to: SocketAddr) -> SocketAddr {
 fn measure(settings: &Settings) -> Survey {
     let server = settings.database.server().map(|it| it.data_dir.as_path());
     let directories = settings.directories.paths.iter();
-    let access = |path: &Path| NamedAccess::of(&path.metadata().ok()?, path).ok();
+    let access = |path: &Path| NamedAccess::of_directory(&path.metadata().ok()?, path).ok();
     Survey {
         directory_access: directories
             .clone()

@@ -52,6 +52,8 @@ pub(crate) struct Intent {
     /// The steps that write and check the web server's files, and the one that makes it use them.
     pub(crate) site: Vec<Step>,
     pub(crate) site_reload: Option<Step>,
+    /// The steps that give existing directories the cluster's permissions.
+    pub(crate) access: Vec<Step>,
     /// With `--recover`, the steps that fill the node.
     pub(crate) recovery: Vec<Step>,
     pub(crate) service: Option<ServiceIntent>,
@@ -77,17 +79,30 @@ pub(crate) struct ServiceIntent {
 }
 
 impl Intent {
-    /// Gives the new directories the group and the mode that a member's have, where they get the same owner.
-    pub(super) fn follow_access(&mut self, node: &NewNode, theirs: &BTreeMap<String, NamedAccess>) {
+    /// Gives the directories the group and the mode that a member's have, where they get the same owner.
+    pub(super) fn follow_access(
+        &mut self,
+        node: &NewNode,
+        theirs: &BTreeMap<String, NamedAccess>,
+    ) -> Result<()> {
         for (name, path) in &node.settings.directories.paths {
             let own = self.directories.iter_mut().find(|it| it.path == *path);
-            if let Some((own, access)) = own.zip(theirs.get(&name.to_string()))
-                && let Ok(owner) = access.resolve(path)
-                && own.owner.is_some_and(|(user, _)| user == owner.0)
+            let Some((own, access)) = own.zip(theirs.get(&name.to_string())) else {
+                continue;
+            };
+            let app_user = own.owner.map(|(user, _)| user);
+            if let Ok(owner) = access.resolve(path)
+                && app_user == Some(owner.0)
             {
                 (own.owner, own.mode) = (Some(owner), Some(access.mode));
             }
+            // A project's volumes get their owners once its containers exist.
+            if !self.has_project {
+                self.access
+                    .extend(super::access::steps(path, access, app_user)?);
+            }
         }
+        Ok(())
     }
 
     /// `later` is what is left for the agent's first start.
@@ -118,6 +133,7 @@ impl Intent {
             data_dir: plan.data_dir.clone(),
             node_files: node_files(request, plan, node)?,
             directories: new_directories(request, plan, node),
+            access: Vec::new(),
             account: plan.account.clone(),
             crontab: crontab.collect(),
             app_units: [plan.service_units.clone(), own_units.unwrap_or_default()].concat(),

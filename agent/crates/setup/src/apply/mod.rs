@@ -6,6 +6,7 @@
 //!          achieve    host has   refusal at once
 //! ```
 
+pub(crate) mod access;
 pub(crate) mod checks;
 pub(crate) mod facts;
 pub(crate) mod intent;
@@ -92,7 +93,7 @@ pub fn prepare(
         let survey = survey.transpose()?.unwrap_or_default();
         let has_trial = intent.service.as_ref().is_some_and(|it| it.tries_server);
         obstacles.note(checks::space(settings, &survey, has_trial));
-        intent.follow_access(&node, &survey.directory_access);
+        obstacles.note(intent.follow_access(&node, &survey.directory_access));
         intent.version = survey.version;
     }
     let facts = Facts::gather(&mut RealHost::default(), &intent)?;
@@ -191,7 +192,7 @@ pub fn confirm(lines: &[String], is_confirmed: bool, output: &mut dyn Operator) 
     } else {
         Err(refuse(
             "that was not confirmed",
-            "flags override what was found; see --help",
+            "repeat the command when you are ready; --help lists the flags that change the plan",
         ))
     }
 }

@@ -63,6 +63,9 @@ pub(crate) struct NamedAccess {
     user: String,
     group: Option<String>,
     pub(crate) mode: u32,
+    /// For a directory of the app's data, the same about each directory above it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) above: BTreeMap<PathBuf, NamedAccess>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -117,7 +120,7 @@ impl Change {
                             "correct the path, or create it for the app's user",
                         )
                     };
-                    let owner = NamedAccess::of(
+                    let owner = NamedAccess::of_directory(
                         &found.filter(|it| it.is_dir()).ok_or_else(missing)?,
                         &path,
                     )?;
@@ -190,7 +193,20 @@ impl NamedAccess {
             group,
             // New files in a directory may have to get its group.
             mode: metadata.mode() & if metadata.is_dir() { 0o3777 } else { 0o777 },
+            above: BTreeMap::new(),
         })
+    }
+
+    /// Like [`NamedAccess::of`], and includes the directories above.
+    pub(crate) fn of_directory(metadata: &fs::Metadata, path: &Path) -> Result<Self> {
+        let mut access = Self::of(metadata, path)?;
+        for parent in path.ancestors().skip(1) {
+            let metadata = parent.metadata().map_err(about(parent))?;
+            access
+                .above
+                .insert(parent.to_owned(), Self::of(&metadata, parent)?);
+        }
+        Ok(access)
     }
 
     /// The numbers of the user and the group on this host.

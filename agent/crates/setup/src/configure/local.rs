@@ -170,11 +170,16 @@ fn plan(change: &Change) -> Result<Planned> {
         .any(|named| files.iter().any(|it| it.path == Path::new(&named)));
     let mut directories = Vec::new();
     let paths = &node.settings.directories.paths;
+    let mut steps = Vec::new();
     for (path, access) in change
         .owners
         .iter()
-        .filter(|(path, _)| !path.exists() && paths.values().any(|it| it == *path))
+        .filter(|(path, _)| paths.values().any(|it| it == *path))
     {
+        steps.extend(crate::apply::access::steps(path, access, None)?);
+        if path.exists() {
+            continue;
+        }
         directories.push(NewDirectory {
             path: path.clone(),
             owner: obstacles.note(access.resolve(path)),
@@ -210,7 +215,6 @@ fn plan(change: &Change) -> Result<Planned> {
         });
     }
     let mut facts = Facts::of_files(&mut host, &files)?;
-    let mut steps = Vec::new();
     for NewDirectory { path, owner, mode } in directories {
         facts.find_missing(&mut host, &path)?;
         steps.push(Step::CreateDirectory(CreateDirectory {

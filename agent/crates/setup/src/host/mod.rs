@@ -38,6 +38,8 @@ pub(crate) trait Host {
     fn set_commented(&mut self, file: &Path, line: usize, is_commented: bool) -> Result<()>;
     /// Creates a directory and those above it, unless it exists.
     fn create_directory(&mut self, path: &Path, owner: DirectoryOwner) -> Result<()>;
+    /// Changes the owner and the mode of a directory.
+    fn set_access(&mut self, directory: &Path, access: Access) -> Result<()>;
     /// Removes a file or an empty directory. It is no error if the path is missing, or the directory has content.
     fn remove(&mut self, path: &Path) -> Result<()>;
     /// Removes all that is in a directory, if that exists.

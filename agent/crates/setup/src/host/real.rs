@@ -149,6 +149,17 @@ impl Host for RealHost<'_, '_> {
         created.map_err(about(path))
     }
 
+    fn set_access(&mut self, directory: &Path, access: Access) -> Result<()> {
+        let change = || {
+            let opened = paths::directory(directory, paths::Intent::Write)?;
+            if let Some((user, group)) = access.owner {
+                std::os::unix::fs::chown(opened.pinned(), Some(user), Some(group))?;
+            }
+            fs::set_permissions(opened.pinned(), Permissions::from_mode(access.mode))
+        };
+        change().map_err(about(directory))
+    }
+
     fn remove(&mut self, path: &Path) -> Result<()> {
         let removed = match self.look(path)? {
             None => return Ok(()),

@@ -31,6 +31,8 @@ pub(crate) struct State {
     pub(crate) masks: BTreeSet<String>,
     pub(crate) files: BTreeMap<PathBuf, (Vec<u8>, Access)>,
     pub(crate) directories: BTreeSet<PathBuf>,
+    /// Only for the directories whose permissions matter to a test.
+    pub(crate) directory_access: BTreeMap<PathBuf, Access>,
     /// What tasks have left behind, such as a database account.
     pub(crate) effects: BTreeSet<&'static str>,
 }
@@ -240,6 +242,15 @@ impl Host for RecordedHost {
     fn create_directory(&mut self, path: &Path, _: DirectoryOwner) -> Result<()> {
         self.call(|host| {
             host.add_directory(path);
+            Ok(())
+        })
+    }
+
+    fn set_access(&mut self, directory: &Path, access: Access) -> Result<()> {
+        self.call(|host| {
+            host.state
+                .directory_access
+                .insert(directory.to_owned(), access);
             Ok(())
         })
     }

@@ -166,6 +166,14 @@ pub(crate) fn joining_site() -> Site {
         owner: None,
         mode: None,
     }];
+    let home = std::path::PathBuf::from("/srv");
+    let before = crate::host::Access::with_mode(0o700);
+    host.state.directory_access.insert(home.clone(), before);
+    intent.access = vec![Step::SetAccess(crate::steps::SetAccess {
+        path: home,
+        access: crate::host::Access::with_mode(0o711),
+        before,
+    })];
     Site { host, intent }
 }
 

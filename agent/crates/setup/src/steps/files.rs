@@ -57,6 +57,14 @@ pub(crate) struct CreateDirectory {
     pub(crate) mode: Option<u32>,
 }
 
+/// Changes who may use a directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SetAccess {
+    pub(crate) path: PathBuf,
+    pub(crate) access: Access,
+    pub(crate) before: Access,
+}
+
 /// Makes a missing or empty directory the agent's data directory. A failure deletes all that is in it then.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ClaimDirectory {
@@ -221,6 +229,30 @@ impl Action for CreateDirectory {
 
     fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
         self.created.iter().try_for_each(|it| host.remove(it))?;
+        Ok(Vec::new())
+    }
+}
+
+impl Action for SetAccess {
+    fn describe(&self) -> Vec<String> {
+        let owner = if self.access.owner == self.before.owner {
+            ""
+        } else {
+            ", and the cluster's user and group"
+        };
+        vec![format!(
+            "give {} the mode {:04o}{owner}, so that the same accounts reach the app's files as in the cluster",
+            self.path.display(),
+            self.access.mode
+        )]
+    }
+
+    fn apply(&self, host: &mut dyn Host) -> Result<()> {
+        host.set_access(&self.path, self.access)
+    }
+
+    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        host.set_access(&self.path, self.before)?;
         Ok(Vec::new())
     }
 }

@@ -20,7 +20,7 @@ use crate::host::Host;
 
 pub(crate) use files::{
     AppendText, CRONTAB_PREFIX, ClaimDirectory, CommentOut, CreateDirectory, Retire, Saved,
-    SetAside, WriteFile,
+    SetAccess, SetAside, WriteFile,
 };
 pub(crate) use site::{EditSite, FileEdit, ReturnPorts};
 pub(crate) use task::{Goal, ManagedData, Project, Task};
@@ -35,6 +35,7 @@ pub(crate) enum Step {
     WriteFile(WriteFile),
     AppendText(AppendText),
     CreateDirectory(CreateDirectory),
+    SetAccess(SetAccess),
     ClaimDirectory(ClaimDirectory),
     SetAside(SetAside),
     Retire(Retire),
@@ -131,6 +132,7 @@ impl Step {
             Self::WriteFile(step) => step,
             Self::AppendText(step) => step,
             Self::CreateDirectory(step) => step,
+            Self::SetAccess(step) => step,
             Self::ClaimDirectory(step) => step,
             Self::SetAside(step) => step,
             Self::Retire(step) => step,
