@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::jobs::HandedOver;
+use basic_agent_api_types::jobs::{HandedOver, WriterStatus};
 use basic_agent_api_types::public::ProofList;
 use basic_agent_config::{Environment, Printable};
 use clap::Args;
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
 use crate::CliError;
 use crate::client::{Client, Target};
@@ -18,6 +19,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// The agent limits each step of a test, and their number grows with the cluster.
 const TEST_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// How long the command waits for the standbys to follow a new writer, which normally takes a second or two.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of `handover`.
 #[derive(Debug, Args)]
@@ -44,10 +49,12 @@ impl Handover {
         if self.test {
             return test(client, body, self.change.format.json, output).await;
         }
+        let before = roles(&client).await;
         let response = client
             .post(Target::new("/v1/writer/handover"), body)
             .await?;
         let done: HandedOver = response.json()?;
+        await_standbys(&client, &done.writer, before, output).await;
         if let Some(error) = &done.backup_error {
             output.remark(format_args!(
                 "warning: the previous writer has not completed the continuous backup: {}. The new writer continues it; see `basic-agent status`",
@@ -80,8 +87,12 @@ pub(super) async fn test(
         output.remark("testing; each standby becomes the writer for a moment. The test goes on if this command is interrupted");
     }
     let client = client.with_timeout(TEST_TIMEOUT);
+    let before = roles(&client).await;
     let response = client.post(Target::new("/v1/writer/proofs"), body).await?;
     let list: ProofList = response.json()?;
+    if let Some(writer) = &list.writer {
+        await_standbys(&client, writer, before, output).await;
+    }
     if is_json {
         output.document(&response.body)?;
     } else {
@@ -92,6 +103,40 @@ pub(super) async fn test(
         Ok(())
     } else {
         Err(CliError::Attention)
+    }
+}
+
+struct Roles {
+    writer: Option<String>,
+    /// The number of in-sync standbys of the database.
+    standbys: usize,
+}
+
+/// `None` if the agent does not respond, which the handover's own request then reports.
+async fn roles(client: &Client) -> Option<Roles> {
+    let request = client.get(Target::new("/v1/writer"));
+    let response = timeout(STANDBY_TIMEOUT, request).await.ok()?.ok()?;
+    let WriterStatus { status, .. } = response.json().ok()?;
+    Some(Roles {
+        writer: status.report.writer,
+        standbys: status.failover.standbys.len(),
+    })
+}
+
+/// A new writer has no in-sync standby at first. Until it has, `status` warns, and another handover is refused.
+async fn await_standbys(client: &Client, writer: &str, before: Option<Roles>, output: &mut Output) {
+    let Some(before) = before.filter(|it| it.standbys > 0) else {
+        return;
+    };
+    let is_restored =
+        |now: Roles| now.writer.as_deref() == Some(writer) && now.standbys >= before.standbys;
+    let restored = async {
+        while !roles(client).await.is_some_and(is_restored) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    if timeout(STANDBY_TIMEOUT, restored).await.is_err() {
+        output.remark("warning: not all standbys are in sync again yet; see `basic-agent status`");
     }
 }
 
