@@ -29,7 +29,10 @@ def set_up(team):
     interrupt(first, init)
     token = {"TOKEN": last_token(type_in(first, init))}
     type_in(second, readme.example("basic-agent join", token))
+    # A web server that serves the uploads as another account must reach them on every host.
+    third.sh("chmod 700 /srv/shop /srv/shop/media; chown root: /srv/shop/media")
     type_in(third, page.example("basic-agent join", token))
+    assert third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "711 shop\n755 shop\n"
     team.check("clustered")
     wait(type_in, first, readme.example("basic-agent status"))
     wait(type_in, second, page.example("basic-agent status"))
@@ -67,12 +70,11 @@ def fail_over(team):
     first, second, third = team.hosts
     type_in(third, page.example("the agent chooses the successor"))
     assert wait_writer(team.hosts, "shop") is not second
-    team.wait_well()
     type_in(third, page.example("n2 becomes the writer"))
     assert wait_writer(team.hosts, "shop") is second
-    team.wait_well()
     assert type_in(first, page.example("every standby in turn")).count(" is proven") == 2
-    assert "proven" in type_in(first, page.example("basic-agent status"))
+    said = type_in(first, page.example("basic-agent status"))
+    assert "proven" in said and page.mentioned("1 host may fail without losing a commit") in said
     team.check("proven")
 
 
@@ -111,6 +113,7 @@ def back_up(team):
     credentials = page.example("aws_access_key_id", {"= ID": "= first", "SECRET": "secret"})
     give(host, "storage.credentials", credentials)
     endpoint = {"--region": f"--endpoint {team.bucket.url} --region"}
+    type_in(host, page.example("install -m 600"))
     type_in(host, page.example("backup setup", endpoint))
     team.recovery_key = host.sh(f"cat /home/{OPERATOR}/recovery.key")
     team.check("backed-up")

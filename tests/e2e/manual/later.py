@@ -26,7 +26,7 @@ def troubleshoot(team):
         said = type_in(host, command)
         assert "basic-agent.service is disabled" in said and "failure" not in said
     assert "run `sudo basic-agent doctor`" in said
-    [repair] = re.findall(r"next +(sudo systemctl .*)", said)
+    [repair] = re.findall(r"next .*(sudo systemctl .*)", said)
     type_in(host, repair)
     assert "starts at boot" in type_in(host, doctor)
 
@@ -129,7 +129,9 @@ def add_witness(team, host):
     type_in(witness, join.replace("TOKEN", last_token(type_in(host, token))))
     wait(lambda: report(host, "database writer")["failover"]["witnesses"] == [witness.name])
     wait(lambda: "add a witness" not in json.dumps(problems(host)))
+    assert "data: this node is a witness" in type_in(witness, "sudo basic-agent status", code=None)
     type_in(witness, team.pages["uninstall"].example("basic-agent uninstall"))
+    assert "was uninstalled" in type_in(witness, "sudo basic-agent doctor")
     witness.destroy()
 
 

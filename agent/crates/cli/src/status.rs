@@ -70,7 +70,9 @@ impl Status {
             let inspection = inspection.and_then(|response| response.json().ok());
             let safety = client.get(Target::new("/v1/safety")).await.ok();
             let safety = safety.and_then(|response| response.json::<Safety>().ok());
-            if let Some(safety) = safety {
+            if is_witness(client, &status).await {
+                output.text("data: this node is a witness, and has none; `status` on another node reports whether it is safe\n")?;
+            } else if let Some(safety) = safety {
                 let refusal = status.writes_refused.as_deref();
                 output.text(&crate::safety::line(
                     &safety,
@@ -115,6 +117,20 @@ impl Status {
 struct Findings {
     #[serde(default)]
     findings: Vec<Finding>,
+}
+
+/// A witness knows nothing about the database, so its own judgement of the data's safety would be wrong.
+async fn is_witness(client: &Client, status: &Report) -> bool {
+    // Only a node without an app can be one, which spares the others a request.
+    if reported(&status.app).is_some() {
+        return false;
+    }
+    let response = client.get(Target::new("/v1/members")).await.ok();
+    let members = response.and_then(|it| it.json::<basic_agent_api_types::members::Members>().ok());
+    members.is_some_and(|it| {
+        let own = it.members.iter().find(|member| member.id == status.own_id);
+        own.is_some_and(|own| own.labels.contains_key(basic_agent_config::WITNESS_LABEL))
+    })
 }
 
 /// What only other nodes know, such as a failed job or backup on the writer. It does not affect the exit code.

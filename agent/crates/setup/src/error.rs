@@ -122,7 +122,7 @@ impl Obstacles {
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// There is a configuration already.
-    #[error("{} exists already; --force replaces it, and keeps the old one beside it", .path.display())]
+    #[error("{} exists already; --force replaces it, and keeps the old one beside it. If this host runs as a node or a witness, take it out with `sudo basic-agent uninstall` instead, and repeat the command", .path.display())]
     FileExists {
         /// The file.
         path: PathBuf,

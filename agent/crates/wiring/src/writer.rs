@@ -312,7 +312,7 @@ pub(super) fn for_client(error: Error) -> String {
 
 fn no_writer() -> Error {
     Error::new(Code::Invalid, "this cluster has no writer").next(
-        "it has one with a replicated database, with [jobs], or with [app] run_on = \"writer\"",
+        "it has one with a replicated database, with [jobs], or with [app] run_on = \"writer\". A witness does not know the writer, so on one, use another node",
     )
 }
 

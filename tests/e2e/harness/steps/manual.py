@@ -110,5 +110,5 @@ def type_in(machine, command, replies=CONFIRMATIONS, code=0):
         os.close(keyboard)
         text = re.sub(r"\r|\x1b\[[\d;]*[A-Za-z]", "", screen.decode(errors="replace"))
         print(f"{machine.name}$ {command}\n{text}[{time.monotonic() - began:.1f} s]")
-    assert exit_code == code, f"{machine.name}$ {command}\n{text}"
+    assert code in (None, exit_code), f"{machine.name}$ {command}\n{text}"
     return text

@@ -98,7 +98,7 @@ pub async fn examine(sources: &Sources) -> Report {
 
 /// Runs all checks, sending `credentials` to the agent's API.
 pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> Report {
-    if let Some(checks) = service::examine_without_access(sources) {
+    if let Some(checks) = service::examine_without_node(sources) {
         return Report::of(checks);
     }
     let loaded = match Config::load(sources) {

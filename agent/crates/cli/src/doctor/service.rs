@@ -22,11 +22,16 @@ pub(super) fn uses(file: Option<&Path>) -> bool {
     })
 }
 
-/// The only checks that are possible if the operator means the service's node, and runs `doctor` as another account
-/// than the agent. The others would report this account's lack of access as faults of the node. It blocks.
-pub(super) fn examine_without_access(sources: &Sources) -> Option<Vec<Check>> {
+/// The only checks that make sense if the operator means the service's node, and that is uninstalled, or `doctor` runs as
+/// another account than the agent. The others would report the lack of a node or of access as faults. It blocks.
+pub(super) fn examine_without_node(sources: &Sources) -> Option<Vec<Check>> {
     let account = rustix::process::geteuid();
     let is_default = sources.file.is_none() && sources.flags.is_empty();
+    if is_default && basic_agent_setup::uninstall::has_left_settings() {
+        let fact =
+            "the agent was uninstalled, so this host is no node; `init` or `join` sets it up again";
+        return Some(vec![Check::ok(NAME, fact)]);
+    }
     let is_named = uses(sources.file.as_deref());
     if account.is_root() || !is_default && !is_named {
         return None;
@@ -45,10 +50,15 @@ pub(super) fn examine_without_access(sources: &Sources) -> Option<Vec<Check>> {
         "the node was not checked, because this account has no access to {}; run `sudo basic-agent doctor`",
         closed.display()
     );
+    // This account cannot tell a node that is switched off from a host that has been uninstalled.
+    let unit = examine().map(|mut check| {
+        check.next = check
+            .next
+            .map(|next| format!("unless you have uninstalled the agent: {next}"));
+        check
+    });
     Some(Vec::from_iter(
-        examine()
-            .into_iter()
-            .chain([Check::unknown("account", fact)]),
+        unit.into_iter().chain([Check::unknown("account", fact)]),
     ))
 }
 

@@ -80,7 +80,7 @@ impl Plan {
             );
             return Err(refuse(
                 what,
-                "edit its configuration, or leave out --detect. To start anew, move that directory away",
+                "edit its configuration, or leave out --detect. To start anew, run `sudo basic-agent uninstall` if that agent is a service, or else stop it and move that directory away",
             ));
         }
         Ok(Self {

@@ -226,7 +226,7 @@ fn first_node(request: &Request) -> Result<Plan> {
             plan.found(
                 "uploads",
                 "buffered by the proxy",
-                "no web server keeps slow clients from the app",
+                "the proxy connects to the app directly, and keeps slow clients from it",
             );
         }
     }

@@ -16,7 +16,7 @@ use crate::plan::{AgentAccount, administrator_in};
 use crate::steps::{ManagedData, Project, Retire, ReturnPorts, Role};
 use crate::systemd::units;
 
-const STANDBY_SETTINGS: &str = "/etc/basic-agent/uninstalled-standby.toml";
+pub(super) const STANDBY_SETTINGS: &str = "/etc/basic-agent/uninstalled-standby.toml";
 
 #[derive(Debug, Default)]
 pub(super) struct Installed {

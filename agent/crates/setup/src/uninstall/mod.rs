@@ -33,6 +33,13 @@ pub use kept::Kept;
 /// The settings of a writer from which the agent was uninstalled.
 pub(crate) const KEPT_SETTINGS: &str = "/etc/basic-agent/uninstalled.toml";
 
+/// Whether `uninstall` has run on this host, and no set-up since.
+#[doc(hidden)]
+pub fn has_left_settings() -> bool {
+    let exists = |path: &str| std::path::Path::new(path).exists();
+    !exists(CONFIG) && (exists(KEPT_SETTINGS) || exists(installed::STANDBY_SETTINGS))
+}
+
 /// The journal of this host, and its node. No other set-up runs while this exists.
 pub struct Uninstall {
     transaction: Transaction,

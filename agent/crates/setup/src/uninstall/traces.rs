@@ -178,7 +178,7 @@ impl Search<'_> {
             if commented.iter().any(|line| runs(line, script)) {
                 returning.push(name.clone());
             } else {
-                self.note_for_writer(format!("the job {name} no longer runs, because it comes from no crontab line of this host"));
+                self.note_for_writer(format!("the job {name} no longer runs, because it comes from no crontab line of this host. To keep it, hand the writer's role to the host that had the line first, or copy the line from there afterwards"));
             }
         }
         for step in commented {
