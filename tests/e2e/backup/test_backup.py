@@ -116,7 +116,7 @@ def next_id(node):
 def test_the_manual_recovers_a_django_site(cluster, directory):
     first, pair, mount = cluster[0], cluster[:2], directory / "mount"
     paths = {"/etc/basic-agent": directory, "/mnt/backups": mount}
-    run("sh", "-c", example("Schedule backups", "sh", paths))
+    run("sh", "-c", example("Schedule backups", "sh", paths).removeprefix("sudo "))
     first.settings |= tomllib.loads(example("Schedule backups", "toml", paths))
     project = Project(directory / "project", first.db)
     project.migrate(first, MODELS)
