@@ -18,6 +18,9 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[3]
 SCRIPTS = REPOSITORY / "scripts"
 APPS = REPOSITORY / "tests/e2e/apps"
+# The library of Debian's package faketime. Its wrapper program fails if a killed process with the
+# same id has left its semaphore behind, and the library alone does not.
+FAKETIME = "/usr/$LIB/faketime/libfaketimeMT.so.1"
 BINARIES = Path(os.environ["BASIC_CLUSTER_BINARIES"])
 TIMEOUT = float(os.environ.get("DATABASE_TIMEOUT", 60))
 

@@ -21,7 +21,7 @@ from harness.nodes import ITEMS
 from harness.steps.history import SCHEMA, History
 from harness.steps.journal import Journal
 from harness.stores import Pages
-from harness.support import BINARIES, Process, holds, request, run, wait
+from harness.support import BINARIES, FAKETIME, Process, holds, request, wait
 
 DAY = 24 * 3600
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
@@ -340,7 +340,7 @@ def test_a_schedule_follows_the_clock_and_repeats_no_due_time(agents, directory)
     node.start_app()
     node.write_config()
     variables = {
-        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
+        "LD_PRELOAD": FAKETIME,
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_NO_CACHE": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

@@ -27,7 +27,7 @@ from harness.steps.certificates import (
     start,
     start_site,
 )
-from harness.support import holds, request, run, wait, wait_no_findings
+from harness.support import FAKETIME, holds, request, wait, wait_no_findings
 
 
 def problem(status, kind):
@@ -38,7 +38,7 @@ def restart_later(node, days):
     node.agent.kill()
     node.write_config()
     clock = {
-        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
+        "LD_PRELOAD": FAKETIME,
         "FAKETIME": f"+{days}d",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }

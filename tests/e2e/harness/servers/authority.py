@@ -9,7 +9,7 @@ import threading
 from contextlib import ExitStack, closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from harness.support import Process, free_ports, request, run, wait
+from harness.support import FAKETIME, Process, free_ports, request, run, wait
 
 # Python's ssl module lacks this flag of OpenSSL.
 NO_CHECK_TIME = 0x200000
@@ -21,7 +21,7 @@ def self_signed(directory, name, subject, clock="+0", days=30):
     key = directory / f"{name}.key"
     command = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=test"
     run(
-        *("faketime", "-f", clock, *command.split(), "-days", days),
+        *("env", f"LD_PRELOAD={FAKETIME}", f"FAKETIME={clock}", *command.split(), "-days", days),
         *("-addext", f"subjectAltName={subject}", "-addext", "basicConstraints=CA:FALSE"),
         *("-out", cert, "-keyout", key),
     )

@@ -2,7 +2,7 @@
 
 import time
 
-from harness.support import run
+from harness.support import FAKETIME
 
 APPLE = 2**53 + 1
 
@@ -10,7 +10,7 @@ APPLE = 2**53 + 1
 def clock_at(seconds):
     """The environment of a program whose wall clock goes on from this Unix time."""
     return {
-        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
+        "LD_PRELOAD": FAKETIME,
         "FAKETIME": f"{seconds - int(time.time()):+}",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }
