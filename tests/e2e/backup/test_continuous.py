@@ -71,6 +71,7 @@ def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, 
         wait(lambda at: not (uploads[at] / "newer").exists(), host)
 
 
+@pytest.mark.soak
 @pytest.mark.ci_engine("postgres")
 def test_a_rollback_outlives_its_terminal_and_a_killed_one_can_be_repeated(primary, directory):
     host = primary[0]
@@ -131,6 +132,7 @@ def test_a_row_that_is_committed_during_a_rollback_keeps_its_upload(primary, dir
     assert rows and rows <= files and "photo-0" not in files
 
 
+@pytest.mark.soak
 @pytest.mark.ci_engine("sqlite")
 def test_a_moment_after_the_only_large_file_was_deleted_can_be_restored(primary, directory):
     host = primary[0]
@@ -153,6 +155,7 @@ def test_a_moment_after_the_only_large_file_was_deleted_can_be_restored(primary,
         assert {path.name for path in (directory / name).rglob("uploads/*")} == expected
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres", "mariadb")
 @pytest.mark.ci_engine("mariadb")
 def test_only_whole_server_rolls_other_databases_back(primary, directory, engine):

@@ -65,6 +65,7 @@ def test_a_clean_stop_stores_everything_and_the_old_site_stays_stopped(primary, 
     assert "backup-place-taken" not in kinds(new)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_old_hosts_learn_from_the_recovered_one_and_new_hosts_join_it(primary, directory):
     first, *others = primary

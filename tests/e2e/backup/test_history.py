@@ -169,6 +169,7 @@ class History:
         assert found.note in self.notes.possible(found.files_moment, second), second
 
 
+@pytest.mark.soak
 @pytest.mark.one_engine
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_listed_moment_restores_exactly(primary, engine, directory, seed):

@@ -107,6 +107,7 @@ def test_changed_secrets_and_a_corrupt_log_leave_the_newest_moment(hosts, bucket
         assert b"plum" in (target / "database.sqlite").read_bytes()
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_files_cost_what_has_changed_and_do_not_delay_the_log(hosts, bucket, directory):
     configure(hosts, bucket, directory, continuous=True)

@@ -19,6 +19,7 @@ def bucket():
         yield bucket
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_a_bucket_at_its_own_domain_with_late_listings_is_set_up(primary, directory):
     primary.start("CREATE TABLE orders (name TEXT)", nodes=1)

@@ -19,11 +19,13 @@ def test_a_node_returns_from_a_scheduled_backup(primary, engine, directory):
     lose_and_recover(primary, engine, directory, continuous=False)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres")
 def test_a_node_returns_from_the_continuous_backup(primary, engine, directory):
     lose_and_recover(primary, engine, directory, continuous=True)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite", "mariadb")
 def test_topology_primary_is_recovered_in_full_and_not_as_a_shared_database(primary, directory):
     old = primary[0]
@@ -63,6 +65,7 @@ def test_a_secret_and_a_release_from_after_the_scheduled_backup_return(alone, di
     assert "v2" in host.cli("deploy --list")
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_a_recovered_node_serves_while_it_cannot_install_the_release(alone, directory):
     host = change_and_recover(alone, directory, continuous=False)

@@ -41,6 +41,7 @@ def definitions(db):
         return [execute(query) for query in queries]
 
 
+@pytest.mark.soak
 @pytest.mark.engines(*SERVERS)
 @pytest.mark.ci_engine("postgres")
 def test_a_new_cluster_gets_the_accounts_and_the_databases_settings(managed, engine):

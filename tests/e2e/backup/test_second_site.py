@@ -18,7 +18,7 @@ from harness.steps.sites import (
     start_as_set_up,
     uploads,
 )
-from harness.support import wait
+from harness.support import FAKETIME, wait
 
 
 def start_alone(hosts, directory):
@@ -92,6 +92,7 @@ def test_a_rehearsal_has_the_data_and_does_nothing_in_the_clusters_name(primary,
     assert "backup-place-taken" not in kinds(old)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 @pytest.mark.parametrize(
     "purpose", ["--rehearse", pytest.param("--follow", marks=pytest.mark.soak)]
@@ -119,6 +120,7 @@ def test_a_redis_without_persistence_starts_with_the_restored_keys(primary, dire
     assert not (site.redis.directory / "dump.rdb").exists()
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_a_promotion_without_the_storage_names_what_is_older(primary, directory):
     old, site, _ = primary
@@ -139,15 +141,17 @@ def test_a_promotion_without_the_storage_names_what_is_older(primary, directory)
     assert wait(site.cli, "config get web/motd") == "hello\n"
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_a_host_whose_clock_is_ahead_does_not_replace_a_running_cluster(primary, directory):
     store, key = start_alone(primary, directory)
-    ahead = ("faketime", "--exclude-monotonic", "-f", "+600")
+    ahead = ("env", f"LD_PRELOAD={FAKETIME}", "FAKETIME=+600", "FAKETIME_DONT_FAKE_MONOTONIC=1")
     said = recover_beside(primary[1], store, key, code=1, wrapper=ahead)
     assert "a cluster still stores its backups" in said
     assert "backup-place-taken" not in kinds(primary[0])
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_a_site_reports_a_storage_that_hangs_and_is_promoted_without_it(primary, directory):
     old, site, _ = primary

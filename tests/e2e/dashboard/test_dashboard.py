@@ -181,6 +181,7 @@ def test_draining_a_killed_node_and_a_lost_connection(agents, serve, ui):
     ui.accept_errors("net::ERR_")
 
 
+@pytest.mark.soak
 def test_markup_stays_text_in_both_languages_themes_and_sizes(agents, serve, ui):
     node, log = agents[0], agents.directory / "server.log"
     log.touch()
@@ -274,6 +275,7 @@ def test_editing_a_document_keeps_digits_and_concurrent_changes(agents, ui):
     ui.accept_errors("status of (412|404)")
 
 
+@pytest.mark.soak
 def test_a_file_is_reviewed_released_and_rolled_back(agents, ui):
     node, delivered = agents[0], agents.directory / "app.yaml"
     agents[1].settings['files."web/app.yaml"'] = {"path": str(delivered)}

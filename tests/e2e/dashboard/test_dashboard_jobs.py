@@ -2,11 +2,13 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from harness.support import wait
 
 
+@pytest.mark.soak
 def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):
     node, standby, _ = agents
     backups = agents.directory / "backups"

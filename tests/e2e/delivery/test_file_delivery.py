@@ -59,6 +59,7 @@ def nginx(agents):
     return agents
 
 
+@pytest.mark.soak
 def test_changes_reach_every_node_and_broken_ones_fail_no_request(nginx):
     n1, n2, n3 = nginx
     nginx.start()

@@ -180,6 +180,7 @@ def test_a_ring_counts_once_and_keeps_deletions_through_an_outage(site):
     wait(lambda: a.get("/v1/data/users/gone/history").expect(404))
 
 
+@pytest.mark.soak
 def test_bad_invitations_are_refused_with_their_cause(site):
     a, b, c, twin = start(site("east"), site("west"), site("north"), site("east", folder="twin"))
     for words, cause in {
@@ -276,6 +277,7 @@ def test_different_rows_are_left_alone_until_they_are_adopted(site):
     east.wait_items(apple=1, pear=2)
 
 
+@pytest.mark.soak
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 @pytest.mark.ci_engine("sqlite")
 def test_disaster_and_failback(site, engine, directory):

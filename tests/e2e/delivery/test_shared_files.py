@@ -5,6 +5,8 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
+import pytest
+
 from harness.support import TIMEOUT, parallel, request, wait
 
 BASE = "/v1/config/web/"
@@ -95,6 +97,7 @@ def test_roles_and_quotas_apply(agents):
     assert "quota-exceeded" in refused.expect(403).text
 
 
+@pytest.mark.soak
 def test_history_listeners_and_concurrent_edits(agents):
     n1, n2, n3 = agents
     agents.start(nodes=2)

@@ -163,6 +163,7 @@ def test_an_empty_node_waits_for_its_seed(hosts):
     assert wait_equal([seed, joiner])["counters"] == {"visits": ("visits", 7)}
 
 
+@pytest.mark.soak
 @sqlite_only
 @pytest.mark.parametrize("remedy", ["peer", "override"])
 @pytest.mark.parametrize("majority", [True, False], ids=["majority", "no_majority"])
@@ -258,6 +259,7 @@ def small_disk(hosts):
     run("umount", "--lazy", host.data)
 
 
+@pytest.mark.soak
 @sqlite_only
 def test_a_voter_with_a_full_disk_stops_no_handover(hosts, small_disk):
     hosts.start(*SCHEMA)

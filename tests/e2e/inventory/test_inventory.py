@@ -110,6 +110,7 @@ def test_nothing_written_is_missing_and_no_code_is_replicated(host, seed):
     assert findings(host, "code-replicated") == {}
 
 
+@pytest.mark.soak
 def test_the_advice_about_open_places_and_replicated_code_works(host):
     host.sh("""useradd --system shop
         install -D -o shop /mnt/apps/writing_app.py /srv/shop/app/server.py

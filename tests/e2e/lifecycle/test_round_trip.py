@@ -20,6 +20,7 @@ INVOICES = "/srv/invoices"
 SCANS = "/srv/scans"
 
 
+@pytest.mark.soak
 @pytest.mark.ci_engine("postgres")
 def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
     with servers(directory, engine, 2) as stack:

@@ -100,6 +100,7 @@ def test_services_follow_the_writer_and_restart_with_the_app(agents, directory):
     wait(lambda: writer_record(third)["writer"] in (first.name, third.name))
 
 
+@pytest.mark.soak
 def test_a_busy_app_keeps_the_writer_and_one_that_hangs_loses_it(agents):
     first, second, _ = agents
     launch_on_writer(agents, probes_down=2, busy_timeout="6s", stop_timeout="100ms")
@@ -146,6 +147,7 @@ def test_status_reports_a_failing_worker_and_that_no_node_has_a_weight(agents):
     assert "its service mail fails" in node.cli("restart n1", code=1)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres", "mariadb")
 @pytest.mark.one_engine
 def test_a_rolling_restart_leaves_the_database_connections_alone(managed):

@@ -123,6 +123,7 @@ def exercise(operation, mode, node, port):
         yield send(case, node)
 
 
+@pytest.mark.soak
 @pytest.mark.one_engine
 def test_every_operation_conforms(cluster, monkeypatch):
     monkeypatch.chdir(cluster.directory)

@@ -110,6 +110,7 @@ def test_changes_by_hand_are_reported_and_saved_and_a_secret_can_be_taken_back(s
     assert {(host.directory / "shop.env").read_text() for host in shop.hosts} == {"KEY=first\n"}
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres")
 def test_a_gray_release_survives_a_slow_restart_and_a_second_rollback_goes_further(shop, directory):
     client, gray, _ = shop.hosts

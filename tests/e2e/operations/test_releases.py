@@ -57,6 +57,7 @@ def test_a_good_release_fails_no_request_and_a_bad_one_is_taken_back(shop):
     wait(lambda: "no such tag" in first.cli("logs --all --source deploy"))
 
 
+@pytest.mark.soak
 @pytest.mark.engines("sqlite")
 def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
     writer, stale, current = shop.hosts.roles()
@@ -94,6 +95,7 @@ def test_exec_a_new_secret_and_a_forgotten_host(shop, directory):
     wait(lambda: shop.hosts.roles()[0] is current)
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres", "sqlite")
 def test_a_deployment_waits_for_a_running_job(shop):
     writer, standby, _ = shop.hosts.roles()
@@ -119,6 +121,7 @@ def app_pid(host):
     return pid
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres")
 def test_nothing_starts_on_half_installed_code(shop):
     writer, standby, _ = shop.hosts.roles()
@@ -161,6 +164,7 @@ def test_nothing_starts_on_half_installed_code(shop):
     assert not reported.exists()
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres")
 def test_the_files_of_a_release_are_not_taken_for_the_apps_data(shop):
     writer, standby, _ = shop.hosts.roles()

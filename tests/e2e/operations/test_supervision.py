@@ -187,6 +187,7 @@ def five(directory):
         yield nodes
 
 
+@pytest.mark.soak
 def test_restarting_growing_and_shrinking_fail_no_request(five):
     five.start()
     first, second, third = five[:3]

@@ -124,6 +124,7 @@ def test_a_registration_from_proxy_to_delivery(cluster, collector):
             assert wait_span(collector, trace, name).parent_span_id == root.span_id
 
 
+@pytest.mark.soak
 def test_a_dead_collector_costs_only_spans(agents, collector):
     node, alive = agents[0], threading.Event()
     collector.script = lambda call: 200 if alive.wait(TIMEOUT) else 503

@@ -21,6 +21,7 @@ def mounts():
     return {"/mnt/deploy": SCRIPTS / "deploy", DOWNLOADED: AGENT}
 
 
+@pytest.mark.soak
 def test_the_binary_alone_installs_its_unit_and_shows_why_that_cannot_start(boot):
     [machine] = boot(1, "debian-13")
     server = Server(machine, "postgres", install=False)

@@ -34,6 +34,7 @@ def round_trip_check(host: Node) -> dict[str, str]:
     return next(check for check in checks if check["name"] == "round trip")
 
 
+@pytest.mark.soak
 @pytest.mark.engines(*SERVERS)
 @pytest.mark.one_engine
 def test_a_distant_writer_is_preferred_unless_a_strategy_is_set(managed: Cluster) -> None:

@@ -177,6 +177,7 @@ def test_confirmed_commits_survive_leftover_settings_and_a_power_cut(managed, en
     assert writer.store.saved() == [] and writer.store.data_dir.stat().st_ino == inode
 
 
+@pytest.mark.soak
 def test_a_standby_whose_server_would_behave_differently_is_reported(managed, engine):
     is_postgres = engine == "postgres"
     first, second = managed[:2]

@@ -59,6 +59,7 @@ def test_a_stopping_worker_can_still_use_the_database_and_redis(hosts):
     assert writer.redis("LRANGE", "done", 0, -1) == [first.name, second.name]
 
 
+@pytest.mark.soak
 @pytest.mark.engines("postgres")
 def test_a_request_outlasts_a_worker_that_uses_up_the_handover(hosts):
     for host in hosts:

@@ -201,6 +201,7 @@ def test_cluster_wide_settings(agents, apps):
     wait(lambda: strategies(first, late) == ["round-robin"] * 2)
 
 
+@pytest.mark.soak
 def test_bad_group_is_rolled_back(agents, apps):
     agents.start()
     first, second, _ = agents

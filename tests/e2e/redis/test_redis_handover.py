@@ -129,6 +129,7 @@ def test_standbys_follow_the_writers_settings_and_skip_no_command(agents):
     wait(lambda: third.redis.direct("CONFIG", "GET", "maxmemory-policy")[1] == "volatile-lru")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("is_cache", [False, True], ids=["persistent", "cache"])
 def test_after_an_outage_redis_resumes_without_one_standby(agents, is_cache):
     add_redis(agents, *["--save", ""] * is_cache)

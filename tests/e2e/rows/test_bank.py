@@ -11,6 +11,7 @@ from harness.support import repeating, wait
 ACCOUNTS = 20
 
 
+@pytest.mark.soak
 @pytest.mark.ci_engine("sqlite")
 def test_bank_total_survives_kills(cluster):
     cluster.start(

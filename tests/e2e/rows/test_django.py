@@ -39,6 +39,7 @@ def rework(project, node):
     project.manage(node, "migrate")
 
 
+@pytest.mark.soak
 @pytest.mark.engines(*SERVERS)
 @pytest.mark.ci_engine("postgres")
 def test_django(cluster):

@@ -79,6 +79,7 @@ class Client:
                     self.deleted.add(book_tag)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", os.environ.get("DATABASE_SEEDS", "1").split(","))
 @pytest.mark.ci_engine("sqlite")
 def test_random_sql_converges(cluster, engine, seed):

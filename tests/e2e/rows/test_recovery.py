@@ -90,6 +90,7 @@ def test_verify_finds_and_repair_removes_a_difference(cluster):
     wait(damaged.cli, "database verify")
 
 
+@pytest.mark.soak
 @pytest.mark.one_engine
 def test_backup_restores_rows(cluster):
     cluster.start(*ITEMS)

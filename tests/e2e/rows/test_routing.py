@@ -10,6 +10,7 @@ import pytest
 from harness.support import parallel, repeating, wait
 
 
+@pytest.mark.soak
 @pytest.mark.one_engine
 def test_drain_hands_the_writer_over_under_load(cluster):
     cluster.start()

@@ -81,6 +81,7 @@ def test_the_units_are_killed_after_a_downgrade(writer):
     wait_killed(writer)
 
 
+@pytest.mark.soak
 def test_a_restart_gives_workers_the_time_that_systemd_would_and_logs_a_kill(writer):
     workers = {
         "busy": "ExecStart=sh /srv/busy\n",

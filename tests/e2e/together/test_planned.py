@@ -16,6 +16,8 @@ from harness.together.hosts import Host
 from harness.together.stack import Stack, shop_stack
 from harness.together.traffic import everything
 
+pytestmark = pytest.mark.soak
+
 
 @pytest.fixture(scope="module")
 def stack(root: Path) -> Iterator[Stack]:
