@@ -52,7 +52,8 @@ impl Quiet {
         }
     }
 
-    fn lasts(&self) -> bool {
+    /// Whether the quiet still lasts.
+    pub fn lasts(&self) -> bool {
         self.modified.iter().all(Option::is_some)
             && self.modified == Self::of(self.directories).modified
             && self.began.elapsed() < QUIET_MAX

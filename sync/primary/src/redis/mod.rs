@@ -47,13 +47,13 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use basic_sql::{Connect, Failover, Member, Report};
 use basic_writer::{Mesh, Threads, Voter, publish};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 pub use self::checks::check_snapshot;
 use self::handover::Stage;
@@ -64,6 +64,9 @@ use crate::relay::clients;
 use crate::relay::transport::{REMOTE_CLIENTS_MAX, thread_count};
 use crate::state::view::Shutdown;
 use crate::{Launcher, Result, TICK, has_left};
+
+/// Replaces [`TICK`] while [`View::is_at_rest`] holds. Writes and changes of the view are noticed without it.
+const REST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The settings of one node.
 #[derive(Clone, Default)]
@@ -106,6 +109,7 @@ struct Shared {
     /// Projections of the view, which notify only when they change.
     access: watch::Sender<Access>,
     released: watch::Sender<u64>,
+    is_at_rest: watch::Sender<bool>,
     /// Numbers the observations as they begin.
     observations: AtomicU64,
     observation_wanted: Arc<Notify>,
@@ -123,16 +127,19 @@ impl Redis {
         let quorum = voter.quorum().borrow().clone();
         let access = watch::Sender::default();
         let released = watch::Sender::default();
+        let is_at_rest = watch::Sender::default();
         let observation_wanted = Arc::new(Notify::new());
         let on_update = {
             let access = access.clone();
             let released = released.clone();
+            let is_at_rest = is_at_rest.clone();
             let goal = watch::Sender::new(Goal::Wait);
             let wanted = observation_wanted.clone();
             move |view: &View| {
                 let current = view.access();
                 let is_quiet = publish(&access, &current) && current.stage == Stage::Quiet;
                 publish(&released, &view.released());
+                publish(&is_at_rest, &view.is_at_rest());
                 if publish(&goal, &view.goal()) || is_quiet {
                     wanted.notify_one();
                 }
@@ -150,6 +157,7 @@ impl Redis {
             voter,
             access,
             released,
+            is_at_rest,
             observations: AtomicU64::new(0),
             observation_wanted,
             unconfirmed: Unconfirmed::new(),
@@ -228,12 +236,27 @@ impl Redis {
         self.view().report()
     }
 
-    /// Reads the cluster's writer record each tick, which also lets the deadlines pass.
+    /// Passes the cluster's writer record to the view. Its update on each tick also lets the deadlines pass.
     async fn follow_cluster(&self, voter: Option<Voter>) {
-        let cluster = voter.as_ref().map(Voter::quorum);
+        let mut cluster = voter.as_ref().map(Voter::quorum);
         loop {
-            let record = (cluster.as_ref()).and_then(|it| it.borrow().record_in_use().cloned());
+            let record =
+                (cluster.as_mut()).and_then(|it| it.borrow_and_update().record_in_use().cloned());
             self.update(|view| view.follow_cluster(record, Instant::now()));
+            let changed = async { cluster.as_mut()?.changed().await.ok() };
+            tokio::select! {
+                Some(()) = changed => {}
+                () = self.tick() => {}
+            }
+        }
+    }
+
+    /// Waits for the next periodic check.
+    async fn tick(&self) {
+        if *self.0.is_at_rest.borrow() {
+            let mut is_at_rest = self.0.is_at_rest.subscribe();
+            let _ = timeout(REST_INTERVAL, is_at_rest.wait_for(|it| !it)).await;
+        } else {
             sleep(TICK).await;
         }
     }

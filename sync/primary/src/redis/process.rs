@@ -23,7 +23,7 @@ use crate::state::view::Shutdown;
 
 /// How long a server whose session has failed gets to exit by itself.
 const EXIT_TIME: Duration = Duration::from_millis(500);
-const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the node's own configuration says.
 struct Configured {

@@ -82,12 +82,15 @@ impl<'a> Reconciler<'a> {
                 view.is_behind() || view.awaits_log()
             };
             misses = if is_awaited { misses + 1 } else { 0 };
-            let delay = match misses {
-                0 => TICK,
+            let wanted = self.redis.0.observation_wanted.notified();
+            match misses {
+                0 => tokio::select! {
+                    () = wanted => {}
+                    () = self.redis.tick() => {}
+                },
                 1 => continue,
-                _ => Duration::from_millis(misses / 2).min(TICK / 5),
-            };
-            let _ = timeout(delay, self.redis.0.observation_wanted.notified()).await;
+                _ => drop(timeout(Duration::from_millis(misses / 2).min(TICK / 5), wanted).await),
+            }
             // Other connections read their replies first, so that one observation covers them all.
             yield_now().await;
         }

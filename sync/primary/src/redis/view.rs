@@ -136,7 +136,8 @@ pub(super) struct View {
     /// The cluster's writer record.
     cluster: Option<Record>,
     overrides_until: Instant,
-    defers_until: Instant,
+    /// Since when the writer of both records has been unreachable.
+    undecided_since: Option<Instant>,
 }
 
 impl Store for View {
@@ -227,7 +228,7 @@ impl View {
             confirmed: None,
             cluster: None,
             overrides_until: now,
-            defers_until: now,
+            undecided_since: None,
         }
     }
 
@@ -371,6 +372,20 @@ impl View {
             upstream: self.local.upstream.clone().filter(is_wanted),
             peers: self.peers.keys().cloned().collect(),
         }
+    }
+
+    /// Whether every node has its place and no timeout runs, so that nothing needs frequent checks.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.record().is_some_and(|record| {
+            let writer = &record.writer.name;
+            record.phase == Phase::Open
+                && (self.cluster.as_ref()).is_none_or(|it| it.writer.name == *writer)
+                && self.status(writer).is_some_and(|it| it.is_leading)
+                && self.stage(true) == Stage::Open
+                && (self.own.is_leading || self.own.is_streaming)
+                && self.election.proposal().is_none()
+                && self.election.deadline().is_none()
+        })
     }
 
     /// Whether the app can use Redis. A server that runs must also have taken its place, for a rolling restart.
@@ -547,10 +562,8 @@ impl View {
         let is_undecided = records.is_some_and(|(own, cluster)| {
             own.writer.name == cluster.writer.name && self.status(&own.writer.name).is_none()
         });
-        if !is_undecided {
-            self.defers_until = now + DEFERENCE_MAX;
-        }
-        is_undecided && now < self.defers_until
+        self.undecided_since = is_undecided.then(|| self.undecided_since.unwrap_or(now));
+        (self.undecided_since).is_some_and(|since| now < since + DEFERENCE_MAX)
     }
 
     fn describe(&self, now: Instant) -> Status {

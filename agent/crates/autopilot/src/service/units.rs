@@ -167,12 +167,11 @@ impl Service {
         if !self.is_supervised() || !is_guarded {
             return;
         }
-        let is_service = self.unit().is_some_and(|unit| !unit.ends_with(".timer"));
         let is_idle = || self.turn.try_lock().is_ok();
         loop {
             let (quiet, was_idle) = (Quiet::begin(), is_idle());
             let found = self.inspect().await;
-            let is_in_order = matches!(found, Ok(None)) && is_service;
+            let is_in_order = matches!(found, Ok(None));
             match found {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
                 found => {
@@ -181,8 +180,24 @@ impl Service {
                     self.update(|state| state.problem = problem);
                 }
             }
-            let is_stable = || is_in_order && is_idle() == was_idle;
-            quiet.sleep(GUARD_INTERVAL, is_stable).await;
+            sleep(GUARD_INTERVAL).await;
+            while is_in_order
+                && quiet.lasts()
+                && is_idle() == was_idle
+                && self.is_unchanged_in_quiet().await
+            {
+                sleep(GUARD_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Checks what [`Quiet`] cannot tell: it sees neither the start of a timer, nor a process without a unit.
+    async fn is_unchanged_in_quiet(&self) -> bool {
+        match self.unit() {
+            Some(timer) if timer.ends_with(".timer") => Properties::of(timer, "ActiveState")
+                .await
+                .is_ok_and(|it| it.get("ActiveState") == "inactive"),
+            unit => unit.is_some(),
         }
     }
 
