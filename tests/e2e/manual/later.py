@@ -160,7 +160,18 @@ def recover(team):
     team.install_agent(host)
     team.install_script(host)
     give(host, "recovery.key", team.recovery_key)
-    type_in(host, team.pages["backup"].example("--recover", {"10.0.0.1": host.address}))
+    page = team.pages["backup"]
+    type_in(host, page.example("--recover", {"10.0.0.1": host.address}))
+
+    wait(lambda: "the service address on" in json.dumps(problems(host)))
+    node = report(host, "status")["self"]
+    assert node in type_in(host, page.mentioned("sudo basic-agent members"))
+    provider = team.mocks.provider
+    provider.values = {node: provider.values["n1"]}
+    provider.point_to("n2")
+    nodes = f"ADDRESS_NODES={provider.variables()['ADDRESS_NODES']}\n"
+    team.edit(host, page.mentioned("sudoedit /etc/basic-agent/address.env"), nodes)
+    provider.wait_nodes(node)
     team.check("recovered")
 
 
