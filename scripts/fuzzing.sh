@@ -1,6 +1,8 @@
 # Sourced by scripts/test and scripts/soak: the fuzz targets of tests/fuzz.
 
 fuzz_directory=tests/fuzz
+# Further options of each build and run.
+fuzz_options=()
 
 # Whether fuzzing can be done here; if not, `fuzzing_lacks` says why. scripts/test installs
 # nothing for it, because ordinary tests replay the corpora.
@@ -26,7 +28,7 @@ cargo_fuzz() {
     local command=$1
     shift
     CARGO_TARGET_DIR=$target/fuzz cargo fuzz "$command" --fuzz-dir "$fuzz_directory" \
-        --sanitizer none "$@"
+        --sanitizer none "${fuzz_options[@]}" "$@"
 }
 
 build_fuzz_targets() { cargo_fuzz build; }

@@ -53,6 +53,21 @@ install_etcd() {
     install_servers etcd-server
 }
 
+# require_conda DIR PACKAGE...: programs from conda-forge, in DIR/bin.
+require_conda() {
+    local dir=$1
+    shift
+    [[ ! -e $dir/.complete ]] || return 0
+    if ! command -v micromamba >/dev/null; then
+        echo "$* comes from conda-forge; install micromamba: https://mamba.readthedocs.io" >&2
+        return 1
+    fi
+    echo "installing $* from conda-forge into $dir" >&2
+    rm -rf "$dir"
+    micromamba create --yes --quiet --prefix "$dir" --override-channels --channel conda-forge "$@" >&2 &&
+        touch "$dir/.complete"
+}
+
 # require_database ENGINE: the server that scripts/database-server runs. Only mariadb and postgres are installed.
 require_database() {
     case $1 in

@@ -23,8 +23,6 @@ from harness.together.hosts import FIRST_BOOT
 
 IMAGES = ("base", "python", "postgres", "redis", "mariadb", "wordpress")
 SYSTEM = CACHE / "docker/system"
-# The /var/lib/docker of a host that has imported the images.
-STORE = CACHE / "docker/store"
 DATA = "/var/lib/docker"
 # All hosts of a test can write here.
 SHARED = "/mnt/shared"
@@ -147,20 +145,21 @@ def _layer_files(directory, _):
     return ["diff"] if Path(directory).parent.name == "overlay2" else []
 
 
-def make_store(directory):
-    """Has a host import the images, unless the cache has them."""
-    if STORE.exists():
-        return
+def make_store(directory, images):
+    """Returns the /var/lib/docker of a host that has imported the images, which the cache keeps."""
+    store = CACHE / f"docker/store-{'-'.join(images)}"
+    if store.exists():
+        return store
     run(HERE / "docker-system.sh", SYSTEM)
-    make_files(*IMAGES)
-    unfinished = STORE.with_suffix(".new")
+    make_files(*images)
+    unfinished = store.with_suffix(".new")
     shutil.rmtree(unfinished, ignore_errors=True)
     unfinished.mkdir()
     with closing(Switch()) as switch, Cluster(directory, network=switch) as cluster:
         options = [f"--bind={unfinished}:{DATA}", f"--bind-ro={CACHE}:/mnt/images"]
         host = DockerHost(*cluster.add(1), options)
         host.wait_booted()
-        for name in IMAGES:
+        for name in images:
             files = f"tar --numeric-owner -C /mnt/images/{name} -c ."
             changes = shlex.join(import_options(name))
             host.sh(f"{files} | docker import {changes} - localhost/{name}")
@@ -169,21 +168,21 @@ def make_store(directory):
     for path in unfinished.iterdir():
         if path.name not in ("image", "overlay2"):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-    unfinished.rename(STORE)
+    return unfinished.rename(store)
 
 
 @contextmanager
-def docker_hosts(directory):
+def docker_hosts(directory, images=IMAGES):
     """Yields a function that boots some more hosts."""
     require_root()
-    make_store(directory / "import")
+    store = make_store(directory / "import", images)
     shared = directory / "shared"
     shared.mkdir()
     with closing(Switch()) as switch, Cluster(directory, network=switch) as cluster:
 
         def boot(count):
             options = [f"--bind={shared}:{SHARED}"]
-            hosts = [DockerHost(node, options, STORE) for node in cluster.add(count)]
+            hosts = [DockerHost(node, options, store) for node in cluster.add(count)]
             parallel(DockerHost.wait_booted, hosts)
             return hosts
 

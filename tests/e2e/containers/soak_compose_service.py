@@ -1,20 +1,15 @@
-"""A Compose project under `--service`, with the units of Docker and of podman. Run by
-`scripts/soak containers`, as root."""
+"""A Compose project under `--service` on podman. Run by `scripts/soak containers`, as root."""
 
 import shutil
 
 import pytest
 
-from containers.docker import docker_hosts
-from containers.hosts import APP, ENGINE_FILES, PROXY, make_images
+from containers.hosts import ENGINE_FILES, make_images
 from containers.images import CACHE
-from containers.projects import PROJECTS
+from containers.service import SHOP, run_under_the_service
 from harness.machines import OWN_SYSTEM
 from harness.nodes import AGENT
-from harness.steps.systemd import detect, drop_in, init, install_agent, kill, report, set_up
-from harness.support import SCRIPTS, parallel, request, wait
-
-SHOP = PROJECTS["shop"]
+from harness.support import SCRIPTS, parallel
 
 
 @pytest.fixture
@@ -31,13 +26,6 @@ def mounts(monkeypatch):
     }
 
 
-def install_shop(machine):
-    install_agent(machine)
-    for name, text in {".env": "PASSWORD=secret\n", **SHOP.files}.items():
-        machine.write(f"/srv/shop/{name}", text)
-    machine.sh("mkdir /srv/ticks")
-
-
 def set_up_podman(machine):
     for name, text in ENGINE_FILES.items():
         text = text.replace("cgroupfs", "systemd").replace(f"{CACHE}/store", "/mnt/images")
@@ -51,83 +39,8 @@ def set_up_podman(machine):
             echo FROM localhost/python | podman build --quiet --tag localhost/shop:1 -""")
 
 
-def call(machine, port, *arguments):
-    with machine.network:
-        return request(port, *arguments).expect(200)
-
-
-def runs_worker(machine):
-    return machine.sh("pgrep -cf '^python3 /app.py worker'", code=None) != "0\n"
-
-
-def wait_writer(machines):
-    def settled():
-        [writer] = filter(runs_worker, machines)
-        writer.sh("basic-agent database writer --check")
-        findings = report(writer, "status")["findings"]
-        assert [it for it in findings if it["kind"] not in ("container-repaired", "stalled")] == []
-        return writer
-
-    return wait(settled)
-
-
-def assert_stored(machine, port, names):
-    for kind, stored in wait(call, machine, port, "/all").json().items():
-        assert sorted(stored) == names, kind
-
-
-def test_a_project_runs_under_the_service_on_docker(directory):
-    with docker_hosts(directory) as boot:
-        machines = boot(3)
-        for machine in machines:
-            machine.sh("docker tag localhost/python localhost/shop:1")
-        run_under_the_service(machines, "docker compose", "docker.socket docker.service")
-
-
 def test_a_project_runs_under_the_service_on_podman(boot):
     machines = boot(3, OWN_SYSTEM)
     parallel(set_up_podman, machines)
     compose = "DOCKER_HOST=unix:///run/podman/podman.sock docker-compose"
     run_under_the_service(machines, compose, "podman.socket podman.service")
-
-
-def run_under_the_service(machines, compose, engine_units):
-    first, *others = machines
-    parallel(install_shop, machines)
-    first.sh(f"cd /srv/shop; {compose} up -d")
-    wait(call, first, APP, "/health")
-    call(first, APP, "/a", "")
-
-    drop_in(first, "basic-agent", "ExecStartPre=/bin/false")
-    assert "the set-up is undone" in first.sh(init(first, APP), code=1)
-    assert_stored(first, APP, ["a"])
-    assert first.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]
-    drop_in(first, "basic-agent")
-
-    token = set_up(first, init(first, APP, "--closed"))
-    for machine in others:
-        set_up(machine, detect(machine, f"join {token}"))
-    assert wait_writer(machines) is first
-    call(others[0], PROXY, "/b", "")
-
-    drop_in(first, "basic-agent", "Restart=no")
-    kill(first, "basic-agent", "KILL")
-    wait(lambda: any(map(runs_worker, others)))
-    assert not runs_worker(first)
-    first.sh("systemctl start basic-agent")
-    writer = wait_writer(machines)
-    call(first, PROXY, "/c", "")
-
-    writer.sh(f"systemctl restart {engine_units} basic-agent")
-    wait_writer(machines).sh("basic-agent exec -- ls /uploads/c")
-    assert_stored(first, PROXY, ["a", "b", "c"])
-
-    writer = wait_writer(machines)
-    for machine in machines:
-        if machine is not writer:
-            print(machine.sh("basic-agent uninstall --yes 2>&1"))
-            assert not runs_worker(machine)
-    print(writer.sh("basic-agent uninstall --yes 2>&1"))
-    assert_stored(writer, APP, ["a", "b", "c"])
-    assert runs_worker(writer)
-    assert writer.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]

@@ -59,6 +59,8 @@ class Machine:
     options = ()
     # A real host has fanotify, with which the agent watches writes. Most containers lack it.
     has_fanotify = True
+    # Where the commands of a test are sought.
+    search_path = "/usr/sbin:/usr/bin"
 
     def __init__(self, node, mounts, system=None):
         """`mounts` maps paths in the machine to this host's files, which it may only read."""
@@ -94,7 +96,7 @@ class Machine:
     def enter(self):
         """The prefix of a command that runs in the machine, as root."""
         enter = ("nsenter", "--target", str(self.init()), "--all", "--root", "--wd")
-        return (*enter, "env", "-i", "PATH=/usr/sbin:/usr/bin", "LC_ALL=C.UTF-8")
+        return (*enter, "env", "-i", f"PATH={self.search_path}", "LC_ALL=C.UTF-8")
 
     def sh(self, script, code=0):
         """Runs a script as root."""
