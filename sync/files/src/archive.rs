@@ -51,6 +51,8 @@ pub struct FilesRestored {
     /// The files to which SQLite databases were saved before they were replaced.
     #[schema(value_type = Vec<String>)]
     pub saved: Vec<PathBuf>,
+    /// The names of the directories that have kept their newer files, although others were overwritten.
+    pub not_rolled_back: Vec<String>,
 }
 
 /// Reads and writes SQLite databases that may be in use. Blocking.
@@ -71,6 +73,7 @@ pub trait SqliteAccess: Send + Sync {
 
 pub(crate) struct Settings {
     ignored: Vec<String>,
+    never_rolled_back: Vec<String>,
     /// The released [`Directories::set_sqlite_access`] sets it late.
     sqlite: OnceLock<Box<dyn SqliteAccess>>,
 }
@@ -112,6 +115,7 @@ impl Settings {
     pub(crate) fn new(config: &Config, sqlite: Option<Box<dyn SqliteAccess>>) -> Self {
         Self {
             ignored: config.ignore.clone(),
+            never_rolled_back: config.never_rolled_back.clone(),
             sqlite: sqlite.map(OnceLock::from).unwrap_or_default(),
         }
     }
@@ -186,17 +190,22 @@ impl Directories {
                 "a newer agent wrote the files of this backup",
             ));
         }
-        let complete: Vec<String> = match version {
+        let mut complete: Vec<String> = match version {
             ROLLBACK_VERSION => codec::read(&mut archive)?,
             _ => Vec::new(),
         };
+        let mut result = FilesRestored::default();
+        if overwrite {
+            (result.not_rolled_back).clone_from(&self.0.archiving.never_rolled_back);
+        }
+        complete.retain(|name| overwrite && !result.not_rolled_back.contains(name));
         let mut restore = Restore {
             directories: self,
             overwrite,
-            complete: if overwrite { complete } else { Vec::new() },
+            complete,
             seen: HashSet::new(),
             began,
-            result: FilesRestored::default(),
+            result,
         };
         restore.section(&mut archive, Restore::file)?;
         if version > 1 {
@@ -297,6 +306,10 @@ impl Restore<'_> {
         Ok(())
     }
 
+    fn overwrites(&self, tree: &Tree) -> bool {
+        self.overwrite && !self.result.not_rolled_back.contains(&tree.name)
+    }
+
     fn fail(&mut self, directory: &str, key: &[u8], error: &io::Error) {
         self.result.failed += 1;
         if self.result.failures.len() < FAILURES_LISTED {
@@ -360,7 +373,9 @@ impl Restore<'_> {
                 self.result.unchanged += count;
             }
             // Directories come after their contents, which may have created them.
-            Some(it) if !self.overwrite && it.stamp.time > 0 => self.result.superseded += count,
+            Some(it) if !self.overwrites(tree) && it.stamp.time > 0 => {
+                self.result.superseded += count;
+            }
             _ => {
                 tree.put_back(key, entry, staged)?;
                 self.result.restored += count;
@@ -376,9 +391,10 @@ impl Restore<'_> {
         entry: Entry,
         staged: Option<Staged>,
     ) -> io::Result<()> {
+        let overwrites = self.overwrites(tree);
         let (staged, result) = (staged.ok_or_else(codec::corrupt)?, &mut self.result);
         let exists = tree.root.stat_of(key)?.is_some();
-        if exists && !self.overwrite {
+        if exists && !overwrites {
             result.superseded += 1;
             return Ok(());
         }

@@ -147,6 +147,8 @@ pub struct Config {
     pub trash_max: u64,
     /// Whether a mass deletion is replicated although no request or job accounts for it. Default: false.
     pub replicates_wipes: bool,
+    /// The names of the directories to which a restore only adds. It neither replaces nor deletes their files.
+    pub never_rolled_back: Vec<String>,
 }
 
 impl Config {
@@ -160,6 +162,7 @@ impl Config {
             warns_of_databases: true,
             trash_max: 1 << 30,
             replicates_wipes: false,
+            never_rolled_back: Vec::new(),
         }
     }
 

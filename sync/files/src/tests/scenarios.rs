@@ -367,6 +367,21 @@ async fn repair_replaces_a_file_that_changed_without_a_write() {
 }
 
 #[tokio::test]
+async fn a_restore_only_adds_to_a_directory_that_is_never_rolled_back() {
+    let source = filled(6).await;
+    let mut archive = Vec::new();
+    let mut reader = source.node(0).archive().unwrap();
+    reader.read_to_end(&mut archive).unwrap();
+    let target =
+        Cluster::start_with(1, |it| it.never_rolled_back = vec!["uploads".to_owned()]).await;
+    target.upload(0, "0/0", "newer").await;
+    let result = target.node(0).restore(&archive[..], true).unwrap();
+    assert_eq!((result.restored, result.superseded), (5, 1));
+    assert_eq!(result.not_rolled_back, ["uploads"]);
+    assert_eq!(target.read(0, "0/0").unwrap(), "newer");
+}
+
+#[tokio::test]
 async fn an_archive_fills_a_new_cluster_and_overwrites_only_on_request() {
     let source = filled(6).await;
     let mut archive = Vec::new();

@@ -211,6 +211,12 @@ impl Report {
         for failure in &files.failures {
             output.remark(&Printable::plain(failure).to_string());
         }
+        for name in &files.not_rolled_back {
+            output.remark(&format!(
+                "the directory {} keeps its newer files, because the web server uses its certificates",
+                Printable::plain(name)
+            ));
+        }
         files.saved.iter().for_each(|path| saved(path, output));
         self.files = Some(files);
     }

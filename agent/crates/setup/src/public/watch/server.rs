@@ -194,7 +194,7 @@ impl ServerWatch {
         let mut findings = Vec::from_iter(lasting.map(|(cause, _)| {
             Finding::warning(Kind::SiteUnreadable, format!("the agent on {node} cannot use the files of {name}"))
                 .cause(cause)
-                .next("correct that file. Meanwhile the proxy presents the certificates that it had before")
+                .next("correct that file, or the web server may fail at its next start. Meanwhile the proxy presents the certificates that it had before")
         }));
         findings.extend(configuration.public_listens().first().map(|(port, listen)| {
             Finding::warning(Kind::PortTaken, format!("{name} on {node} is configured for port {port}, which belongs to the proxy"))
