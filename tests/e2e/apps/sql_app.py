@@ -3,6 +3,7 @@
 It responds with 409 if a constraint refused them, and with 500 after any other error.
 With the header `Pause`, it waits that many seconds before it connects, and again afterwards.
 With the header `Upload`, it first saves that file, whose content is its name.
+GET /table/NAME succeeds only if that table can be read.
 """
 
 import sys
@@ -46,7 +47,8 @@ def transact(statements, pause):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.respond(200, "up")
+        table = self.path.partition("/table/")[2]
+        self.respond(*(transact([f"SELECT 1 FROM {table}"], 0) if table else (200, "up")))
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))

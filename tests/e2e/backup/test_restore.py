@@ -1,6 +1,7 @@
 """What a restore of the primary topology keeps, and what `status` says about the data's safety."""
 
 import re
+import time
 from contextlib import closing
 from itertools import count
 
@@ -9,6 +10,7 @@ import pytest
 from harness.engines import ERRORS, SERVERS, dump
 from harness.nodes import ITEMS
 from harness.steps.accounts import MYSQL, POSTGRES
+from harness.steps.sites import kinds
 from harness.support import repeating, wait
 
 # These are in the way when tables are set aside.
@@ -107,6 +109,35 @@ def test_each_commit_during_a_rollback_is_in_the_result_or_the_saved_copy(manage
     replaced = set(host.db.column("SELECT ref FROM orders"))
     assert replaced and not replaced & result and committed <= replaced | result
     assert host.db.column("SELECT n FROM totals") == [len(replaced)]
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_restore_that_leaves_some_tables_is_reported_and_keeps_the_writer(managed):
+    """The app's health check needs a table that the load never reaches."""
+    for host in managed:
+        host.settings["app"].update(run_on="writer", command=host.app_command)
+        host.settings["app"].update(health="/table/parts", probe_interval="200ms")
+    note = "ALTER TABLE orders ADD note MEDIUMTEXT"
+    managed.start(*DEPENDENT, note, "INSERT INTO orders VALUES (1, REPEAT('x', 100000))")
+    writer, standby, _ = managed.roles()
+    backup = managed.directory / "noon.backup"
+    writer.cli("backup --output", backup)
+    limit = "SET GLOBAL max_allowed_packet = {}"
+
+    writer.db.sql(limit.format(16384))
+    assert "repeat the restore" in standby.cli("restore --as-new --delete-newer", backup, code=1)
+    for host in managed:
+        wait(lambda host=host: "restore-unfinished" in kinds(host))
+    wait(lambda: "app-unhealthy" in kinds(writer))
+    # A failing app loses the role within a second or two.
+    for _ in range(50):
+        assert standby.status()["writer"] == writer.name
+        time.sleep(0.1)
+
+    writer.db.sql(limit.format(1 << 24))
+    standby.cli("restore --as-new --delete-newer", backup)
+    wait(lambda: standby.post("INSERT INTO parts VALUES (1)").expect(200))
+    wait(lambda: "restore-unfinished" not in kinds(writer))
 
 
 def test_status_reports_backups_that_have_stopped_with_their_node(agents, directory):

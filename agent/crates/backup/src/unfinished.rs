@@ -10,12 +10,9 @@ use std::time::SystemTime;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::rfc3339;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::records::{RecordError, Records, Table};
+use basic_agent_control::records::{RecordError, Records};
+use basic_agent_wiring::restores::{KEY, TABLE};
 use serde::{Deserialize, Serialize};
-
-const TABLE: Table = Table::new("agent.state.restores");
-/// The last restore that has begun.
-const KEY: &str = "unfinished";
 
 /// The record of an unfinished restore.
 #[derive(Clone, Debug)]
@@ -69,7 +66,7 @@ impl Monitored for Unfinished {
         };
         let finding = finding
             .subject("restore")
-            .cause("its command still runs, has failed or was killed, so the database and the files may be of different times")
+            .cause("its command still runs, has failed or was killed, so the database and the files may be of different times. Meanwhile a failing app does not move the writer")
             .next("if the command no longer runs, repeat it; to keep the data as it is, run `basic-agent restore --dismiss`");
         vec![finding]
     }

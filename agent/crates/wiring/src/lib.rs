@@ -56,6 +56,8 @@ pub mod redis;
 #[doc(hidden)]
 pub mod rehearsal;
 pub mod reload;
+#[doc(hidden)]
+pub mod restores;
 pub mod routing;
 mod servers;
 pub mod settings;

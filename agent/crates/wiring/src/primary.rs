@@ -235,7 +235,9 @@ fn membership(
     let members = cluster.members();
     // An app that has not been checked yet has no reason.
     let has_failed = |own: &Member| {
-        !own.metadata.app.healthy && own.metadata.app.reason.is_some()
+        let app = &own.metadata.app;
+        // An app fails on every node while its tables are replaced, and a change of writer would end the restore halfway.
+        !app.healthy && app.reason.is_some() && !crate::restores::is_unfinished(records)
             || directories.is_some_and(Directories::lacks_files)
     };
     let own = members.iter().find(|member| member.is_self);

@@ -2,6 +2,7 @@
 
 use basic_agent_api_types::restore::{RestoreBegun, RestoreProgress};
 use basic_agent_client::{Client, ClientError, Target};
+use basic_sql::Code;
 
 use crate::{Console, Error};
 
@@ -51,10 +52,12 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Passes on the outcome of the first change. If the agent has rejected that request, nothing is unfinished.
+    /// Passes on the outcome of the first change. If the agent has rejected that request, nothing is unfinished, unless the
+    /// database was loaded in part.
     pub(super) async fn first<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::Client(ClientError::Refused { refusal })) = &outcome
             && refusal.status().is_client_error()
+            && refusal.code() != Code::MissingObjects.to_string()
             && !self.has_earlier
         {
             // The rejection matters more than a finding that stays.

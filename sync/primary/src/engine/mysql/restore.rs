@@ -73,6 +73,8 @@ impl Mysql {
         }
         let load = self.log_in(self.client()?, url.host, url.port)?;
         let loaded = load.spawn(new.script, Stdio::null())?.finish().await;
+        // Unlike all errors before it, this one leaves a part of the tables.
+        let loaded = loaded.map_err(|error| Error::new(Code::MissingObjects, error.message));
         loaded.map(drop).map_err(|error| match tables.is_empty() {
             true => error.next("repeat the restore with --all --force"),
             false => error.next(format!(
