@@ -721,6 +721,7 @@ export const terms: Record<string, string> = {
   waiting: "等待中",
   warn: "警告",
   warning: "警告",
+  "web-server-down": "Web 服务器已停止",
   witness: "见证节点",
   write: "读写",
   writer: "写入",

@@ -103,6 +103,9 @@ def there_and_back(site, internet, machines):
         for machine in (writer_of(machines), first):
             upgrade(machine)
             wait_settled(machines)
+    if site.has_python_app and site.has_certbot:
+        third.sh(f"systemctl stop {site.unit}")
+        wait(is_active, third, site.unit)
     with internet.visiting("test"):
         print(first.sh("basic-agent handover --test"))
         wait_settled(machines)

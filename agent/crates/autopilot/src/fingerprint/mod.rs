@@ -135,9 +135,10 @@ impl Fingerprints {
             let lasting = Vec::from_iter(found.iter().filter(has_lasted).cloned());
             let own = self.parts.cluster.identity().id.as_str();
             let differs = lasting.iter().any(|it| it.node == own);
-            self.parts
-                .is_worse_successor
-                .store(differs && has_match, Relaxed);
+            self.parts.is_worse_successor.store(
+                differs && has_match || self.parts.site.is_server_down(),
+                Relaxed,
+            );
             *self.differences.lock() = lasting;
             before = found;
         }

@@ -35,7 +35,8 @@ impl Proofs {
             Err(error) => vec![error],
         };
         let missing = self.services().filter_map(|it| it.part().missing);
-        let causes = Vec::from_iter(causes.into_iter().chain(missing));
+        let mut causes = Vec::from_iter(causes.into_iter().chain(missing));
+        causes.extend(self.parts.site.ensure_server_runs().await.err());
         if !causes.is_empty() {
             return Err(causes);
         }

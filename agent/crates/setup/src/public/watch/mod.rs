@@ -1,7 +1,8 @@
 //! Reports, while the agent runs, the site's addresses that do not work on every node.
 //!
-//! `server` follows the web server's files.
+//! `server` follows the web server's files, and `keeper` keeps it running.
 
+mod keeper;
 mod server;
 
 use std::collections::BTreeMap;
@@ -18,12 +19,13 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
 use basic_agent_control::rpc::Rpc;
 use basic_membership::{Cluster, MemberState};
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use self::keeper::Keeper;
 use super::dns;
 pub use super::listeners::Listener;
 use super::listeners::{self, SiteAddress};
@@ -51,6 +53,7 @@ pub struct Parts {
 /// This node's view of the site's addresses.
 pub struct SiteWatch {
     parts: Parts,
+    keeper: Option<Keeper>,
     /// The findings that the last two checks of the names agree on.
     of_names: Mutex<Vec<Finding>>,
 }
@@ -71,8 +74,10 @@ impl SiteWatch {
                 asked.retain(|it| Some(*it) == advertised || addresses::is_own(*it));
                 std::future::ready(Ok(asked))
             });
+        let keeper = Keeper::of(&parts.settings.borrow().settings());
         Arc::new(Self {
             parts,
+            keeper,
             of_names: Mutex::default(),
         })
     }
@@ -85,7 +90,24 @@ impl SiteWatch {
                 self.refresh().await;
             }
         };
-        tokio::join!(following, self.keep_checking_names());
+        let keeping = OptionFuture::from(self.keeper.as_ref().map(Keeper::run));
+        tokio::join!(following, keeping, self.keep_checking_names());
+    }
+
+    /// Starts the web server if it is down.
+    ///
+    /// # Errors
+    /// Why it is still down.
+    pub async fn ensure_server_runs(&self) -> Result<(), String> {
+        match &self.keeper {
+            Some(keeper) => keeper.ensure_running().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the web server is down, and its last start has failed.
+    pub fn is_server_down(&self) -> bool {
+        self.keeper.as_ref().is_some_and(Keeper::is_down)
     }
 
     /// Reads the web server's files again, if they have changed.
@@ -205,11 +227,9 @@ impl Monitored for SiteWatch {
         let mut findings = self.on_one_host(&settings);
         findings.extend(self.of_names.lock().iter().cloned());
         findings.retain(|it| !is_dismissed(it, &settings.dismiss));
-        findings.extend(
-            self.parts
-                .server
-                .findings(self.parts.cluster.identity().id.as_str()),
-        );
+        let node = self.parts.cluster.identity().id.as_str();
+        findings.extend(self.parts.server.findings(node));
+        findings.extend(self.keeper.as_ref().and_then(|it| it.finding(node)));
         findings
     }
 
