@@ -27,7 +27,7 @@ services:
     image: localhost/python
     restart: unless-stopped
     init: true
-    command: python3 /srv/shop/shop.py
+    command: sh -c 'sleep 4; exec python3 /srv/shop/shop.py'
     environment: {{GREETER_PORT: "22", LISTEN_ADDRESS: "0.0.0.0"}}
     ports: ["{GREETER}:22"]
     volumes: ["./app:/srv/shop:ro", "./secret:/etc/shop/secret:ro", "data:/var/lib/shop"]
@@ -58,7 +58,9 @@ def install(host, internet):
     host.write("shop/app/VERSION", "v1\n")
     host.write("shop/secret", "troubadour\n")
     host.write("shop/caddy/root.pem", internet.acme_root)
-    host.write("shop/caddy/Caddyfile", caddyfile(internet, "web:8080", "/etc/caddy/root.pem"))
+    # Like Traefik, the front then responds with 404 while the app starts.
+    upstream = "web:8080\n    handle_errors {\n        respond 404\n    }"
+    host.write("shop/caddy/Caddyfile", caddyfile(internet, upstream, "/etc/caddy/root.pem"))
     host.write("update-shop", '#!/bin/sh\necho "$1" >/srv/shop/app/VERSION\n', 0o755)
     host.sh(f"mv update-shop {UPDATE}; docker load --input {SHARED}/caddy.tar")
     install_agent(host)

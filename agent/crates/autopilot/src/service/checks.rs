@@ -49,6 +49,11 @@ impl Service {
             Ok(probe) => self.send(life, &probe, ProbeOptions::default()).await,
             Err(failed) => Err(failed),
         };
+        let result = result.map_err(|mut failed| {
+            // Traefik responds so until it has found the container behind it, and visitors must wait for that.
+            (failed.status).take_if(|status| *status == 404 && self.is_front());
+            failed
+        });
         let latency = began.elapsed();
         if result.is_err() && life.has_been_ready() {
             // If systemd or an operator is restarting it, it is starting and not failing.

@@ -30,6 +30,12 @@ impl Service {
         }
     }
 
+    /// Whether it is the app, and its container only passes the requests to the one that has the code.
+    pub(super) fn is_front(&self) -> bool {
+        let code = (self.context.compose()).and_then(|it| it.config.code.as_deref());
+        self.is_app() && code.is_some_and(|it| Some(it) != self.container())
+    }
+
     /// While this is held, it is not launched. `None` if it is meant to run here, or is still stopping.
     pub(crate) fn hold_stopped(&self) -> Option<MutexGuard<'_, ()>> {
         self.turn.try_lock().ok().filter(|_| self.is_on_writer())
