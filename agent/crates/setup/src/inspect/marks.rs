@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::AppUrl;
+use basic_agent_config::{AppUrl, ComposeConfig};
 
 use super::app::{App, Usage};
 use super::crontab::Line;
@@ -25,6 +25,8 @@ const HOST_TOOLS: [&str; 8] = [
     "systemctl",
 ];
 const DATABASE_SCHEMES: [&str; 3] = ["postgres", "mysql", "mariadb"];
+const CONTAINER_TOOLS: [&str; 4] = ["docker", "docker-compose", "podman", "podman-compose"];
+const DUMP_TOOLS: [&str; 4] = ["mariadb-dump", "mysqldump", "pg_dump", "pg_dumpall"];
 const SCRIPTS_MAX: usize = 4;
 
 /// What identifies an app.
@@ -173,6 +175,33 @@ impl Marks {
     }
 }
 
+/// Whether a command, or a script that it names, dumps a database server.
+pub(crate) fn dumps_database(command: &str) -> bool {
+    words(&with_scripts(command)).any(|it| DUMP_TOOLS.contains(&file_name(it.as_ref())))
+}
+
+/// Whether a command, or a script that it names, runs a program in a container of the project. A dump does not count.
+pub(crate) fn runs_in_project(command: &str, project: &ComposeConfig) -> bool {
+    let text = with_scripts(command);
+    let has_any = |wanted: &[&str]| words(&text).any(|it| wanted.contains(&file_name(it.as_ref())));
+    let name = (project.name.as_deref()).unwrap_or(file_name(&project.directory));
+    let is_own_name = |word: &str| {
+        let rest = word.strip_prefix(name);
+        rest.is_some_and(|it| it.is_empty() || it.starts_with(['-', '_']))
+    };
+    has_any(&CONTAINER_TOOLS)
+        && has_any(&["exec", "run"])
+        && !has_any(&DUMP_TOOLS)
+        && (paths_in(&text).any(|it| it.starts_with(&project.directory))
+            || words(&text).any(is_own_name))
+}
+
+fn with_scripts(command: &str) -> String {
+    let scripts = paths_in(command).filter(|it| is_script(it));
+    let scripts = scripts.take(SCRIPTS_MAX).map(small_text);
+    scripts.fold(command.to_owned(), |text, script| text + "\n" + &script)
+}
+
 /// The absolute paths in a command.
 pub(crate) fn paths_in(text: &str) -> impl Iterator<Item = &Path> {
     let is_path = |word: &&str| word.starts_with('/') && !word.starts_with("//");
@@ -285,6 +314,16 @@ mod tests {
             assert_eq!(verdict(&marks(false), user, command), expected, "{command}");
         }
         assert_eq!(verdict(&marks(true), "shop", "mail"), "certain");
+    }
+
+    #[test]
+    fn a_dump_is_found_by_its_program_also_in_a_script() {
+        let directory = tempfile::tempdir().unwrap();
+        let script = directory.path().join("nightly.sh");
+        fs::write(&script, "/usr/bin/mysqldump shop >/var/backups/shop.sql\n").unwrap();
+        assert!(dumps_database(&format!("sh {}", script.display())));
+        assert!(dumps_database("pg_dump shop|gzip >/var/backups/shop.gz"));
+        assert!(!dumps_database("rm /var/backups/pg_dump.log"));
     }
 
     #[test]

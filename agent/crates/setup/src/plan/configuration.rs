@@ -19,6 +19,17 @@ const FILES_MAX: usize = 32;
 const FILE_BYTES_MAX: u64 = 256 << 10;
 /// Words in the names of configuration files beside a program.
 const FILE_WORDS: [&str; 4] = ["config", "settings", ".env", ".conf"];
+const SETTINGS_EXTENSIONS: [&str; 9] = [
+    "cfg",
+    "hcl",
+    "ini",
+    "json",
+    "properties",
+    "toml",
+    "xml",
+    "yaml",
+    "yml",
+];
 /// Where frameworks and plain PHP sites have their settings, below a project's directory.
 const USUAL_FILES: [&str; 9] = [
     "*/settings.py",
@@ -37,6 +48,30 @@ pub(super) struct Configuration {
     /// The names and values of options, variables and lines.
     entries: Vec<(String, String)>,
     directory: PathBuf,
+}
+
+/// For a file on the app's command line. Elsewhere these formats hold data as often.
+fn is_named_like_settings(file: &Path) -> bool {
+    let (stem, extension) = file_name(file).rsplit_once('.').unwrap_or_default();
+    SETTINGS_EXTENSIONS.contains(&extension) && stem != "db" && !names::means_state(stem)
+}
+
+/// PHP's own settings, such as the limit for uploads. They are compared between hosts, and say nothing about the app's state.
+pub(super) fn of_php(app: &App) -> Vec<PathBuf> {
+    if !app.is_php() {
+        return Vec::new();
+    }
+    // Debian has a directory for each version and each way to run PHP.
+    let of_pool =
+        (app.pools.first()).and_then(|pool| Some(pool.file.parent()?.parent()?.to_owned()));
+    let directories =
+        of_pool.map_or_else(|| matching("/etc/php/*/apache2".as_ref()), |it| vec![it]);
+    let files = directories.iter().flat_map(|directory| {
+        let added = matching(&directory.join("conf.d/*.ini"));
+        let added = added.into_iter().filter(|it| !it.is_symlink());
+        added.chain([directory.join("php.ini")])
+    });
+    files.filter(|it| it.is_file()).take(FILES_MAX).collect()
 }
 
 impl Configuration {
@@ -65,6 +100,12 @@ impl Configuration {
             is_configuration(name) || is_configuration(value) || name == "-c"
         });
         let mut files: BTreeSet<_> = named.map(|(_, value)| directory.join(value)).collect();
+        let given = arguments
+            .iter()
+            .skip(1)
+            .filter_map(|it| it.rsplit('=').next());
+        let given = given.map(|it| directory.join(it));
+        files.extend(given.filter(|it| is_named_like_settings(it) && !usage.files.contains(it)));
         files.extend(
             app.main
                 .unit()
@@ -286,5 +327,18 @@ mod tests {
         };
         assert_eq!(configuration.urls().len(), 3);
         assert!(configuration.names_database("a"));
+    }
+
+    #[test]
+    fn a_file_on_the_command_line_holds_settings_unless_it_is_named_like_data() {
+        let names = [
+            "viewer.json",
+            "app.properties",
+            "db.json",
+            "user_data.json",
+            "app.py",
+        ];
+        let verdicts = names.map(|it| is_named_like_settings(it.as_ref()));
+        assert_eq!(verdicts, [true, true, false, false, false]);
     }
 }

@@ -207,7 +207,7 @@ impl Plan {
     }
 
     /// Drops the lines about a decision that a later one has replaced.
-    pub(super) fn forget(&mut self, topic: &str) {
+    pub(crate) fn forget(&mut self, topic: &str) {
         self.found.retain(|it| it.topic != topic);
     }
 
@@ -256,6 +256,7 @@ impl Plan {
         self.installation
             .configuration
             .clone_from(&observed.configuration.files);
+        (self.installation.configuration).extend(super::configuration::of_php(app));
     }
 
     pub(crate) fn show(&self, output: &mut dyn Operator) {

@@ -35,6 +35,8 @@ const GUIDING_KEYS: [(&str, &str, &str); 4] = [
     ("peer", "advertise", "--advertise"),
 ];
 
+const KEPT: &str = "it is among the kept settings";
+
 pub struct Kept(DocumentMut);
 
 impl Kept {
@@ -70,7 +72,7 @@ impl Kept {
             ));
         }
         for name in jobs {
-            plan.found("job", name, "it is among the kept settings");
+            plan.found("job", name, KEPT);
         }
         let mut kept = edits::flatten(&self.0);
         kept.retain(
@@ -85,6 +87,14 @@ impl Kept {
         );
         let edits = Vec::from_iter(kept.into_iter().map(|(key, value)| Edit::set(key, value)));
         edits::apply(&mut plan.settings, &edits)?;
+        let app = self.0.get("app");
+        if let Some(path) = app.and_then(|it| it.get("health")?.as_str()) {
+            plan.forget("health");
+            plan.found("health", format!("GET {path}"), KEPT);
+        }
+        for (_, path) in edits::directories(&self.0) {
+            plan.found("directory", path, KEPT);
+        }
         plan.found(
             "settings",
             KEPT_SETTINGS,

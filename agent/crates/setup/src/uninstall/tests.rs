@@ -11,6 +11,7 @@ use crate::journal::tests::{
 };
 use crate::steps::Retire;
 use crate::systemd::service::{DATA_DIR, UNIT};
+use crate::systemd::units::packaged_for;
 
 /// The host after its set-up, and what its settings say.
 fn installed(Site { mut host, intent }: Site) -> (RecordedHost, Installed) {
@@ -119,6 +120,33 @@ fn a_writer_whose_app_had_never_run_starts_it() {
             unit.is_running && unit.enablement == Enablement::Enabled,
             "{name}"
         );
+    }
+}
+
+#[test]
+fn an_unused_unit_for_the_same_data_directory_is_not_started() {
+    for (own, has_journal) in [("mysql8.service", true), ("mysqld.service", false)] {
+        let Site {
+            mut host,
+            mut intent,
+        } = php_site();
+        host.state.units.remove("mysql.service");
+        host.add_unit(own, false);
+        host.add_file("/usr/lib/systemd/system/mariadb.service", "");
+        let unused = host.add_unit("mariadb.service", true);
+        (unused.is_running, unused.enablement) = (false, Enablement::Disabled);
+        host.servers = vec![own.to_owned(), "mariadb.service".to_owned()];
+        intent.server_units.clone_from(&host.servers);
+        let (mut host, mut installed) = installed(Site { host, intent });
+        let data_dir = Path::new("/var/lib/mysql");
+        installed.servers = vec![(data_dir.into(), packaged_for(data_dir))];
+        if !has_journal {
+            host.state.files.remove(Path::new(SERVICE_JOURNAL));
+        }
+        uninstall(&mut host, Some(&installed), Role::Writer).unwrap();
+        assert!(host.is_running(own), "{own}");
+        assert!(!host.is_running("mariadb.service"), "{own}");
+        assert!(host.state.masks.is_empty(), "{own}");
     }
 }
 

@@ -3,6 +3,7 @@
 //! Earlier versions kept no journal, an operator may have set the node up by hand, and a host whose app had never run
 //! may be the writer by now. So whatever the settings name must run afterwards, and whatever bears the agent's mark goes.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_os::atomic::directory_of;
@@ -11,6 +12,7 @@ use super::KEPT_SETTINGS;
 use super::installed::Installed;
 use crate::error::Result;
 use crate::host::{Enablement, Host, Kind};
+use crate::inspect::marks::dumps_database;
 use crate::steps::{
     Barrier, CRONTAB_PREFIX, CommentOut, EnableAgent, Entry, MaskUnits, MaskedUnit, Role, Saved,
     Stage, Step, TakeUnits, TakenUnit, Task, WriteFile,
@@ -166,6 +168,14 @@ impl Search<'_> {
                     number: index + 1,
                     text: text.to_owned(),
                 }));
+                let is_active = !line.trim_start().starts_with('#');
+                if self.role == Role::Standby && is_active && dumps_database(line) {
+                    self.notes.push(format!(
+                        "the crontab line {}:{} dumps a database, and this host will have no current data. Move it to the server that remains, or it may replace good dumps with empty or outdated ones",
+                        file.display(),
+                        index + 1
+                    ));
+                }
             }
         }
         // A job has its line's command after `umask 022; `, without cron's escapes.
@@ -267,6 +277,17 @@ impl Search<'_> {
                 it.name == *name || matches!(&it.barrier, Barrier::Masks(all) if all.contains(name))
             })
         };
+        // A host may have a second, unused unit for a data directory, such as MariaDB's beside its own for MySQL.
+        let services = started
+            .iter()
+            .map(|it| &it.name)
+            .filter(|it| it.ends_with(".service"));
+        let are_all_started = BTreeSet::from_iter(services).len() >= installed.servers.len();
+        let has_rival = |name: &String| {
+            let mut groups = installed.servers.iter().map(|(_, names)| names);
+            let is_used = |other: &String| is_started(other) || skipped.contains(other);
+            !skipped.contains(name) && groups.any(|it| it.contains(name) && it.iter().any(is_used))
+        };
         let mut units = Vec::new();
         for name in names.into_iter().filter(|it| !is_started(it)) {
             let unit = self.host.unit(&name)?;
@@ -277,7 +298,8 @@ impl Search<'_> {
                 _ if skipped.contains(&name) => (Barrier::DropIn, unit.is_loaded),
                 _ => (Barrier::Masks(Vec::new()), unit.is_loaded),
             };
-            let was_running = exists && name.ends_with(".service");
+            let was_running =
+                exists && name.ends_with(".service") && !are_all_started && !has_rival(&name);
             units.push(MaskedUnit {
                 name,
                 was_running,
