@@ -117,7 +117,7 @@ def test_an_awkward_database_survives_its_writer_and_becomes_plain_again(managed
 
 
 @pytest.mark.parametrize("seed", os.environ.get("DATABASE_SEEDS", "1").split(","))
-@pytest.mark.ci_engine("mariadb")
+@pytest.mark.soak
 def test_handovers_a_partition_and_a_crash_lose_no_write(managed, engine, seed):
     print(f"repeat with DATABASE_SEEDS={seed} DATABASE_ENGINES={engine}")
     rng, history = random.Random(f"{seed} {engine}"), History(seed)
@@ -139,6 +139,7 @@ def test_handovers_a_partition_and_a_crash_lose_no_write(managed, engine, seed):
     assert len({each.host for each in history.having(ACKNOWLEDGED)}) == 6
 
 
+@pytest.mark.ci_engine("mariadb")
 def test_confirmed_commits_survive_leftover_settings_and_a_power_cut(managed, engine):
     """The standbys resume without the writer. Before, they cannot apply what they confirm."""
     is_postgres = engine == "postgres"
@@ -275,3 +276,14 @@ def test_adopt_backup_and_restore(managed, engine):
     saved.rename(joiner.store.data_dir)
     with joiner.store.by_hand() as db:
         assert sorted(db.sql(items)) == [("apple", 1), ("quince", 2)]
+
+
+@pytest.mark.engines("mysql")
+def test_a_copy_keeps_the_hosts_persisted_settings(managed):
+    first, second, _ = managed
+    setting = "log_bin_trust_function_creators"
+    second.store.create(f"SET PERSIST {setting} = 1")
+    second.settings["database"]["auto_adopt"] = True
+    managed.start(*ITEMS, nodes=2)
+    managed.hand_over(second)
+    assert first.db.column(f"SELECT @@{setting}") == [1]

@@ -319,6 +319,9 @@ impl LocalServer {
         };
         plan.set_path("database", "data_dir", &data_dir)?;
         plan.found("data", data_dir.display(), format!("{process} works in it"));
+        if data_dir.join("mysqld-auto.cnf").exists() {
+            plan.note("settings made with SET PERSIST stay this host's own, and a later SET PERSIST reaches only the writer. Put those that the app needs in my.cnf on every host");
+        }
         if let Some(socket) = self.socket() {
             plan.set_path("database", "socket", socket)?;
             plan.found("socket", socket.display(), "the server listens there");

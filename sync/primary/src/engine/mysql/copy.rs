@@ -21,6 +21,8 @@ use crate::process::server::{Launch, Launcher, Process};
 use crate::process::tool::{self, Tool};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The values of MySQL's `SET PERSIST`.
+const PERSISTED_SETTINGS: &str = "mysqld-auto.cnf";
 const USER_TABLES: &str =
     "SELECT DISTINCT CONCAT(table_schema, '.', table_name) FROM information_schema";
 const NOT_SYSTEM: &str =
@@ -71,7 +73,12 @@ impl Mysql {
                 target.write(super::session::COPY_POSITION, gtids.as_bytes())
             }
             None if self.is_mariadb => self.load_dump(source, target).await,
-            None => self.clone_instance(source, target).await,
+            None => {
+                self.clone_instance(source, target).await?;
+                // A clone has no such file. Like the other settings, it is this host's own.
+                let persisted = self.directory.read(PERSISTED_SETTINGS)?;
+                persisted.map_or(Ok(()), |it| target.write(PERSISTED_SETTINGS, &it))
+            }
         }
     }
 
