@@ -6,6 +6,10 @@ from harness.steps.systemd import detect, drop_in, init, install_agent, kill, re
 from harness.support import parallel, request, wait
 
 SHOP = PROJECTS["shop"]
+CRONTAB = """0 3 1 1 * root cd /srv/shop && docker compose exec -T db pg_dump shop >/srv/shop.sql
+0 4 1 1 * root docker exec shop-web-1 python3 /app.py report
+0 5 1 1 * root docker exec blog-web-1 true
+"""
 
 
 def install_shop(machine):
@@ -48,12 +52,19 @@ def run_under_the_service(machines, compose, engine_units):
     call(first, APP, "/a", "")
 
     drop_in(first, "basic-agent", "ExecStartPre=/bin/false")
-    assert "the set-up is undone" in first.sh(init(first, APP), code=1)
+    first.write("/etc/cron.d/shop", CRONTAB)
+    first.sh("systemctl enable cron")
+    said = first.sh(init(first, APP), code=1)
+    assert "the set-up is undone" in said
+    assert "cron.d/shop:1 dumps a database" in said and "cron.d/shop:2 is not taken over" in said
+    assert "cron.d/shop:3" not in said
     assert_stored(first, APP, ["a"])
     assert first.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]
     drop_in(first, "basic-agent")
 
     token = set_up(first, init(first, APP, "--closed"))
+    wait(lambda: "cron.d/shop:2 runs outside the agent" in first.sh("basic-agent status", None))
+    first.sh("sed -i '2s/root/& basic-agent database writer --check \\&\\&/' /etc/cron.d/shop")
     for machine in others:
         set_up(machine, detect(machine, f"join {token}"))
     assert wait_writer(machines) is first

@@ -4,22 +4,29 @@ Run by `scripts/soak public`, as root.
 """
 
 import json
+import re
+from types import SimpleNamespace
 
 import pytest
 
-from harness.steps.systemd import detect, set_up
-from harness.support import wait
+from harness.steps.backups import restorable_moment
+from harness.steps.systemd import detect, drop_in, set_up
+from harness.support import request, wait
 from public.internet import OTHER_NAME
 from public.journey import assert_same_everywhere, form_cluster, observe, renew, there_and_back
 from public.sites import (
+    GREETER,
     LIBRARY,
     MOUNTS,
     Apache,
     ApacheProxy,
     Caddy,
     Nginx,
+    certbot,
     join,
     live_site,
+    orders,
+    place_order,
     wait_settled,
     web_files,
     writer_of,
@@ -38,6 +45,11 @@ DEFECTS = {
 @pytest.fixture
 def mounts():
     return MOUNTS
+
+
+def api(machine, path):
+    with machine.network:
+        return request(9401, path)
 
 
 def finding(machine, kind):
@@ -131,3 +143,63 @@ def test_a_set_up_that_fails_gives_the_ports_back(boot, directory):
         machine.sh(f"systemctl daemon-reload; ! {detect(machine, 'init', '--public')}")
         assert web_files(machine) == files
         assert wait(observe, site, internet) == before
+
+
+def test_a_web_server_that_cannot_start_is_reported_and_gets_no_role(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 2) as (internet, machines):
+        first, second = machines
+        dump = "0 3 * * * root pg_dump blog >/var/backups/blog.sql\n"
+        for machine in machines:
+            machine.write("/etc/cron.d/dump", dump)
+            # The app's port behind nginx is no address of the site, and must cause no finding.
+            drop_in(machine, "shop", f"Environment=GREETER_PORT={GREETER} LISTEN_ADDRESS=0.0.0.0")
+        first.sh("systemctl enable --now cron; systemctl restart shop")
+        wait(internet.get, "/")
+        form_cluster(site, internet, machines)
+        assert "/etc/cron.d/dump:1 dumps a database" in first.sh("cat /run/said")
+
+        second.write("/etc/nginx/conf.d/broken.conf", "no_such_directive;")
+        second.sh("systemctl stop nginx")
+        assert "nginx -t" in wait(finding, second, "web-server-down")["next"]
+        with internet.visiting("test"):
+            assert "nginx.service fails to start" in first.sh("basic-agent handover --test", code=1)
+        second.sh("rm /etc/nginx/conf.d/broken.conf")
+        first.sh("basic-agent handover --test")
+        wait_settled(machines)
+        assert "Move it to the server" in second.sh("basic-agent uninstall --yes 2>&1")
+
+
+def test_a_new_name_gets_its_redirect_and_outlasts_a_rollback(boot, directory):
+    site, name, file = Nginx(), "news.test", "/etc/nginx/conf.d/news.conf"
+    with live_site(boot, directory, site, 1) as (internet, [machine]):
+        machine.sh("install -d /var/backups/shop; umask 77; openssl rand -hex 32 >/etc/backup.key")
+        backup = {"dir": "/var/backups/shop", "key_file": "/etc/backup.key", "continuous": "true"}
+        flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
+        set_up(machine, detect(machine, "init", f"--public {flags}"))
+        moment = restorable_moment(SimpleNamespace(get=lambda path: api(machine, path)))
+
+        machine.write(file, f'server {{ listen 80; server_name {name}; return 200 "news"; }}')
+        machine.sh("basic-agent configure --public --yes")
+        certbot(machine, internet, "nginx", name)
+        said = machine.sh("basic-agent configure --public --yes 2>&1")
+        [line] = re.findall(rf"{name} is served over plain HTTP too.*?`(.*?)`", said)
+        machine.write(file, machine.sh(f"cat {file}").replace("return 200", f"{line} return 200"))
+        assert "plain HTTP" not in machine.sh("basic-agent configure --public --yes 2>&1")
+        wait(lambda: internet.request("/", name=name, secure=False)[0] == 301)
+
+        place_order(internet, "mistake")
+        said = machine.sh(f"basic-agent restore --at {moment} --yes 2>&1")
+        assert "letsencrypt keeps its newer files" in said
+        assert wait(orders, internet) == {"before"}
+        machine.sh("nginx -t")
+        assert internet.get("/", name=name) == "news"
+
+
+def test_the_settings_of_php_are_compared(boot, directory):
+    site = Apache()
+    with live_site(boot, directory, site, 2) as (internet, machines):
+        first, _ = machines
+        form_cluster(site, internet, machines)
+        first.sh("echo upload_max_filesize = 32M | tee -a /etc/php/*/apache2/php.ini")
+        assert "php.ini" in wait(finding, first, "app-code-differs")["fact"]

@@ -6,13 +6,16 @@ use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Settings;
 
 use super::crontab::Line;
-use super::marks::{Evidence, Marks};
+use super::marks::{Evidence, Marks, runs_in_project};
 use super::neighbors::Neighbor;
 use super::units::Unit;
 use crate::systemd::units::property;
 
 const CAUSE: &str =
     "it runs on each host that has it, whichever is the writer, and does not move in a failover";
+
+/// The evidence about a crontab line of a host with a Compose project.
+pub(crate) const IN_PROJECT: &str = "it runs a command in a container of the project, which may not run while this host is a standby";
 
 /// The setting that lets the agent run a unit.
 pub(crate) fn advice_for_unit(unit: &str) -> String {
@@ -79,7 +82,10 @@ pub(super) fn findings(
     }
     let mut files = BTreeSet::new();
     for line in lines {
-        if let Some(Evidence::Certain(why)) = marks.weigh_line(line)
+        let of_project = (settings.compose.as_ref())
+            .filter(|project| runs_in_project(&line.mentions(), project))
+            .map(|_| Evidence::Certain(IN_PROJECT.to_owned()));
+        if let Some(Evidence::Certain(why)) = of_project.or_else(|| marks.weigh_line(line))
             && files.insert(&line.file)
         {
             let finding = outside(format!("the app's crontab line {}", line.place()));

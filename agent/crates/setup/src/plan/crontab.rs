@@ -3,16 +3,17 @@
 use std::fs;
 use std::path::Path;
 
+use basic_agent_config::ComposeConfig;
 use toml_edit::{Array, Item, Table, value};
 
 use super::decisions::{Plan, as_text};
 use super::{Request, Result, launch, refuse};
 use crate::inspect::cron_environment::PamEnvironment;
-use crate::inspect::crontab::{Daemon, Line, Task, is_cronie};
-use crate::inspect::marks::{Evidence, Marks};
+use crate::inspect::crontab::{Daemon, Line, Task, all, is_cronie};
+use crate::inspect::marks::{Evidence, Marks, dumps_database, runs_in_project};
 use crate::inspect::names::file_name;
 use crate::inspect::roots::Account;
-use crate::inspect::unmanaged::ADVICE_FOR_LINE;
+use crate::inspect::unmanaged::{ADVICE_FOR_LINE, IN_PROJECT};
 
 /// `init`: makes a job of each line that is certainly the app's, and names those that may be.
 pub(super) fn decide(
@@ -32,7 +33,10 @@ pub(super) fn decide(
                 );
                 continue;
             }
-            None => continue,
+            None => {
+                note_dump(plan, line);
+                continue;
+            }
         };
         let own = rustix::process::geteuid();
         let account =
@@ -98,6 +102,25 @@ pub(super) fn follow(
         }
     }
     Ok(())
+}
+
+/// Names the lines that use a Compose project. They may also update or restart it, so none becomes a job by itself.
+pub(super) fn note_project(plan: &mut Plan, request: &Request, project: &ComposeConfig) {
+    for line in all().iter().filter(|it| !request.dismisses(&it.file)) {
+        if runs_in_project(&line.mentions(), project) {
+            leave(plan, line, IN_PROJECT);
+        } else {
+            note_dump(plan, line);
+        }
+    }
+}
+
+/// A dump works on any node, through the relay. Its files are of use only where the operator expects them.
+fn note_dump(plan: &mut Plan, line: &Line) {
+    if dumps_database(&line.mentions()) {
+        let place = line.place();
+        plan.note(format!("the crontab line {place} dumps a database, and stays on this host. It makes no dump while this host is down; `basic-agent backup setup` gives the cluster backups that need no particular host"));
+    }
 }
 
 fn leave(plan: &mut Plan, line: &Line, cause: &str) {

@@ -112,6 +112,13 @@ fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<P
         .unwrap_or_default();
     let paths = Paths::new(&choices.installation.paths, &here);
     observed.iter().for_each(|observed| plan.describe(observed));
+    // An app whose site is not set up here yet, as under PHP-FPM, shows few of its files.
+    for file in &choices.installation.configuration {
+        let own = paths.translate(file);
+        if !plan.installation.configuration.contains(&own) {
+            plan.installation.configuration.push(own);
+        }
+    }
     let code = choices.installation.code.iter();
     plan.installation.code = code.map(|path| paths.translate(path)).collect();
     plan.attempt(|plan| follow_launch(plan, request, observed.as_ref(), unit));

@@ -189,7 +189,15 @@ pub(super) fn addresses(
             add(port, front.to_owned(), settings.run_on == RunOn::All, true);
         }
     }
-    for listener in listeners.iter().filter(|it| !it.address.ip().is_loopback()) {
+    // `--public` leaves a port alone whose clients are the web server's.
+    let sites = server.iter().flat_map(|it| &it.sites);
+    let upstreams = Vec::from_iter(sites.flat_map(|it| &it.site.upstreams));
+    let is_behind_server = |listener: &Listener| {
+        let address = Address::Ip(listener.address);
+        settings.public.server.is_some() && upstreams.iter().any(|it| it.overlaps(&address))
+    };
+    let outward = listeners.iter().filter(|it| !it.address.ip().is_loopback());
+    for listener in outward.filter(|it| !is_behind_server(it)) {
         let is_entry = [HTTP, HTTPS].contains(&listener.port()) || listener.target == Some(HTTPS);
         add(
             listener.port(),

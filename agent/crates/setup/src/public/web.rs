@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use basic_agent_config::{ForwardedPort, RunOn, Settings, WebServerKind};
 use toml_edit::Array;
 
-use super::configuration::{Configuration, HostedSite};
+use super::configuration::{CertificateFiles, Configuration, HostedSite};
 use super::decide::{Decided, Present};
 use super::listeners::{Owner, address_of};
 use super::rewrite::{self, DROP_IN, certbot};
@@ -318,6 +318,11 @@ fn terminate(
             .push("the proxy has no HTTP/3, so browsers will use HTTP/2".to_owned());
     }
     decide_health(decided, settings, configuration, moved, pairs)?;
+    if settings.public.server.is_some() {
+        decided
+            .notes
+            .extend(missing_redirects(configuration, moved));
+    }
     let certificates = configuration
         .sites_on(HTTPS, moved)
         .filter_map(|it| it.certificate.as_ref());
@@ -400,6 +405,27 @@ fn decide_health(
         decided.notes.push(format!("the health check goes to the app directly, at {url}, so it does not notice a fault of the web server"));
     }
     Ok(())
+}
+
+/// certbot's plugin for nginx adds a redirect only to a site on port 80, whatever its options say, and reports no error.
+fn missing_redirects(configuration: &Configuration, moved: Moved) -> Vec<String> {
+    let lacks_redirect = |it: &&HostedSite| {
+        let of_certbot = |files: &CertificateFiles| files.key.starts_with(certbot::DIRECTORY);
+        let file = configuration.read.files.get(&it.file);
+        configuration.server.kind == WebServerKind::Nginx
+            && it.site.ports.contains(&moved.http)
+            && it.certificate.as_ref().is_some_and(of_certbot)
+            && file.is_some_and(|file| !file.text.contains("https://$"))
+    };
+    let note = |it: &HostedSite| {
+        format!(
+            "{} is served over plain HTTP too, because certbot cannot add its redirect in a cluster. To redirect, add `if ($scheme = http) {{ return 301 https://$host$request_uri; }}` to its server in {}, and repeat this command",
+            it.title(),
+            it.file.display()
+        )
+    };
+    let sites = configuration.sites_on(HTTPS, moved);
+    sites.filter(lacks_redirect).map(note).collect()
 }
 
 /// certbot goes on renewing the certificates, on the writer, to which the proxies send its challenges.

@@ -122,6 +122,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, client: &mut Client) ->
     );
     decide_services(plan, &found, app.service(), &services)?;
     directories::decide(plan, request, &found, &services)?;
+    super::crontab::note_project(plan, request, &found.compose.config);
     if !found.is_front(app.service()) && !request.has("proxy.buffer_request_bodies") {
         plan.set("proxy", "buffer_request_bodies", true);
     }
@@ -247,6 +248,13 @@ fn decide_services(plan: &mut Plan, found: &Found, app: &str, services: &[&str])
     }
     let code_name = plan.get("deploy", "container").unwrap_or(app).to_owned();
     let code = found.service(&code_name);
+    if code_name != app {
+        plan.found(
+            "code",
+            format!("the image of {code_name}, which `deploy` replaces"),
+            format!("{app} is only a web server"),
+        );
+    }
     for twin in found
         .project
         .twins(&code_name)
