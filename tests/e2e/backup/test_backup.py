@@ -113,6 +113,7 @@ def next_id(node):
 
 
 @pytest.mark.one_engine
+@pytest.mark.soak
 def test_the_manual_recovers_a_django_site(cluster, directory):
     first, pair, mount = cluster[0], cluster[:2], directory / "mount"
     paths = {"/etc/basic-agent": directory, "/mnt/backups": mount}
@@ -162,6 +163,7 @@ def test_the_manual_recovers_a_django_site(cluster, directory):
 
 
 @pytest.mark.parametrize("topology", ["per-node", "shared"])
+@pytest.mark.ci_engine("postgres")
 def test_the_whole_database_returns(cluster, engine, topology):
     node, backup = cluster[0], cluster.directory / "all.backup"
     statements, queries = SPECIFIC[engine]

@@ -14,7 +14,7 @@ from harness.steps.sites import kinds
 from harness.support import TIMEOUT, repeating, wait
 
 
-@pytest.mark.ci_engine("mariadb", "sqlite")
+@pytest.mark.ci_engine("mariadb")
 def test_a_restore_to_a_time_spans_a_failover_and_refuses_a_broken_log(primary, directory):
     store, target = directory / "backups", directory / "then"
     primary.configure("backup", dir=str(store), continuous=True)

@@ -30,7 +30,7 @@ def assert_has_stopped_serving(host, kind):
         host.request(host.proxy, "/health")
 
 
-@pytest.mark.ci_engine("postgres")
+@pytest.mark.soak
 def test_a_clean_stop_stores_everything_and_the_old_site_stays_stopped(primary, directory):
     old, new, _ = primary
     add_redis(primary)

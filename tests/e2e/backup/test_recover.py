@@ -15,6 +15,7 @@ from harness.support import wait
 
 
 @pytest.mark.engines("sqlite", "mariadb")
+@pytest.mark.ci_engine("mariadb")
 def test_a_node_returns_from_a_scheduled_backup(primary, engine, directory):
     lose_and_recover(primary, engine, directory, continuous=False)
 

@@ -100,6 +100,7 @@ def test_signing_in_follows_roles_tenants_and_revocation(agents, ui):
     ui.accept_errors("status of 401")
 
 
+@pytest.mark.soak
 def test_draining_a_killed_node_and_a_lost_connection(agents, serve, ui):
     first, second, third = agents
     del first.settings["gossip"]  # Measure the default failure detector.

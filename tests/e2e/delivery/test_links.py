@@ -76,6 +76,7 @@ def codes(node):
     return {each["code"] for each in node.get("/v1/status").json()["findings"]}
 
 
+@pytest.mark.soak
 def test_a_standby_gets_only_the_linked_data_and_refuses_writes_to_it(site, directory):
     east, west = site("east", 2), site("west", 2)
     a, b = start(east, west)

@@ -54,7 +54,7 @@ def wait_overwritten(hosts, *totals):
 
 
 @pytest.mark.parametrize("seed", os.environ.get("DATABASE_SEEDS", "1").split(","))
-@pytest.mark.ci_engine("mariadb", "sqlite")
+@pytest.mark.ci_engine("sqlite")
 def test_acknowledged_writes_survive_faults(hosts, engine, seed):
     print(f"repeat with DATABASE_SEEDS={seed} DATABASE_ENGINES={engine}")
     # The clients outwait a proxy that has no writer, so that they hear its verdict.
@@ -151,6 +151,7 @@ def test_a_pair_survives_its_standby(hosts):
 
 
 @sqlite_only
+@pytest.mark.soak
 def test_an_empty_node_waits_for_its_seed(hosts):
     seed, joiner, _ = hosts
     hosts.start(*SCHEMA, nodes=1)

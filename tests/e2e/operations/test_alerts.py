@@ -70,6 +70,7 @@ def alert(node, name):
     )
 
 
+@pytest.mark.soak
 def test_a_blocked_sink_fires_and_resolves_once_although_the_notifier_dies(
     agents, receiver, alertmanager
 ):

@@ -76,6 +76,7 @@ def test_a_full_backup_disk_loses_no_backup(agents, directory):
     assert "backup-failed" not in node.get("/v1/status").text
 
 
+@pytest.mark.soak
 def test_scaling_advice_reaches_metrics_and_hooks(agents, directory):
     node, events = agents[0], directory / "events"
     agents.configure("scaling", concurrency=0.1, nodes_max=4, window="10s")

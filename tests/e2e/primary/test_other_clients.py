@@ -39,6 +39,7 @@ def log_in(client, host, user, password=""):
         connection.cursor().execute("SELECT 1")
 
 
+@pytest.mark.ci_engine("postgres")
 def test_other_hosts_keep_their_logins_and_gain_none(managed, engine, directory):
     writer, standby, client = managed
     is_postgres = engine == "postgres"

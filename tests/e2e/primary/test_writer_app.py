@@ -34,6 +34,7 @@ def hosts(directory):
 
 
 @pytest.mark.engines("postgres", "mariadb")
+@pytest.mark.ci_engine("postgres")
 def test_a_handover_lets_requests_in_flight_use_the_server(managed):
     """They connect after the handover has begun, and are then silent for a while."""
     for host in managed:
@@ -171,6 +172,7 @@ def test_a_worker_stops_while_its_voter_waits_for_the_disk(hosts, directory):
         tracer.kill()
 
 
+@pytest.mark.soak
 def test_sqlite_survives_kills_of_its_writer(hosts):
     history = History()
     hosts.start(*SCHEMA, BALLAST)
@@ -391,6 +393,7 @@ def test_sqlite_files_return_from_a_standbys_backup(hosts):
     assert words(standby, "SELECT * FROM words") == [("tea",)]
 
 
+@pytest.mark.soak
 def test_a_removal_ends_the_wait_for_a_node_that_gossip_has_not_seen(agents):
     first, second, third = agents
     agents.configure("jobs.idle", command=["sleep", "3600"])

@@ -38,6 +38,7 @@ def test_racing_registrations_succeed_once(cluster):
 
 
 @pytest.mark.engines("mariadb")
+@pytest.mark.soak
 def test_migrations_and_accounts_survive_the_writer(engine, directory):
     def script(*arguments, code=0):
         return run(SCRIPTS / "cluster", *arguments, "--dir", directory, code=code)

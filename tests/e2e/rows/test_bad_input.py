@@ -98,6 +98,7 @@ def test_database_down_then_read_only(cluster):
 
 
 @pytest.mark.engines("mariadb")
+@pytest.mark.soak
 def test_database_full(cluster, engine, request):
     source, _, victim = cluster
     victim.db = engines.create(engine, cluster.directory / "small")

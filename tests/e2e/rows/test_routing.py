@@ -117,6 +117,7 @@ def test_a_writer_that_leaves_loses_no_request(cluster):
 
 
 @pytest.mark.engines("mariadb", "mysql")
+@pytest.mark.soak
 def test_a_frozen_database_fails_over(cluster):
     cluster.start()
     old, other, _ = cluster.roles()

@@ -61,7 +61,7 @@ def test_migrations_follow_and_survive_the_writer(cluster):
     wait(lambda: replicated_write(other))
 
 
-@pytest.mark.ci_engine("sqlite")
+@pytest.mark.soak
 def test_a_tool_that_drops_the_agents_tables_keeps_its_migration(cluster):
     cluster.start(*ITEMS, require_majority=True)
     writer, *_ = cluster.roles()
@@ -103,6 +103,7 @@ def test_the_writer_serves_alone_while_an_unreplicated_table_has_rows(cluster, e
 
 
 @pytest.mark.engines("postgres")
+@pytest.mark.soak
 def test_no_commit_is_called_safe_while_the_standbys_cannot_apply_it(hosts):
     hosts.start(*ITEMS)
     hosts.wait_redundant()

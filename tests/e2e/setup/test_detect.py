@@ -111,6 +111,7 @@ def test_three_servers_started_by_hand_become_one_cluster(new_host):
 
 
 @pytest.mark.engines(*engines.SERVERS)
+@pytest.mark.ci_engine("mariadb")
 def test_a_database_server_started_by_hand_is_taken_over(new_host, engine):
     hosts = first, second = new_host(), new_host()
     with ExitStack() as stack:
