@@ -161,16 +161,18 @@ def recover(team):
     team.install_script(host)
     give(host, "recovery.key", team.recovery_key)
     page = team.pages["backup"]
-    type_in(host, page.example("--recover", {"10.0.0.1": host.address}))
+    said = type_in(host, page.example("--recover", {"10.0.0.1": host.address}))
 
     wait(lambda: "the service address on" in json.dumps(problems(host)))
-    node = report(host, "status")["self"]
+    [node] = re.findall(r"node (\S+) of cluster", said)
     assert node in type_in(host, page.mentioned("sudo basic-agent members"))
+    [copy] = re.findall(r"file +(\S+address\.env) ", said)
     provider = team.mocks.provider
     provider.values = {node: provider.values["n1"]}
     provider.point_to("n2")
+    host.sh(f"sed -i /^ADDRESS_NODES=/d {copy}")
     nodes = f"ADDRESS_NODES={provider.variables()['ADDRESS_NODES']}\n"
-    team.edit(host, page.mentioned("sudoedit /etc/basic-agent/address.env"), nodes)
+    team.edit(host, f"{page.mentioned('sudoedit')} {copy}", nodes)
     provider.wait_nodes(node)
     team.check("recovered")
 

@@ -38,7 +38,8 @@ def download(machine, version, folder="."):
 
 
 def problems(machine):
-    findings = report(machine, "status")["findings"]
+    # The command exits with 1 if a finding is an error.
+    findings = json.loads(machine.sh("basic-agent status --json || [ $? = 1 ]"))["findings"]
     return [each for each in findings if each["code"] not in MACHINE_FINDINGS]
 
 
