@@ -32,6 +32,19 @@ RESET_NETWORK = """
 nft flush ruleset
 for link in $(ip -brief link show type bridge | cut -d' ' -f1); do ip link delete $link; done
 """
+# Docker unmounts everything in its directory when it stops, so each start mounts the shared layers.
+MOUNT_LAYERS = f"""
+cat >etc/docker/mount-layers <<'END'
+cd /mnt/store
+for layer in overlay2/*/diff; do
+    mountpoint -q {DATA}/$layer || mount --bind -o X-mount.mkdir $layer {DATA}/$layer
+done
+END
+cat >etc/systemd/system/docker.service.d/shared-layers.conf <<'END'
+[Service]
+ExecStartPre=sh -e /etc/docker/mount-layers
+END
+"""
 
 
 class DockerHost(Machine):
@@ -58,8 +71,8 @@ class DockerHost(Machine):
             data = self.disk / "docker"
             self.options.append(f"--bind={data}:{DATA}")
             shutil.copytree(store, data, symlinks=True, ignore=_layer_files)
-            for layer in store.glob("overlay2/*/diff"):
-                mounts[f"{DATA}/{layer.relative_to(store)}"] = layer
+            mounts["/mnt/store"] = store
+            self.first_boot += MOUNT_LAYERS
         super().__init__(node, mounts, OWN_SYSTEM)
 
     def power_on(self):

@@ -1,11 +1,14 @@
 """The life of a Compose project under `--service`, on any engine."""
 
+import json
+
 from containers.hosts import APP, PROXY
 from containers.projects import PROJECTS
 from harness.steps.systemd import detect, drop_in, init, install_agent, kill, report, set_up
-from harness.support import parallel, request, wait
+from harness.support import MACHINE_FINDINGS, parallel, request, wait
 
 SHOP = PROJECTS["shop"]
+EXPECTED = ("container-repaired", *MACHINE_FINDINGS)
 CRONTAB = """0 3 1 1 * root cd /srv/shop && docker compose exec -T db pg_dump shop >/srv/shop.sql
 0 4 1 1 * root docker exec shop-web-1 python3 /app.py report
 0 5 1 1 * root docker exec blog-web-1 true
@@ -33,7 +36,8 @@ def wait_writer(machines):
         [writer] = filter(runs_worker, machines)
         writer.sh("basic-agent database writer --check")
         findings = report(writer, "status")["findings"]
-        assert [it for it in findings if it["kind"] not in ("container-repaired", "stalled")] == []
+        findings = [it for it in findings if it["kind"] not in EXPECTED]
+        assert findings == [], json.dumps(findings, indent=1)
         return writer
 
     return wait(settled)
@@ -79,7 +83,9 @@ def run_under_the_service(machines, compose, engine_units):
     call(first, PROXY, "/c", "")
 
     writer.sh(f"systemctl restart {engine_units} basic-agent")
-    wait_writer(machines).sh("basic-agent exec -- ls /uploads/c")
+    wait(writer.sh, f"basic-agent handover {writer.name}")
+    assert wait_writer(machines) is writer
+    writer.sh("basic-agent exec -- ls /uploads/c")
     assert_stored(first, PROXY, ["a", "b", "c"])
 
     writer = wait_writer(machines)
