@@ -69,9 +69,11 @@ def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, 
                 install_unit(machine, "/mnt/deploy/basic-agent.service")
                 upgrade(machine)
                 wait(machine.sh, "curl -f 127.0.0.1:9401/readyz")
-        wait(first.sh, f"basic-agent handover {first.name}")
 
         print(first.sh(f"basic-agent configure {DEPLOY} 2>&1"))
+        # The next command is for the writer, and only the first host has the site's files.
+        wait(first.sh, f"basic-agent handover {first.name}")
+        wait(internet.get, "/")
         with internet.visiting("the move to the ports", may_fail=True):
             print(first.sh("basic-agent configure --public 2>&1"))
         wait_settled(machines)
