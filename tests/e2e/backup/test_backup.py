@@ -163,7 +163,7 @@ def test_the_manual_recovers_a_django_site(cluster, directory):
 
 
 @pytest.mark.parametrize("topology", ["per-node", "shared"])
-@pytest.mark.ci_engine("postgres")
+@pytest.mark.soak
 def test_the_whole_database_returns(cluster, engine, topology):
     node, backup = cluster[0], cluster.directory / "all.backup"
     statements, queries = SPECIFIC[engine]

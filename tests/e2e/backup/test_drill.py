@@ -12,7 +12,7 @@ from harness.support import wait
 
 
 @pytest.mark.engines("sqlite", "postgres")
-@pytest.mark.ci_engine("sqlite")
+@pytest.mark.soak
 def test_a_standby_restores_the_backup_and_its_log(primary, engine, directory):
     check_standby(primary, engine, directory)
 

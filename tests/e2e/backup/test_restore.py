@@ -77,6 +77,7 @@ def test_a_new_cluster_gets_the_accounts_and_the_databases_settings(managed, eng
 
 
 @pytest.mark.engines(*SERVERS)
+@pytest.mark.ci_engine("mariadb")
 def test_each_commit_during_a_rollback_is_in_the_result_or_the_saved_copy(managed, engine):
     host, backup = managed[0], managed.directory / "noon.backup"
     trigger = "CREATE TRIGGER noted BEFORE INSERT ON orders FOR EACH ROW SET @noted = 1"

@@ -28,6 +28,7 @@ def titles(ui):
     return ui.page.locator("main section h2")
 
 
+@pytest.mark.soak
 def test_a_healthy_cluster_leads_with_the_app(shop, ui):
     writer, standby, other = shop.hosts.roles()
     ui.open(other)

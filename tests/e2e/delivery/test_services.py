@@ -12,6 +12,8 @@ from harness.nodes import account
 from harness.servers.receivers import Receiver, wait_sink
 from harness.support import BINARIES, REPOSITORY, SCRIPTS, Process, free_ports, request, run, wait
 
+pytestmark = pytest.mark.soak
+
 USERS = (
     "CREATE TABLE users (id AUTO_ID, username VARCHAR(40) NOT NULL UNIQUE, email TEXT, phone TEXT,"
     " password_hash TEXT, created_at TEXT, status VARCHAR(20) DEFAULT 'active', deleted_at TEXT,"

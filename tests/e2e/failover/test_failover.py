@@ -54,7 +54,7 @@ def wait_overwritten(hosts, *totals):
 
 
 @pytest.mark.parametrize("seed", os.environ.get("DATABASE_SEEDS", "1").split(","))
-@pytest.mark.ci_engine("sqlite")
+@pytest.mark.soak
 def test_acknowledged_writes_survive_faults(hosts, engine, seed):
     print(f"repeat with DATABASE_SEEDS={seed} DATABASE_ENGINES={engine}")
     # The clients outwait a proxy that has no writer, so that they hear its verdict.

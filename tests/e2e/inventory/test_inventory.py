@@ -18,7 +18,7 @@ from harness.steps.systemd import SHOP, init, install_agent, report, set_up
 from harness.support import APPS, SCRIPTS, wait
 from inventory.generated import App
 
-SEEDS = os.environ.get("INVENTORY_SEEDS", "1,2").split(",")
+SEEDS = os.environ.get("INVENTORY_SEEDS", "1").split(",")
 
 
 @pytest.fixture

@@ -33,7 +33,7 @@ def firing(host):
 
 
 @pytest.mark.engines("postgres", "sqlite")
-@pytest.mark.ci_engine("sqlite")
+@pytest.mark.soak
 def test_a_pause_a_release_that_never_serves_and_two_rollbacks(shop):
     first, second, third = shop.hosts
     first.cli("deploy v1")

@@ -90,6 +90,7 @@ def test_a_login_that_only_the_agents_port_opens_is_reported(managed):
 
 
 @pytest.mark.engines("postgres")
+@pytest.mark.soak
 def test_the_clients_of_a_standby_share_connections_and_a_stalled_one_delays_no_other(managed):
     managed.start(*ITEMS, nodes=2)
     writer, standby, _ = managed

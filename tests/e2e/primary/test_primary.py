@@ -239,7 +239,7 @@ def test_a_server_that_hangs_during_its_start_is_ended(managed):
     assert server.pid not in host.network.pids()
 
 
-@pytest.mark.ci_engine("postgres")
+@pytest.mark.soak
 def test_adopt_backup_and_restore(managed, engine):
     writer, joiner, _ = managed
     pair, items = managed[:2], "SELECT name, amount FROM items"
@@ -279,6 +279,7 @@ def test_adopt_backup_and_restore(managed, engine):
 
 
 @pytest.mark.engines("mysql")
+@pytest.mark.soak
 def test_a_copy_keeps_the_hosts_persisted_settings(managed):
     first, second, _ = managed
     setting = "log_bin_trust_function_creators"

@@ -202,6 +202,7 @@ def windows(authority):
     return windows
 
 
+@pytest.mark.soak
 def test_renewal_follows_the_authority_and_outlives_the_account(
     agents, authority, windows, directory
 ):

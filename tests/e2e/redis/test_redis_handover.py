@@ -170,6 +170,7 @@ def test_a_failover_pops_nothing_for_a_worker_that_has_left(agents):
     holds(lambda: third.redis("LLEN", "jobs") == 1, 1)
 
 
+@pytest.mark.soak
 def test_a_deleted_user_does_not_return_with_a_saved_acl_file(agents):
     first, second, _ = agents
     for node in agents:

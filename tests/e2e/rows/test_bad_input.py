@@ -10,7 +10,7 @@ from harness import engines
 from harness.nodes import ITEMS
 from harness.support import run, wait
 
-pytestmark = pytest.mark.engines(*engines.SERVERS)
+pytestmark = [pytest.mark.engines(*engines.SERVERS), pytest.mark.soak]
 PASSWORD = "p@ss/w:hunter2"
 
 
@@ -98,7 +98,6 @@ def test_database_down_then_read_only(cluster):
 
 
 @pytest.mark.engines("mariadb")
-@pytest.mark.soak
 def test_database_full(cluster, engine, request):
     source, _, victim = cluster
     victim.db = engines.create(engine, cluster.directory / "small")

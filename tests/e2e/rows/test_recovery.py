@@ -8,6 +8,8 @@ from harness.engines import OWN_PREFIX
 from harness.nodes import ITEMS
 from harness.support import wait
 
+pytestmark = pytest.mark.soak
+
 
 @pytest.mark.ci_engine("postgres")
 def test_wiped_database_is_refilled(cluster):
@@ -90,7 +92,6 @@ def test_verify_finds_and_repair_removes_a_difference(cluster):
     wait(damaged.cli, "database verify")
 
 
-@pytest.mark.soak
 @pytest.mark.one_engine
 def test_backup_restores_rows(cluster):
     cluster.start(*ITEMS)

@@ -9,8 +9,9 @@ import pytest
 
 from harness.support import parallel, repeating, wait
 
+pytestmark = pytest.mark.soak
 
-@pytest.mark.soak
+
 @pytest.mark.one_engine
 def test_drain_hands_the_writer_over_under_load(cluster):
     cluster.start()
@@ -117,7 +118,6 @@ def test_a_writer_that_leaves_loses_no_request(cluster):
 
 
 @pytest.mark.engines("mariadb", "mysql")
-@pytest.mark.soak
 def test_a_frozen_database_fails_over(cluster):
     cluster.start()
     old, other, _ = cluster.roles()

@@ -6,6 +6,8 @@ from harness.engines import SERVERS
 from harness.nodes import ITEMS
 from harness.support import wait, wait_no_findings
 
+pytestmark = pytest.mark.soak
+
 
 def assert_mode(node, mode):
     assert wait(node.status)["mode"] == mode

@@ -76,6 +76,7 @@ def relative(host, paths):
     return sorted(os.path.relpath(path, host.shop.home) for path in paths)
 
 
+@pytest.mark.soak
 def test_three_servers_started_by_hand_become_one_cluster(new_host):
     hosts = first, second, third = [new_host() for _ in range(3)]
     for host in hosts:
