@@ -11,7 +11,7 @@ from harness.support import parallel
 INSTALLATIONS = {
     "deb": ("apt-get install -y /mnt/package.deb", "/usr/bin"),
     "tarball": ("tar -xf /mnt/package.tar.gz --strip-components 1 -C /usr/local", "/usr/local/bin"),
-    "cargo": ("install -D -t /root/.cargo/bin /mnt/basic-agent", "/root/.cargo/bin"),
+    "cargo": ("install -D -t ~root/.cargo/bin /mnt/basic-agent", "~root/.cargo/bin"),
 }
 
 
@@ -31,7 +31,7 @@ def test_there_and_back(boot, way):
     def prepare(machine):
         start_shop(machine, "sqlite", install=False)
         machine.sh(install)
-        machine.search_path += f":{directory}"
+        machine.search_path += ":" + machine.sh(f"echo {directory}").strip()
 
     parallel(prepare, machines)
     token = set_up(first, init(first, SHOP))
