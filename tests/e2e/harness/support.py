@@ -24,10 +24,10 @@ FAKETIME = "/usr/$LIB/faketime/libfaketimeMT.so.1"
 BINARIES = Path(os.environ["BASIC_CLUSTER_BINARIES"])
 TIMEOUT = float(os.environ.get("DATABASE_TIMEOUT", 60))
 
-# The ports lie below those of the Rust suites and below the kernel's ephemeral range.
-# Each worker has its share.
-_SHARE = 2000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
-_FIRST = 10_000 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+# The ports lie below those of the Rust suites and below the kernel's ephemeral range, and above
+# 10080, the highest port that browsers refuse to connect to. Each worker has its share.
+_SHARE = 1900 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
+_FIRST = 10_100 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 PORTS = range(_FIRST, _FIRST + _SHARE)
 _cursor = itertools.count(os.getpid() * 97)
 MIB = 1 << 20
