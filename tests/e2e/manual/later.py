@@ -56,6 +56,8 @@ def roll_back(team):
     wait(lambda: len(report(host, "database writer")["failover"]["standbys"]) == 2)
     for each in team.hosts:
         type_in(each, "sudo sh -c 'rm -rf /var/lib/postgresql/*/main.saved-*'")
+    # This command must also work with the settings of `backup setup`.
+    type_in(wait_writer(team.hosts, "shop"), "sudo basic-agent configure --public --yes")
     team.check("rolled-back")
 
 

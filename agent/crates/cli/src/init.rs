@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use basic_agent_config::{Config, FlagValue, PeerSecret, Sources};
+use basic_agent_config::{Config, FlagValue, PeerSecret};
 use basic_agent_setup::apply::{self, Chores};
 use basic_agent_setup::journal::Transaction;
 use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
@@ -352,14 +352,7 @@ pub(super) fn log_decisions() -> Result<(), CliError> {
     let Ok(level) = std::env::var("BASIC_AGENT_LOG_LEVEL") else {
         return Ok(());
     };
-    let sources = Sources {
-        flags: vec![node::flag(
-            basic_agent_config::SET,
-            format!("log.level={level}"),
-        )],
-        ..Sources::default()
-    };
-    Ok(basic_agent_observe::telemetry::init(
-        &Config::load(&sources)?.config.log,
-    )?)
+    let flag = node::flag(basic_agent_config::SET, format!("log.level={level}"));
+    let log = Config::of_flags(vec![flag])?.config.log;
+    Ok(basic_agent_observe::telemetry::init(&log)?)
 }

@@ -63,6 +63,20 @@ impl Config {
         Self::resolve(sources, sources.read())
     }
 
+    /// Parses some flags, with defaults for the rest. Unlike [`Config::load`], it reads nothing from a data directory.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the flags.
+    #[doc(hidden)]
+    pub fn of_flags(flags: Vec<crate::FlagValue>) -> Result<Loaded, ConfigErrors> {
+        let layer = crate::flag::read(&flags);
+        let sources = Sources {
+            flags,
+            ..Sources::default()
+        };
+        Self::resolve(&sources, layer)
+    }
+
     /// Checks what has been read from the sources.
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());

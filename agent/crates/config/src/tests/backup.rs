@@ -93,3 +93,17 @@ fn the_settings_of_backup_setup_apply_until_the_files_own_place_changes() {
     let changed = given("dir = 'other'").load().unwrap().settings();
     assert!(changed.offsite.url.is_none() && changed.backup.dir.is_some());
 }
+
+#[test]
+fn flags_alone_are_parsed_without_the_settings_of_backup_setup() {
+    let data = tempfile::tempdir().unwrap();
+    let flags = vec![crate::FlagValue {
+        flag: crate::SET.to_owned(),
+        value: format!("node.data_dir={}", data.path().display()),
+    }];
+    let loaded = crate::Config::of_flags(flags.clone()).unwrap();
+    let text = loaded.backup_setup_header() + "[backup]\ndir = 'd'\ncontinuous = true";
+    std::fs::write(loaded.backup_setup_file(), text).unwrap();
+    let again = crate::Config::of_flags(flags).unwrap();
+    assert!(again.settings().backup.dir.is_none());
+}

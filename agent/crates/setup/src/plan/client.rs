@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_agent_config::{AppUrl, Config, Sources};
+use basic_agent_config::{AppUrl, Config};
 use basic_agent_wiring::settings;
 use basic_balancer::{Entrance, Target};
 use http::HeaderMap;
@@ -42,13 +42,10 @@ impl Client {
 
     /// A client of another service, which may not speak HTTP.
     pub(super) fn of_service(url: &str) -> Result<Self> {
-        let sources = Sources {
-            flags: vec![flag("--app-url", url)],
-            ..Sources::default()
-        };
+        let loaded = Config::of_flags(vec![flag("--app-url", url)])?;
         Ok(Self {
             timeout: SERVICE_TIMEOUT,
-            ..Self::new(&Config::load(&sources)?.config)?
+            ..Self::new(&loaded.config)?
         })
     }
 

@@ -37,7 +37,7 @@ use crate::inspect::containers;
 use crate::inspect::coverage::{Inspector, is_dismissed};
 use crate::inspect::service::Service;
 use basic_agent_backup::restore::{Purpose, Recovery};
-use basic_agent_config::{Config, FlagValue, KEYS, SET, Sources};
+use basic_agent_config::{Config, FlagValue, KEYS, SET};
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 
@@ -366,11 +366,7 @@ impl Request {
             .value("app.url")
             .or(otherwise)
             .map(|url| flag("--app-url", url));
-        let sources = Sources {
-            flags: given.chain(url).collect(),
-            ..Sources::default()
-        };
-        Client::new(&Config::load(&sources)?.config)
+        Client::new(&Config::of_flags(given.chain(url).collect())?.config)
     }
 
     fn unit(&self, otherwise: Option<&str>) -> Option<String> {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
-use basic_agent_config::{Config, RedisConfig, SET, Sources};
+use basic_agent_config::{Config, RedisConfig, SET};
 use basic_agent_wiring::redis::settings;
 use basic_os::paths;
 use basic_primary::redis;
@@ -274,11 +274,8 @@ fn call(access: &redis::Config, words: &[&str]) -> Result<String, String> {
 /// `None` unless `[redis] url` accepts it.
 fn parse(url: &str) -> Option<RedisConfig> {
     let flags = [format!("redis.url={url}"), "redis.data_dir=/".to_owned()];
-    let sources = Sources {
-        flags: flags.map(|it| flag(SET, it)).into(),
-        ..Sources::default()
-    };
-    Config::load(&sources).ok()?.settings().redis
+    let flags = flags.map(|it| flag(SET, it));
+    Config::of_flags(flags.into()).ok()?.settings().redis
 }
 
 fn address(redis: &RedisConfig) -> Address {
