@@ -15,6 +15,7 @@ use super::site::SiteFiles;
 use super::{project, web};
 use crate::configure::edits::{self, Edit};
 use crate::error::{Obstacles, Result};
+use crate::inspect::app::Hidden;
 use crate::inspect::coverage::Inspector;
 use crate::inspect::sockets::Address;
 
@@ -31,6 +32,8 @@ pub(crate) struct Decided {
     /// The units that the agent runs from now on.
     pub(crate) units: Vec<String>,
     pub(super) obstacles: Obstacles,
+    /// Why the app could not be examined.
+    pub(super) hidden: Option<Hidden>,
     /// The loopback ports that have been given out.
     local_ports: BTreeSet<u16>,
 }
@@ -56,6 +59,7 @@ pub(crate) fn decide(
         site: None,
         units: Vec::new(),
         obstacles: Obstacles::default(),
+        hidden: None,
         local_ports: settings.moved_ports().into_values().collect(),
     };
     let mut inspector = Inspector::with(settings.clone(), installation.clone());
@@ -63,6 +67,7 @@ pub(crate) fn decide(
         decided.notes.push(format!(
             "the app's other ports are unknown, because {hidden}. Name them in [app] ports"
         ));
+        decided.hidden = Some(hidden);
     }
     let present = Present {
         settings,

@@ -35,7 +35,8 @@ use basic_agent_config::{Installation, Loaded, WebServerKind};
 
 use crate::configure::change::Change;
 use crate::configure::edits::{self, Edit};
-use crate::error::{Result, about};
+use crate::error::{Result, about, refuse};
+use crate::inspect::app::Hidden;
 use crate::{Operator, shown};
 
 /// The changes with which a running cluster gets its public addresses.
@@ -53,6 +54,15 @@ pub fn changes(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Chan
     let installation = Installation::read(data_dir).map_err(about(data_dir))?;
     let before = edits::parse(&loaded.to_own_file())?;
     let decided = decide::decide(&settings, &installation, before.clone())?;
+    // A later run may be what repairs the app, so only the first one insists.
+    if let Some(hidden @ (Hidden::NotRunning | Hidden::Engine(_))) = &decided.hidden
+        && !settings.is_public()
+    {
+        return Err(refuse(
+            format!("the app's ports cannot be examined, because {hidden}. Nothing was changed"),
+            "repeat the command once `basic-agent status` shows that the app is healthy",
+        ));
+    }
     output.remark("Found:");
     for (topic, what, why) in &decided.found {
         output.remark(&format!("  {topic:<10} {}  ({})", shown(what), shown(why)));
