@@ -141,7 +141,8 @@ impl Roots {
         }
         let is_temporary =
             |path: &&PathBuf| path.starts_with("/tmp") || path.starts_with("/var/tmp");
-        for file in usage.files.iter().filter(|path| !is_temporary(path)) {
+        let lasting = usage.files.iter().filter(|path| !is_temporary(path));
+        for file in lasting.filter(|path| !is_in_cache(path)) {
             let reason = format!("the app has {} open", file_name(file));
             roots.add(file.parent().unwrap_or(file), &reason, false);
         }
@@ -329,4 +330,24 @@ pub fn program_names(app: &App, usage: &Usage) -> Vec<String> {
         (!is_generic).then(|| name.to_owned())
     };
     words.filter_map(stem).collect()
+}
+
+/// A cache spreads its files over subdirectories, and the one that happens to be open says nothing about the app.
+fn is_in_cache(file: &Path) -> bool {
+    const LEVELS_MAX: usize = 4;
+    let above = file.ancestors().skip(1).take(LEVELS_MAX).map(file_name);
+    let mut above = above.take_while(|it| !names::means_state(it) && !names::means_uploads(it));
+    above.any(|it| it == "cache") && !names::is_database(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_file_deep_in_a_cache_is_no_state_but_an_upload_there_is() {
+        assert!(is_in_cache("/srv/site/tmp/cache/contexts/7/7916".as_ref()));
+        assert!(!is_in_cache("/srv/site/cache/uploads/7/7916".as_ref()));
+        assert!(!is_in_cache("/srv/cache-server/7/7916".as_ref()));
+    }
 }
