@@ -20,9 +20,9 @@ const BUILD_DIRECTORIES: [&str; 4] = [".next", ".bundle", "build", "target"];
 /// Lists of dependencies. They stand for the installed packages, which are not read.
 const MANIFESTS: [&str; 4] = ["Gemfile", "package.json", "composer.json", "go.sum"];
 
-/// Sources that earlier releases do not compare between nodes. Only a node's own fingerprint has them, or nodes would seem
-/// to differ during an upgrade.
-const LOCAL_EXTENSIONS: [&str; 14] = [
+/// Sources that earlier releases do not compare between nodes. They are kept apart, or nodes would seem to differ during
+/// an upgrade.
+const FURTHER_EXTENSIONS: [&str; 14] = [
     "ejs", "hbs", "htm", "j2", "jinja", "jinja2", "less", "phtml", "scss", "sql", "svelte", "tpl",
     "twig", "vue",
 ];
@@ -41,7 +41,7 @@ pub(super) struct Places {
     pub(super) settings: BTreeSet<PathBuf>,
     /// Data, and what the agent itself writes.
     excluded: Vec<PathBuf>,
-    /// The single files that `[app] ignore` exempts from a replicated directory. Only the changes by hand count them.
+    /// The single files that `[app] ignore` exempts from a replicated directory. Each scan looks for them anew.
     pub(super) exempted: Vec<PathBuf>,
     /// Directories of code within the excluded ones.
     code: Vec<PathBuf>,
@@ -111,7 +111,7 @@ impl Places {
             others,
             settings: own_settings,
             excluded: excluded.filter_map(|it| it.canonicalize().ok()).collect(),
-            exempted: exempted(settings),
+            exempted: Vec::new(),
             code: installation.code,
         }
     }
@@ -193,7 +193,7 @@ impl Stamp {
 }
 
 /// `--detect` names each file of code that lies beside data with a pattern such as `/shop.py`.
-fn exempted(settings: &Settings) -> Vec<PathBuf> {
+pub(super) fn exempted(settings: &Settings) -> Vec<PathBuf> {
     let names = settings
         .directories
         .ignore
@@ -206,7 +206,7 @@ fn exempted(settings: &Settings) -> Vec<PathBuf> {
             .values()
             .map(move |it| it.join(name))
     });
-    let files = files.filter(|it| it.is_file() && (is_wanted(it) || is_local(it)));
+    let files = files.filter(|it| it.is_file() && (is_wanted(it) || is_further(it)));
     files.filter_map(|it| it.canonicalize().ok()).collect()
 }
 
@@ -239,7 +239,7 @@ fn walk(
             continue;
         } else if kind.is_dir() && !is_skipped(&path) {
             walk(places, &path, &name, budget, found);
-        } else if !kind.is_dir() && (is_wanted(&path) || is_local(&path)) && path.is_file() {
+        } else if !kind.is_dir() && (is_wanted(&path) || is_further(&path)) && path.is_file() {
             found.insert(name, path);
         }
     }
@@ -253,9 +253,9 @@ fn is_skipped(directory: &Path) -> bool {
         || names::is_disposable_directory(directory)
 }
 
-/// Whether a file counts only for the changes by hand.
-pub(super) fn is_local(file: &Path) -> bool {
-    (file.extension()).is_some_and(|found| LOCAL_EXTENSIONS.iter().any(|it| found == *it))
+/// Whether it has one of [`FURTHER_EXTENSIONS`].
+pub(super) fn is_further(file: &Path) -> bool {
+    (file.extension()).is_some_and(|found| FURTHER_EXTENSIONS.iter().any(|it| found == *it))
 }
 
 fn is_wanted(file: &Path) -> bool {

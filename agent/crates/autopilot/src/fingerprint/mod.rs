@@ -38,6 +38,9 @@ const INTERVAL: Duration = Duration::from_secs(8);
 /// The names of the web server's files begin with this, and an agent that compares them has this name itself. The names
 /// are absolute, so an older agent ignores them.
 const WEB_SERVER: &str = "/web server";
+/// Likewise for the files that earlier releases do not compare. An agent that compares those in a directory has the
+/// directory's name.
+const FURTHER: &str = "/further files:";
 /// The files that a finding names.
 const NAMED_MAX: usize = 3;
 
@@ -210,20 +213,10 @@ impl Fingerprints {
         let directory = self.last.lock().0.directory.clone();
         let dismissed = self.parts.deployments.scans.dismissed();
         let names = BTreeSet::from_iter(one.keys().chain(other.keys()));
-        // A file outside the app's directory that only one node knows may just have another path there.
-        let is_comparable = |name: &String| {
-            let known = if name.starts_with(WEB_SERVER) {
-                WEB_SERVER
-            } else {
-                name
-            };
-            Path::new(name).is_relative() || one.contains_key(known) && other.contains_key(known)
-        };
         let differing = names
             .into_iter()
-            .filter(|name| one.get(*name) != other.get(*name) && is_comparable(name));
-        let paths =
-            differing.map(|name| directory.join(name.strip_prefix(WEB_SERVER).unwrap_or(name)));
+            .filter(|name| one.get(*name) != other.get(*name) && is_comparable(name, one, other));
+        let paths = differing.map(|name| directory.join(without_prefix(name)));
         paths
             .filter(|path| !dismissed.iter().any(|entry| path.starts_with(entry)))
             .collect()
@@ -258,15 +251,50 @@ impl Fingerprints {
             let named =
                 |(path, hash): (PathBuf, _)| (format!("{WEB_SERVER}{}", path.display()), hash);
             hashes.extend(self.parts.site.digests().into_iter().map(named));
+            hashes.extend(further(&scan));
             // A node that knows no file of the app takes no part in the comparison.
             if !hashes.is_empty() {
                 self.tasks.add_to(&mut hashes);
-                hashes.insert(WEB_SERVER.to_owned(), blake3::hash(b""));
+                let directories = scan.replicated.iter().map(|it| it.display().to_string());
+                let markers = directories.chain([".".to_owned()]);
+                let markers = markers.map(|it| format!("{FURTHER}{it}"));
+                let markers = markers.chain([WEB_SERVER.to_owned()]);
+                hashes.extend(markers.map(|it| (it, blake3::hash(b""))));
             }
             *last = (scan, Arc::new(hashes));
         }
         last.1.clone()
     }
+}
+
+/// Templates, and the code in replicated directories. An `.sql` file is too often a dump that only one host has.
+fn further(scan: &Scan) -> impl Iterator<Item = (String, blake3::Hash)> {
+    let files = scan.further.iter();
+    let files = files.filter(|(name, _)| !name.ends_with(".sql"));
+    files.map(|(name, hash)| {
+        let path = Path::new(".").join(name);
+        (format!("{FURTHER}{}", path.display()), *hash)
+    })
+}
+
+/// The file's name in the scan.
+fn without_prefix(name: &str) -> &str {
+    match name.strip_prefix(FURTHER) {
+        Some(name) => name.strip_prefix("./").unwrap_or(name),
+        None => name.strip_prefix(WEB_SERVER).unwrap_or(name),
+    }
+}
+
+/// A file outside the app's directory that only one node knows may just have another path there. So both must know it, or
+/// a directory above it.
+fn is_comparable(
+    name: &str,
+    one: &BTreeMap<String, String>,
+    other: &BTreeMap<String, String>,
+) -> bool {
+    let path = Path::new(name);
+    let mut places = path.ancestors().filter_map(Path::to_str);
+    path.is_relative() || places.any(|it| one.contains_key(it) && other.contains_key(it))
 }
 
 /// The writer, or else the first node of the most common fingerprint.
@@ -346,6 +374,25 @@ impl fmt::Debug for Fingerprints {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_file_counts_only_where_both_nodes_look_for_it() {
+        let node = |names: &[&str]| {
+            let names = names.iter().map(|it| format!("{FURTHER}{it}"));
+            BTreeMap::from_iter(names.map(|it| (it, String::new())))
+        };
+        let complete = node(&[".", "./views/a.twig", "/srv/config", "/srv/config/db.php"]);
+        let missing = |other: &[&str]| {
+            let other = node(other);
+            let names = complete.keys().filter(|it| !other.contains_key(*it));
+            let names = names.filter(|it| is_comparable(it, &complete, &other));
+            Vec::from_iter(names.map(|it| without_prefix(it)))
+        };
+        let both = ["views/a.twig", "/srv/config/db.php"];
+        assert_eq!(missing(&[".", "/srv/config"]), both);
+        assert_eq!(missing(&[".", "/elsewhere/config"]), ["views/a.twig"]);
+        assert!(missing(&[]).is_empty(), "that is an older agent");
+    }
 
     #[test]
     fn the_writer_or_else_the_majority_is_the_reference() {

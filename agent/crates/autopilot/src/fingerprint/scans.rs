@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use super::files::{Hashes, Places, Scanner, is_local};
+use super::files::{Hashes, Places, Scanner, exempted, is_further};
 use super::images::{self, Images};
 use crate::command::UnitFacts;
 
@@ -38,8 +38,10 @@ pub(crate) struct Scan {
     pub(super) directory: PathBuf,
     /// Those of the files, and of a Compose project's images.
     pub(super) hashes: Hashes,
-    /// Those of the files that the nodes do not compare with each other.
-    local: Hashes,
+    /// Those of the files that earlier releases do not compare between nodes.
+    pub(super) further: Hashes,
+    /// The replicated directories, with their links resolved.
+    pub(super) replicated: Vec<PathBuf>,
     /// The files that are known to hold the app's settings.
     pub(crate) settings: BTreeSet<PathBuf>,
 }
@@ -108,19 +110,22 @@ impl Scans {
                 .clone()
                 .expect("they are recent, or were set above");
             places.others.extend_from_slice(&images.places);
+            places.exempted = exempted(&settings);
             let mut hashes = state.scanner.scan(&places);
             *cost.lock() = state.scanner.cost;
             let directory = places.directory.unwrap_or_default();
             let home = directory.canonicalize().unwrap_or_default();
-            let is_own = |name: &String| {
-                is_local(name.as_ref()) || places.exempted.contains(&home.join(name))
+            let is_apart = |name: &String| {
+                is_further(name.as_ref()) || places.exempted.contains(&home.join(name))
             };
-            let local = hashes.extract_if(.., |name, _| is_own(name)).collect();
+            let further = hashes.extract_if(.., |name, _| is_apart(name)).collect();
+            let replicated = settings.directories.paths.values();
             images.add_to(&mut hashes, &directory, &settings.node.data_dir);
             let scan = Arc::new(Scan {
                 directory,
                 hashes,
-                local,
+                further,
+                replicated: replicated.filter_map(|it| it.canonicalize().ok()).collect(),
                 settings: places.settings,
             });
             state.last = Some((Instant::now(), scan.clone()));
@@ -138,7 +143,7 @@ impl Scan {
             .iter()
             .filter(|(name, _)| !Path::new(name).starts_with(images::DIRECTORY));
         files
-            .chain(&self.local)
+            .chain(&self.further)
             .map(|(name, hash)| (self.directory.join(name), hash))
     }
 }
