@@ -204,6 +204,7 @@ export const messages = {
   "No earlier version to roll back to": "没有可回滚的早期版本",
   "No in-sync standby": "没有同步备节点",
   "No node reports a problem": "没有节点报告问题",
+  "This node is a witness. Open the dashboard of another node": "本节点是见证节点，请打开其他节点的控制台",
   "No other host is known to be up to date": "没有其他主机确认拥有最新数据",
   No: "否",
   "No alerts": "没有告警",

@@ -33,6 +33,9 @@ pub struct Safety {
     /// Whether no scheduled drill has finished for two intervals.
     #[serde(default)]
     pub drill_is_overdue: bool,
+    /// Whether this node is a witness. It has no data, so it reports that no host may fail: ask another node.
+    #[serde(default)]
+    pub is_witness: bool,
 }
 
 /// A trial restore of the newest backup.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::access::AccessPolicy;
 use basic_agent_api_types::app_reason::AppReason;
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::safety::Safety;
@@ -184,7 +184,7 @@ fn describe(
     text.push('\n');
     for (name, sentence) in [
         ("members", Some(members(status))),
-        ("app", app(status, now)),
+        ("app", app(status, findings, now)),
         ("app's state", app_state(inspection)),
         (
             "database",
@@ -278,13 +278,22 @@ fn members(status: &Report) -> String {
     }
 }
 
-fn app(status: &Report, now: SystemTime) -> Option<String> {
+fn app(status: &Report, findings: &[Finding], now: SystemTime) -> Option<String> {
     let app = reported(&status.app)?;
     let url = shown(&app.url);
     if let (Some(true), Some(reason)) = (app.healthy, &app.reason)
         && AppReason::parse(reason).is_waiting
     {
         return Some(format!("{url} is {}", shown(reason)));
+    }
+    // The writer announces an app as healthy until it fails, which includes a long start.
+    let is_starting = |it: &Finding| {
+        Kind::named(&it.kind) == Some(Kind::AppStarting)
+            && it.node.as_ref() == Some(&status.own_id)
+            && it.subject.is_none()
+    };
+    if app.healthy == Some(true) && findings.iter().any(is_starting) {
+        return Some(format!("{url} is starting"));
     }
     let health = match app.healthy {
         Some(true) => "is healthy",

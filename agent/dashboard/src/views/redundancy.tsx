@@ -9,6 +9,7 @@ export interface Redundancy {
   redundancy: string;
   /** It counts the failures that the data survives, even if the site then stops. */
   hosts_may_fail: number;
+  is_witness?: boolean;
 }
 
 const REASONS: Record<string, Message> = {
@@ -26,7 +27,8 @@ export function HostsThatMayFail({ cluster, report }: ClusterProps & { report: R
   const reason = lacksMajority
     ? "A failure can stop the site until an operator acts"
     : (REASONS[redundancy] ?? "No other host is known to be up to date");
-  const isUnknown = redundancy === "external";
+  const isUnknown = redundancy === "external" || report.is_witness;
+  const verdict = t(report.is_witness ? "This node is a witness. Open the dashboard of another node" : reason);
   return (
     <div>
       <dt>{t(down.length && count ? "Further hosts that may fail" : "Hosts that may fail")}</dt>
@@ -35,7 +37,7 @@ export function HostsThatMayFail({ cluster, report }: ClusterProps & { report: R
           {isUnknown ? t("Unknown") : count}
         </Figure>
         {down.length > 0 && <small>{t("Already down: {0}", down.map(({ id }) => id).join(", "))}</small>}
-        <small>{outage ? t("Outage: {0}", visible(explain(outage))) : t(reason)}</small>
+        <small>{outage ? t("Outage: {0}", visible(explain(outage))) : verdict}</small>
       </dd>
     </div>
   );

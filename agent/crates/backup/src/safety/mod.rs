@@ -93,10 +93,13 @@ impl SafetyMonitor {
         let status = self.writer.status().status;
         let live = self.live();
         let mut safety = Safety::default();
-        safety.outage = redundancy::outage(&status, &live);
-        (safety.redundancy, safety.hosts_may_fail) = redundancy::judge(&status, &live);
-        if let Some(redis) = self.writer.redis().status() {
-            redundancy::include_redis(&mut safety, redis, &live);
+        safety.is_witness = self.cluster.metadata().labels.contains_key(WITNESS_LABEL);
+        if !safety.is_witness {
+            safety.outage = redundancy::outage(&status, &live);
+            (safety.redundancy, safety.hosts_may_fail) = redundancy::judge(&status, &live);
+            if let Some(redis) = self.writer.redis().status() {
+                redundancy::include_redis(&mut safety, redis, &live);
+            }
         }
         safety.backups = self.judge().0;
         let schedules = self.schedules.borrow().clone();

@@ -233,6 +233,20 @@ fn status_reports_each_finding_with_cause_evidence_and_next_command() {
 }
 
 #[test]
+fn status_does_not_call_an_app_healthy_that_is_still_starting() {
+    for (node, expected) in [("n1", "is starting"), ("n2", "is healthy")] {
+        let body = serde_json::json!({
+            "self": "n1",
+            "app": {"url": "http://127.0.0.1:9413", "healthy": true},
+            "findings": [{"severity": "warning", "kind": "app-starting", "node": node, "fact": "late"}],
+        });
+        let server = Server::answering(json("200 OK", &body.to_string()));
+        let status = run(&["status", "--api", &server.url()]).stdout;
+        assert!(status.contains(&format!(":9413 {expected}\n")), "{status}");
+    }
+}
+
+#[test]
 fn status_shows_a_kind_that_only_a_newer_agent_knows() {
     let server = Server::answering(json(
         "200 OK",

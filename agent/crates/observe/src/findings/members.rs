@@ -54,15 +54,19 @@ fn outlasting(facts: &Facts<'_>, member: &Member) -> Vec<Finding> {
 
 fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
     // A node that hears nobody cannot tell who has failed, and may be about to remove the writer.
-    let caution = if facts.others_live().next().is_none() {
+    let is_alone = facts.others_live().next().is_none();
+    let caution = if is_alone {
         "this node hears no other, so first check its own network, and `basic-agent status` on another host. If this host's address has changed, run `sudo basic-agent configure --set peer.advertise=NEW_ADDRESS:PORT`. Otherwise "
     } else {
         ""
     };
-    Finding::error(
-        Kind::MemberFailed,
-        format!("member {} has failed", member.id),
-    )
+    let is_failed = |it: &&Member| it.state == MemberState::Failed;
+    // One cut link is likelier than several failures, and an alert about it arrives only after the link has returned.
+    let fact = match is_alone && facts.members.iter().filter(is_failed).count() > 1 {
+        true => format!("this node cannot reach member {}, nor any other", member.id),
+        false => format!("member {} has failed", member.id),
+    };
+    Finding::error(Kind::MemberFailed, fact)
     .cause("its agent or machine stopped, or the network is partitioned")
     .evidence(heard(member, facts))
     .next(format!(
@@ -246,6 +250,22 @@ mod tests {
             found.since.is_some() && found.next.contains("10.0.0.2"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn a_node_that_hears_nobody_does_not_say_that_all_others_have_failed() {
+        let mut fixture = fixture(MemberState::Failed, "", false, MINUTE);
+        assert_eq!(
+            fixture.only(Kind::MemberFailed).fact,
+            "member n2 has failed"
+        );
+        let other = fixture.member("n3");
+        (other.state, other.live) = (MemberState::Failed, false);
+        let facts = Vec::from_iter(fixture.findings().into_iter().map(|it| it.released.fact));
+        for member in ["n2", "n3"] {
+            let expected = format!("this node cannot reach member {member}, nor any other");
+            assert!(facts.contains(&expected), "{facts:?}");
+        }
     }
 
     #[test]
