@@ -73,7 +73,7 @@ pub trait SqliteAccess: Send + Sync {
 
 pub(crate) struct Settings {
     ignored: Vec<String>,
-    never_rolled_back: Vec<String>,
+    is_never_rolled_back: fn(&Path) -> io::Result<bool>,
     /// The released [`Directories::set_sqlite_access`] sets it late.
     sqlite: OnceLock<Box<dyn SqliteAccess>>,
 }
@@ -115,7 +115,7 @@ impl Settings {
     pub(crate) fn new(config: &Config, sqlite: Option<Box<dyn SqliteAccess>>) -> Self {
         Self {
             ignored: config.ignore.clone(),
-            never_rolled_back: config.never_rolled_back.clone(),
+            is_never_rolled_back: config.is_never_rolled_back,
             sqlite: sqlite.map(OnceLock::from).unwrap_or_default(),
         }
     }
@@ -195,8 +195,10 @@ impl Directories {
             _ => Vec::new(),
         };
         let mut result = FilesRestored::default();
-        if overwrite {
-            (result.not_rolled_back).clone_from(&self.0.archiving.never_rolled_back);
+        for tree in &self.0.trees {
+            if overwrite && (self.0.archiving.is_never_rolled_back)(&tree.root.path)? {
+                result.not_rolled_back.push(tree.name.clone());
+            }
         }
         complete.retain(|name| overwrite && !result.not_rolled_back.contains(name));
         let mut restore = Restore {

@@ -147,8 +147,9 @@ pub struct Config {
     pub trash_max: u64,
     /// Whether a mass deletion is replicated although no request or job accounts for it. Default: false.
     pub replicates_wipes: bool,
-    /// The names of the directories to which a restore only adds. It neither replaces nor deletes their files.
-    pub never_rolled_back: Vec<String>,
+    /// Whether a restore only adds to the directory at this path, and neither replaces nor deletes its files. Each restore
+    /// asks anew, and fails with an error. Default: to none.
+    pub is_never_rolled_back: fn(&Path) -> io::Result<bool>,
 }
 
 impl Config {
@@ -162,7 +163,7 @@ impl Config {
             warns_of_databases: true,
             trash_max: 1 << 30,
             replicates_wipes: false,
-            never_rolled_back: Vec::new(),
+            is_never_rolled_back: |_| Ok(false),
         }
     }
 

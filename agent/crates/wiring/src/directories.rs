@@ -1,7 +1,6 @@
 //! Connects the replicated directories to membership, the peer port and the proxy.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use basic_agent_config::{ApplicationConfig, Config, Settings};
@@ -16,9 +15,7 @@ use tracing::error;
 use crate::hold::Holds;
 use crate::{database, stores};
 
-/// How the paths of certbot's and Caddy's directories end.
-const CERTIFICATE_STORES: [&str; 2] = ["etc/letsencrypt", ".local/share/caddy"];
-
+mod certificates;
 pub mod operate;
 pub mod sqlite;
 
@@ -43,11 +40,7 @@ pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
     own.warns_of_databases = !settings.replicates_sqlite_files();
     own.database = settings.database.sqlite_file().map(Into::into);
     // No rollback changes the web server's files, which would then name missing or expired certificates.
-    if settings.public.server.is_some() {
-        let has_certificates = |path: &Path| CERTIFICATE_STORES.iter().any(|it| path.ends_with(it));
-        let stores = (directories.paths.iter()).filter(|(_, path)| has_certificates(path));
-        own.never_rolled_back = stores.map(|(name, _)| name.clone()).collect();
-    }
+    own.is_never_rolled_back = certificates::is_store;
     Some(own)
 }
 

@@ -372,8 +372,7 @@ async fn a_restore_only_adds_to_a_directory_that_is_never_rolled_back() {
     let mut archive = Vec::new();
     let mut reader = source.node(0).archive().unwrap();
     reader.read_to_end(&mut archive).unwrap();
-    let target =
-        Cluster::start_with(1, |it| it.never_rolled_back = vec!["uploads".to_owned()]).await;
+    let target = Cluster::start_with(1, |it| it.is_never_rolled_back = |_| Ok(true)).await;
     target.upload(0, "0/0", "newer").await;
     let result = target.node(0).restore(&archive[..], true).unwrap();
     assert_eq!((result.restored, result.superseded), (5, 1));
