@@ -120,6 +120,7 @@ const STATE_WORDS: &[&str] = &[
     "instance",
     "media",
     "repositories",
+    "rootdirectory",
     "session",
     "sessions",
     "state",

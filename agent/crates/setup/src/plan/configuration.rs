@@ -149,7 +149,7 @@ impl Configuration {
             entries.extend(
                 String::from_utf8_lossy(&text)
                     .split(['\r', '\n'])
-                    .filter_map(parse_line),
+                    .flat_map(parse_entries),
             );
         }
         Self {
@@ -270,6 +270,14 @@ impl Configuration {
     }
 }
 
+/// Like [`parse_line`], and also reads the mappings that YAML and JSON can nest in one line.
+fn parse_entries(line: &str) -> impl Iterator<Item = (String, String)> {
+    let own = parse_line(line);
+    let has_mapping = own.is_some() && line.contains('{');
+    let nested = line.split(['{', '}', ',']).filter(move |_| has_mapping);
+    own.into_iter().chain(nested.filter_map(parse_line))
+}
+
 /// Reads `name = value` as INI, TOML, YAML, JSON, shell and PHP files have it.
 fn parse_line(line: &str) -> Option<(String, String)> {
     let line = line.trim_start_matches('\u{feff}').trim();
@@ -310,6 +318,22 @@ mod tests {
         for line in ["# data = /srv", "// data = /srv", "", "[data]"] {
             assert_eq!(parse_line(line), None, "{line}");
         }
+    }
+
+    #[test]
+    fn a_value_is_found_in_a_mapping_of_one_line() {
+        let paths = |line| {
+            let entries = parse_entries(line).filter(|(name, _)| names::means_state(name));
+            let values = entries.map(|(_, value)| value);
+            Vec::from_iter(values.filter(|it| it.starts_with('/')))
+        };
+        for line in [
+            "storage: {filesystem: {rootdirectory: /srv/files}}",
+            r#"{"port":80,"paths":{"uploads":"/srv/files"}}"#,
+        ] {
+            assert_eq!(paths(line), ["/srv/files"], "{line}");
+        }
+        assert!(paths("# storage: {data: /srv/files}").is_empty());
     }
 
     #[test]

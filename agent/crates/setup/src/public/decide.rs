@@ -96,6 +96,8 @@ pub(crate) fn decide(
             .any(|it| it.overlaps(&Address::Ip(listener.address)))
         {
             decided.forward_in_place(settings, listener)?;
+        } else {
+            decided.note_direct_clients(settings, listener);
         }
     }
     if let Some(configuration) = &configuration {
@@ -281,6 +283,22 @@ impl Decided {
             self.found("port", what, format!("{owner} listens there; a forwarded client has the address of the host that runs it"));
         }
         self.forward(owner, port)
+    }
+
+    /// A port behind the web server that listens on all addresses may have clients of its own too.
+    fn note_direct_clients(&mut self, settings: &Settings, listener: &Listener) {
+        let (owner, port) = (&listener.owner, listener.port());
+        let note = format!(
+            "port {port} of {owner} is not forwarded, because the web server passes requests to it. If clients also connect to it directly, run `sudo basic-agent configure --add {}.ports={port}`",
+            owner.table().join(".")
+        );
+        if listener.address.ip().is_unspecified()
+            && !owner.runs_on_all(settings)
+            && settings.forwarded_ports().all(|it| it.port != port)
+            && !self.notes.contains(&note)
+        {
+            self.notes.push(note);
+        }
     }
 
     /// A program that is neither a known web server nor the app may be the site's entry all the same.

@@ -285,7 +285,7 @@ fn foreign_upstreams(
             {
                 refusals.push(Refusal::new(
                     format!("the site {site} passes requests to {upstream}, which is neither the app nor one of its services, so it would fail whenever another host is the writer"),
-                    format!("make that program one of the [services], with its data in [app] directories, or move the site to another host. If that program runs on every host by itself, add {site} to [app] dismiss"),
+                    format!("make that program one of the [services], with its data in [app] directories. `init` does so if it has a unit, and --app is the web server's address. Or move the site to another host. If that program runs on every host by itself, add {site} to [app] dismiss"),
                 ));
             }
         }
