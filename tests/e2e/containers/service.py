@@ -9,6 +9,7 @@ from harness.support import MACHINE_FINDINGS, parallel, request, wait
 
 SHOP = PROJECTS["shop"]
 EXPECTED = ("container-repaired", *MACHINE_FINDINGS)
+DEPLOYED = "/var/lib/basic-agent/basic-agent-data/deployed-image.json"
 CRONTAB = """0 3 1 1 * root cd /srv/shop && docker compose exec -T db pg_dump shop >/srv/shop.sql
 0 4 1 1 * root docker exec shop-web-1 python3 /app.py report
 0 5 1 1 * root docker exec blog-web-1 true
@@ -46,6 +47,13 @@ def wait_writer(machines):
 def assert_stored(machine, port, names):
     for kind, stored in wait(call, machine, port, "/all").json().items():
         assert sorted(stored) == names, kind
+
+
+def assert_refuses_a_deployed_image(machine):
+    """Without the agent's override, the project would run an older version."""
+    machine.write(DEPLOYED, '{"replaced": "localhost/shop:1", "image": "localhost/shop:2"}')
+    assert "runs the deployed image" in machine.sh("basic-agent uninstall --yes 2>&1", code=1)
+    machine.sh(f"systemctl is-active basic-agent && rm {DEPLOYED}")
 
 
 def run_under_the_service(machines, compose, engine_units):
@@ -91,8 +99,10 @@ def run_under_the_service(machines, compose, engine_units):
     writer = wait_writer(machines)
     for machine in machines:
         if machine is not writer:
+            assert_refuses_a_deployed_image(machine)
             print(machine.sh("basic-agent uninstall --yes 2>&1"))
             assert not runs_worker(machine)
+            assert "compose.override.yaml" not in machine.sh("ls /srv/shop")
     print(writer.sh("basic-agent uninstall --yes 2>&1"))
     assert_stored(writer, APP, ["a", "b", "c"])
     assert runs_worker(writer)

@@ -52,6 +52,21 @@ def test_a_joined_host_that_is_the_writer_becomes_the_plain_server(engine, direc
         assert_no_site(first)
 
 
+def test_a_host_that_was_removed_while_it_was_off_can_be_uninstalled(engine, directory):
+    with servers(directory, engine, 3) as stack:
+        first, _, third = stack.hosts
+        stack.form_cluster()
+        third.shut_down()
+        first.agent(f"remove {third.name} --yes").expect()
+        third.boot()
+        # It learns of its removal, and stops. From then on it refuses to start.
+        wait(lambda: "removed from the cluster" in third.journal("--unit=basic-agent"))
+        third.sh("systemctl restart basic-agent || true")
+        wait(third.sh, "systemctl is-failed basic-agent")
+        print(third.agent("uninstall --yes").expect())
+        assert_no_site(third)
+
+
 def test_init_takes_up_the_kept_settings(engine, directory):
     with servers(directory, engine, 2) as stack:
         first, second = stack.hosts

@@ -214,6 +214,15 @@ impl CliError {
             },
             Self::Launch(LaunchError::NotFound(_)) => 2,
             Self::Launch(_) => 1,
+            // Another start cannot help, and systemd tries none after this code.
+            Self::Agent(error)
+                if matches!(
+                    error.downcast_ref(),
+                    Some(basic_agent_wiring::error::RunError::Removed(_))
+                ) =>
+            {
+                2
+            }
             Self::Setup(error) => error.code(),
             Self::Archive(error) => error.code(),
             Self::Client(error) if error.is_unreachable() => 3,

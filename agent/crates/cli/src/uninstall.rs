@@ -140,7 +140,8 @@ impl Cluster {
                     .collect()),
                 true,
             ),
-            Err(CliError::Client(ClientError::Unreachable { .. })) => {
+            // systemd holds the API's port for an agent that keeps failing to start, so that one seems silent.
+            Err(CliError::Client(ClientError::Unreachable { .. } | ClientError::Silent { .. })) => {
                 let roster = basic_membership::roster::read(
                     &basic_agent_wiring::settings::roster_file(&settings),
                 );
@@ -163,7 +164,7 @@ impl Cluster {
         let standing = match &others {
             _ if is_retired => Standing::Retired,
             Ok(others) if others.is_empty() => Standing::Alone,
-            _ if !responds => Standing::Unknown("its agent does not run".to_owned()),
+            _ if !responds => Standing::Unknown("its agent does not respond".to_owned()),
             _ if !has_writer => Standing::Follower(None),
             _ => match agent.writer()? {
                 status if status.is_writer => Standing::Writer,

@@ -51,11 +51,9 @@ impl Installed {
         if let Some(compose) = &compose {
             // `database uninstall` also gives a project back.
             data.database = Some(node.file.clone());
-            if role == Role::Writer {
-                let refused =
-                    |error: std::io::Error| refuse(error.to_string(), "then repeat the command");
-                block_on(compose.check_release(&[]))?.map_err(refused)?;
-            }
+            let refused =
+                |error: std::io::Error| refuse(error.to_string(), "then repeat the command");
+            block_on(compose.check_release(&[]))?.map_err(refused)?;
         }
         let scheduled = settings
             .jobs
