@@ -75,6 +75,15 @@ def observe(internet, host=None):
     return internet.certificate(host)
 
 
+def replace_the_code_container(hosts, internet):
+    """The front fails its checks meanwhile, which is no reason to move the writer."""
+    writer = writer_of(hosts)
+    writer.compose("up -d --force-recreate --no-deps web")
+    wait(internet.get, "/")
+    wait_settled(hosts)
+    assert writer_of(hosts) is writer
+
+
 def test_the_project_keeps_its_addresses(directory):
     make_files("caddy")
     with docker_hosts(directory) as boot:
@@ -98,12 +107,14 @@ def test_the_project_keeps_its_addresses(directory):
                 place_order(internet, "moved")
             assert [observe(internet, host) for host in hosts] == [certificate] * 3
             with internet.visiting("deployment"):
-                first.sh("basic-agent deploy v2")
+                said = first.sh("basic-agent deploy v2 2>&1")
+            assert "the proxy saw no response of this version" in said
             assert json.loads(internet.get("/"))["version"] == "v2"
             with internet.visiting("restart"):
                 for host in (writer_of(hosts), first):
                     host.sh("systemctl restart basic-agent")
                     wait_settled(hosts)
+            replace_the_code_container(hosts, internet)
             with internet.visiting("test"):
                 print(first.sh("basic-agent handover --test"))
 

@@ -507,7 +507,7 @@ impl Service {
         if began.elapsed() >= stop_timeout {
             warn!(
                 ?stop_timeout,
-                "{} did not stop in time, and was killed; raise its stop_timeout",
+                "{} did not stop in time, and was killed. If it was still finishing its work, raise its stop_timeout; if it ignores the stop signal, correct its command",
                 self.title()
             );
         }
@@ -530,6 +530,7 @@ impl Service {
                     "a command of Compose has stopped {}; restarting it",
                     self.title()
                 );
+                self.let_front_wait();
                 self.update(|state| {
                     state.life.lose(Instant::now());
                     state.enter(ProcessState::Backoff);

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::sync::Weak;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_api_types::autopilot::{Phase, ProcessState};
 use basic_agent_compose::Compose;
 use basic_agent_config::ServiceLaunch;
 use rustix::process::{Pid, test_kill_process};
@@ -34,6 +34,27 @@ impl Service {
     pub(super) fn is_front(&self) -> bool {
         let code = (self.context.compose()).and_then(|it| it.config.code.as_deref());
         self.is_app() && code.is_some_and(|it| Some(it) != self.container())
+    }
+
+    /// An operator is replacing this container. If it has the code, the front fails its checks until the new one has
+    /// started. So the front counts as starting too: visitors wait, and the writer does not move.
+    pub(super) fn let_front_wait(&self) {
+        let code = (self.context.compose()).and_then(|it| it.config.code.as_deref());
+        if code.is_none() || code != self.container() {
+            return;
+        }
+        let services = self.context.services.get().into_iter().flatten();
+        for front in services
+            .filter_map(Weak::upgrade)
+            .filter(|it| it.is_front())
+        {
+            front.update(|state| {
+                if matches!(state.life.phase(), Phase::Ready | Phase::Busy) {
+                    state.life.lose(Instant::now());
+                    state.life.launch(Instant::now());
+                }
+            });
+        }
     }
 
     /// While this is held, it is not launched. `None` if it is meant to run here, or is still stopping.

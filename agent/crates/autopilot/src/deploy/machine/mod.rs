@@ -37,6 +37,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that is busy with a build may miss calls. After this long without a response, it counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A site may have no visitors just then, or only ports whose connections are forwarded unread.
+const UNSEEN: &str = "note: the proxy saw no response of this version, so only its health checks were judged; try the site yourself";
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -236,6 +238,9 @@ impl Machine {
             let Some(stage) = self.stages.pop_front() else {
                 assert!(self.is_advancing(), "a rollback ends with an outcome");
                 assert_eq!(self.touched, self.plan.nodes);
+                if !self.trial.has_responses() {
+                    self.note(UNSEEN.to_owned(), now);
+                }
                 return self.end(DeploymentState::Succeeded, now);
             };
             let mut progress = self.progress.take().unwrap_or_else(|| {

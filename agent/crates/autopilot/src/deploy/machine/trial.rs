@@ -83,6 +83,11 @@ impl Trial {
         self.is_serving
     }
 
+    /// Whether any response of the new version was judged.
+    pub(super) fn has_responses(&self) -> bool {
+        self.responses.all > 0
+    }
+
     /// Whether the site has visitors, of whom none has reached the new version.
     pub(super) fn lacks_requests(&self) -> bool {
         self.responses.all == 0 && self.baseline.all > 0
