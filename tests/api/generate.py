@@ -38,7 +38,9 @@ def pattern(path: str, item: Item) -> str:
         return path
     if item.has_literal() and item.shape() == "tuple":
         return f"{path}({', '.join('_' for _ in item.fields())})"
-    fields = [f"{each.name}:_" for each in item.public_fields() if not each.is_hidden]
+    names = [each.name for each in item.public_fields() if not each.is_hidden]
+    # rustdoc names the field `r#type` without its prefix.
+    fields = ["r#type:_" if name == "type" else f"{name}:_" for name in names]
     return f"{path} {{ {', '.join(fields if item.has_literal() else [*fields, '..'])} }}"
 
 

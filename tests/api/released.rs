@@ -1,4 +1,4 @@
-//! Every public path of the release 0f04d4a5. `generate.py` writes this file: do not edit it.
+//! Every public path of the release 542483ad. `generate.py` writes this file: do not edit it.
 //!
 //! It stops compiling if a path, a field, a variant, a method or an associated constant is removed,
 //! or if an exhaustive struct or enum grows. Generic methods and the members of generic types and
@@ -43,10 +43,10 @@ const _: fn() = || { use basic_agent::config::{AccessConfig, AccessLogFormat, Af
     DatabaseConfig, DatabaseUrl, Environment, EventKinds, EventsConfig, Fault, FileError, FileSettings, FlagShape, FlagValue, GossipConfig, HealthPath, Hint,
     HooksOn, HostName, HostPort, HttpUrl, HttpsConfig, Initial, JobSettings, KEYS, KEYS_FILE_NAME, LaunchConfig, LiveConfig, Loaded, LogConfig, LogFilter,
     LogFormat, LogStoreConfig, NodeConfig, NodeName, OffsiteConfig, Origin, Origins, PeerConfig, PeerSecret, PeerSecretSource, Preference, PrimaryConfig,
-    Printable, PrivateUrl, ProbeHeader, ProbeHost, ProbeMode, Problem, ProxyConfig, RedisConfig, RedisUrl, ReloadSignal, ReplicationConfig, RouteSettings,
-    RunOn, SECRET_FILE_NAME, SET, SHARED_SETTINGS, ScalingConfig, Schedule, SecretError, Sources, StatusRange, StorageUrl, Strategy, SyncConfig, Topology,
-    TracesConfig, UrlFault, ValueError, WITNESS_LABEL, WebhookUrl, Writes, Zone, check_path, default_file, durations, labels, nearest, read_backup_key,
-    read_backup_secret, sink, write_secret}; };
+    Printable, PrivateUrl, ProbeHeader, ProbeHost, ProbeMode, Problem, ProcessOverrides, ProxyConfig, RedisConfig, RedisUrl, ReloadSignal, ReplicationConfig,
+    RouteSettings, RunOn, SECRET_FILE_NAME, SET, SHARED_SETTINGS, ScalingConfig, Schedule, SecretError, ServiceSettings, Sources, StatusRange, StorageUrl,
+    Strategy, SyncConfig, Topology, TracesConfig, UrlFault, ValueError, WITNESS_LABEL, WebhookUrl, Writes, Zone, check_path, default_file, durations, labels,
+    nearest, read_backup_key, read_backup_secret, sink, write_secret}; };
 const _: fn() = || { use basic_agent::config::durations::{parse_duration}; };
 const _: fn() = || { use basic_agent::config::sink::{SinkFormat, SinkMapping, SinkMode, SinkSettings, SinkSource}; };
 const _: fn() = || { use basic_agent::doctor::{CHECK_MAX, Check, Report, Verdict, examine}; };
@@ -164,8 +164,9 @@ const _: fn() = || { use basic_agent_api_types::access::{AccessIdentity, AccessT
 const _: fn() = || { use basic_agent_api_types::alerts::{Alert, AlertList, AlertReceiverStatus, AlertRuleStatus, AlertRules, AlertState, ClusterFinding,
     ClusterFindings, NewSilence, Silence}; };
 const _: fn() = || { use basic_agent_api_types::audit::{AuditEntry, AuditPage, Order}; };
-const _: fn() = || { use basic_agent_api_types::autopilot::{AppProcess, AppProcesses, AppRestart, BackupFailure, BackupFile, BackupReport, BackupSchedule,
-    ClusterBackupList, KeptBackup, NodeBackups, ProcessState, RestorableSpan, ScalingAdvice, ScrapeTargets}; };
+const _: fn() = || { use basic_agent_api_types::autopilot::{AppList, AppProcess, AppProcesses, AppRestart, BackupFailure, BackupFile, BackupReport,
+    BackupSchedule, ClusterBackupList, KeptBackup, NodeBackups, Phase, ProcessState, RestorableSpan, ScalingAdvice, ScrapeTargets, ServiceKind, ServiceProcess};
+    };
 const _: fn() = || { use basic_agent_api_types::data::{Batch, BatchOperation, BatchReceipt, BatchResult, Change, CollectionLine, Collections, DataItem,
     DataPage, HistoryPage, HistoryVersion, Op, Written}; };
 const _: fn() = || { use basic_agent_api_types::database::{Adopt, ApplySchema, Clashes, ConflictResolution, DatabaseStatus, PauseFailover, ResolveConflict,
@@ -176,7 +177,7 @@ const _: fn() = || { use basic_agent_api_types::files::{Audience, FILE_MAX, File
     FileListeners, FileRestore, FileRollback, FileStatus, FileVersion, FileVersionName, InvalidFileId, ListenerKind, ListenerState, MASK, ReleaseAction,
     ReleaseState}; };
 const _: fn() = || { use basic_agent_api_types::finding::{Code, Finding, Severity}; };
-const _: fn() = || { use basic_agent_api_types::https::{CertificateList, CertificateStatus, MaintenanceSet, SetMaintenance}; };
+const _: fn() = || { use basic_agent_api_types::https::{AddDomain, CertificateList, CertificateStatus, DomainChanged, MaintenanceSet, SetMaintenance}; };
 const _: fn() = || { use basic_agent_api_types::inspection::{Inspection}; };
 const _: fn() = || { use basic_agent_api_types::jobfirst::{Cluster, Node, NodeConfig, NodesResponse, Status, StatusResponse}; };
 const _: fn() = || { use basic_agent_api_types::jobs::{Job, JobList, JobOutcome, JobRun, JobStarted, WriterStatus}; };
@@ -194,7 +195,8 @@ const _: fn() = || { use basic_agent_api_types::proxy::{Endpoint, Proxy, Route, 
 const _: fn() = || { use basic_agent_api_types::quarantine::{ExportedAction, ExportedDecision, ExportedList, ExportedWrite, RefusedWrite, ResolveExported}; };
 const _: fn() = || { use basic_agent_api_types::replication::{Extent, Feed, OriginProgress, PeerProgress, ReplicaLine, SendQueue, SnapshotProgress, SyncPeers,
     SyncStats}; };
-const _: fn() = || { use basic_agent_api_types::restore::{BackupNotes, RedisRestored, Restored, RollbackNote, RollbackStage}; };
+const _: fn() = || { use basic_agent_api_types::restore::{BackupNotes, Promotion, RedisRestored, Restored, RollbackNote, RollbackStage, ServerRollback,
+    StandbySite}; };
 const _: fn() = || { use basic_agent_api_types::safety::{BackupState, Drill, Redundancy, Safety}; };
 const _: fn() = || { use basic_agent_api_types::series::{ClusterSeries, SeriesQuery, TrafficSeries, UnreachableNode}; };
 const _: fn() = || { use basic_agent_api_types::settings::{SettingsStatus}; };
@@ -211,14 +213,14 @@ const _: fn() = || { use basic_agent_api_types::verify::{ComparedNode, Differing
 const _: fn() = || { use basic_agent_autopilot::{apps, backups, cluster_backups, continuous, database_server, drill, inspection, jobs, offsite, placement,
     process, safety, scaling, supervisor, systemd}; };
 const _: fn() = || { use basic_agent_autopilot::apps::{Apps, RestartError}; };
-const _: fn() = || { use basic_agent_autopilot::backups::{Backups, Contents}; };
-const _: fn() = || { use basic_agent_autopilot::cluster_backups::{ClusterBackups}; };
+const _: fn() = || { use basic_agent_autopilot::backups::{Backups, ClusterBackups, Contents}; };
+const _: fn() = || { use basic_agent_autopilot::cluster_backups::{Backups, ClusterBackups, Contents}; };
 const _: fn() = || { use basic_agent_autopilot::continuous::{Continuous, Fetched, Location, Storage}; };
 const _: fn() = || { use basic_agent_autopilot::database_server::{launcher, redis_launcher}; };
 const _: fn() = || { use basic_agent_autopilot::drill::{DrillError, Drills, Outcome, Plan, PlannedDatabase}; };
 const _: fn() = || { use basic_agent_autopilot::inspection::{Inspections}; };
 const _: fn() = || { use basic_agent_autopilot::jobs::{Jobs, RunError}; };
-const _: fn() = || { use basic_agent_autopilot::offsite::{Catalog, Error, Repository}; };
+const _: fn() = || { use basic_agent_autopilot::offsite::{Catalog, Error, Location, Repository, Storage}; };
 const _: fn() = || { use basic_agent_autopilot::placement::{Placement}; };
 const _: fn() = || { use basic_agent_autopilot::process::{Process, User, is_executable, reaper}; };
 const _: fn() = || { use basic_agent_autopilot::process::reaper::{init, run, run_unit, run_with}; };
@@ -226,18 +228,32 @@ const _: fn() = || { use basic_agent_autopilot::safety::{SafetyMonitor}; };
 const _: fn() = || { use basic_agent_autopilot::scaling::{Advisor}; };
 const _: fn() = || { use basic_agent_autopilot::supervisor::{Supervisor}; };
 const _: fn() = || { use basic_agent_autopilot::systemd::{notify}; };
+const _: fn() = || { use basic_agent_backup::{ArchiveError, continuous, drill, safety, schedule, storage}; };
+const _: fn() = || { use basic_agent_backup::continuous::{Continuous, Fetched, Location, Storage}; };
+const _: fn() = || { use basic_agent_backup::drill::{DrillError, Drills, Outcome, Plan, PlannedDatabase}; };
+const _: fn() = || { use basic_agent_backup::safety::{SafetyMonitor}; };
+const _: fn() = || { use basic_agent_backup::schedule::{Backups, ClusterBackups, Contents}; };
+const _: fn() = || { use basic_agent_backup::storage::{Catalog, Error, Location, Repository, Storage}; };
 const _: fn() = || { use basic_agent_cli::{ArchiveError, Cli, CliError, ClientError, DocumentError, EventError, LaunchError, Refusal, SetupError, doctor}; };
 const _: fn() = || { use basic_agent_cli::doctor::{CHECK_MAX, Check, Report, Verdict, examine}; };
 const _: fn() = || { use basic_agent_client::{Client, ClientError, Connection, Download, Event, EventError, EventStream, Refusal, Response, Target}; };
+const _: fn() = || { use basic_agent_compose::{Compose, Staleness, engine, leased, overrides, project, sandbox, server}; };
+const _: fn() = || { use basic_agent_compose::engine::{COMMAND_LABEL, Container, Engine, ImageDetails, Information, MountPoint, PROJECT_LABEL, Port, RunConfig,
+    State, Summary, Volume}; };
+const _: fn() = || { use basic_agent_compose::leased::{Containers, Process}; };
+const _: fn() = || { use basic_agent_compose::overrides::{AUTOMATIC_FILES, IDLE_LABEL, is_own}; };
+const _: fn() = || { use basic_agent_compose::project::{Project, Service, ServiceVolume, VolumeDefinition}; };
+const _: fn() = || { use basic_agent_compose::sandbox::{execute}; };
+const _: fn() = || { use basic_agent_compose::server::{Kind, SUBDIRECTORY, Server, Start}; };
 const _: fn() = || { use basic_agent_config::{AccessConfig, AccessLogFormat, Affinity, AlertFormat, AlertReceiver, AlertRule, AlertsConfig, ApiConfig,
     AppConfig, AppUrl, ApplicationConfig, Auth, BackupConfig, ClusterName, CollectionFault, CollectionSettings, CommandLine, Config, ConfigErrors, Conflict,
     DatabaseConfig, DatabaseUrl, Environment, EventKinds, EventsConfig, Fault, FileError, FileSettings, FlagShape, FlagValue, GossipConfig, HealthPath, Hint,
     HooksOn, HostName, HostPort, HttpUrl, HttpsConfig, Initial, JobSettings, KEYS, KEYS_FILE_NAME, LaunchConfig, LiveConfig, Loaded, LogConfig, LogFilter,
     LogFormat, LogStoreConfig, NodeConfig, NodeName, OffsiteConfig, Origin, Origins, PeerConfig, PeerSecret, PeerSecretSource, Preference, PrimaryConfig,
-    Printable, PrivateUrl, ProbeHeader, ProbeHost, ProbeMode, Problem, ProxyConfig, RedisConfig, RedisUrl, ReloadSignal, ReplicationConfig, RouteSettings,
-    RunOn, SECRET_FILE_NAME, SET, SHARED_SETTINGS, ScalingConfig, Schedule, SecretError, Sources, StatusRange, StorageUrl, Strategy, SyncConfig, Topology,
-    TracesConfig, UrlFault, ValueError, WITNESS_LABEL, WebhookUrl, Writes, Zone, check_path, default_file, durations, labels, nearest, read_backup_key,
-    read_backup_secret, sink, write_secret}; };
+    Printable, PrivateUrl, ProbeHeader, ProbeHost, ProbeMode, Problem, ProcessOverrides, ProxyConfig, RedisConfig, RedisUrl, ReloadSignal, ReplicationConfig,
+    RouteSettings, RunOn, SECRET_FILE_NAME, SET, SHARED_SETTINGS, ScalingConfig, Schedule, SecretError, ServiceSettings, Sources, StatusRange, StorageUrl,
+    Strategy, SyncConfig, Topology, TracesConfig, UrlFault, ValueError, WITNESS_LABEL, WebhookUrl, Writes, Zone, check_path, default_file, durations, labels,
+    nearest, read_backup_key, read_backup_secret, sink, write_secret}; };
 const _: fn() = || { use basic_agent_config::durations::{parse_duration}; };
 const _: fn() = || { use basic_agent_config::sink::{SinkFormat, SinkMapping, SinkMode, SinkSettings, SinkSource}; };
 const _: fn() = || { use basic_agent_control::{access, clock, command, host, instrumentation, keys, maintenance, monitor, names, operations, os, owner, records,
@@ -343,6 +359,18 @@ const _: fn() = || { use basic_agent_rollout::{files, splits}; };
 const _: fn() = || { use basic_agent_rollout::files::{CONTENTS, Delivery, Draft, FileError, FileId, Files, Follower, Precondition, Released, SyntaxError,
     VERSIONS, parse_env}; };
 const _: fn() = || { use basic_agent_rollout::splits::{Parts, SplitError, Splits}; };
+const _: fn() = || { use basic_agent_setup::{SetupError, inspect}; };
+const _: fn() = || { use basic_agent_setup::inspect::{app, coverage, files, names, periodic, process, roots, service, sockets}; };
+const _: fn() = || { use basic_agent_setup::inspect::app::{App, Hidden, Usage}; };
+const _: fn() = || { use basic_agent_setup::inspect::coverage::{Inspector, is_dismissed, recurring_conflicts}; };
+const _: fn() = || { use basic_agent_setup::inspect::files::{Files}; };
+const _: fn() = || { use basic_agent_setup::inspect::names::{WEB_SERVERS, file_name, is_code, is_database, is_disposable_directory, is_disposable_file, is_lock,
+    is_log, is_shared, is_system, means_state}; };
+const _: fn() = || { use basic_agent_setup::inspect::periodic::{Inspections}; };
+const _: fn() = || { use basic_agent_setup::inspect::process::{Process}; };
+const _: fn() = || { use basic_agent_setup::inspect::roots::{Account, Root, Roots, children, entries, program_names}; };
+const _: fn() = || { use basic_agent_setup::inspect::service::{Connection, Server, Service}; };
+const _: fn() = || { use basic_agent_setup::inspect::sockets::{Address, Socket, streams, tcp, udp}; };
 const _: fn() = || { use basic_agent_wiring::{EncryptedAppError, adoption, choices, clock, database, directories, error, health, hold, isolation, locality,
     namesake, pause, peers, primary, probes, readiness, redis, relay, reload, routing, scrub, settings, targets, tasks, tls_trusting, voting, witnesses,
     writer}; };
@@ -409,6 +437,11 @@ const _: fn() = || { use basic_membership::roster::{ENTRIES_MAX, RosterEntry}; }
 const _: fn() = || { use basic_membership::transport::{DATAGRAM_LEN_MAX, DATAGRAM_LEN_MAX_FRAGMENTED, keyring, large_frames}; };
 const _: fn() = || { use basic_membership::transport::keyring::{GossipKey, KEYS_MAX, KeyId, KeyIdError, Keyring, KeyringError}; };
 const _: fn() = || { use basic_membership::transport::large_frames::{FRAME_LEN_MAX, LargeFrameError, LargeFrameLink, LargeFrames, ReceivedFrame}; };
+const _: fn() = || { use basic_os::{lines, process, systemd}; };
+const _: fn() = || { use basic_os::lines::{Lines}; };
+const _: fn() = || { use basic_os::process::{Process, User, is_executable, reaper}; };
+const _: fn() = || { use basic_os::process::reaper::{init, run, run_unit, run_with}; };
+const _: fn() = || { use basic_os::systemd::{notify}; };
 const _: fn() = || { use basic_primary::{Checked, Config, Launch, Launcher, LogCursor, Permit, Primary, Rebuild, Replayed, check_dump, check_sqlite, examine,
     redis, replay, shell, uninstall}; };
 const _: fn() = || { use basic_primary::redis::{Config, Redis, check_snapshot}; };
@@ -633,6 +666,7 @@ const _: fn() = || { use basic_agent_api_types::alerts::NewSilence as T; |T { na
 const _: fn() = || { use basic_agent_api_types::alerts::Silence as T; |T { id:_, name:_, node:_, until:_, reason:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::audit::AuditPage as T; |T { items:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::audit::Order as T; |T { at:_, by:_, from:_, on:_, why:_ }: &T| (); };
+const _: fn() = || { use basic_agent_api_types::autopilot::AppList as T; |T { nodes:_, services:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::AppProcess as T; |T { node:_, state:_, serving:_, pid:_, restarts:_, error:_, last_lines:_ }: &T| ();
     T::failure; };
 const _: fn() = || { use basic_agent_api_types::autopilot::AppProcesses as T; |T { nodes:_ }: &T| (); };
@@ -645,11 +679,16 @@ const _: fn() = || { use basic_agent_api_types::autopilot::BackupSchedule as T; 
 const _: fn() = || { use basic_agent_api_types::autopilot::ClusterBackupList as T; |T { nodes:_, unreachable:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::KeptBackup as T; |T { file:_, omitted:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::NodeBackups as T; |T { node:_, report:_, .. }: &T| (); T::new; };
+const _: fn() = || { use basic_agent_api_types::autopilot::Phase as T; |(T::Stopped | T::Scheduled | T::Starting | T::Ready | T::Busy | T::Failing | T::Unknown
+    | _): &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::ProcessState as T; |(T::Unsupervised | T::Stopped | T::Waiting | T::Starting | T::Running |
     T::Stopping | T::Backoff | T::CrashLoop | T::Unknown): &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::RestorableSpan as T; |T { from:_, until:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::ScalingAdvice as T; |T { nodes:_, recommended:_, reasons:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::autopilot::ScrapeTargets as T; |T { targets:_, labels:_ }: &T| (); };
+const _: fn() = || { use basic_agent_api_types::autopilot::ServiceKind as T; |(T::App | T::Service | T::Job | T::Unknown | _): &T| (); };
+const _: fn() = || { use basic_agent_api_types::autopilot::ServiceProcess as T; |T { node:_, name:_, kind:_, unit:_, on_writer:_, is_checked:_, phase:_, pid:_,
+    restarts:_, unit_crashes:_, error:_, last_lines:_, .. }: &T| (); T::failure; };
 const _: fn() = || { use basic_agent_api_types::data::Batch as T; |T { operations:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::data::BatchOperation as T; |T { op:_, collection:_, key:_, value:_, ttl:_, if_match:_, if_absent:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::data::BatchReceipt as T; |T { results:_, acks:_ }: &T| (); };
@@ -706,8 +745,10 @@ const _: fn() = || { use basic_agent_api_types::finding::Code as T; |(T::Identit
 const _: fn() = || { use basic_agent_api_types::finding::Finding as T; |T { severity:_, code:_, node:_, subject:_, fact:_, since:_, cause:_, evidence:_, next:_
     }: &T| (); T::is_error; T::since; };
 const _: fn() = || { use basic_agent_api_types::finding::Severity as T; |(T::Error | T::Warning): &T| (); };
+const _: fn() = || { use basic_agent_api_types::https::AddDomain as T; |T { force:_, by:_, why:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::https::CertificateList as T; |T { items:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::https::CertificateStatus as T; |T { name:_, expires:_, next_order:_, error:_, .. }: &T| (); };
+const _: fn() = || { use basic_agent_api_types::https::DomainChanged as T; |T { domain:_, warnings:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::https::MaintenanceSet as T; |T { enabled:_, unconfirmed:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::https::SetMaintenance as T; |T { enabled:_, by:_, why:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::inspection::Inspection as T; |T { at:_, skipped:_, next:_, findings:_, dismissed:_, .. }: &T| (); };
@@ -810,12 +851,16 @@ const _: fn() = || { use basic_agent_api_types::replication::SyncPeers as T; |T 
 const _: fn() = || { use basic_agent_api_types::replication::SyncStats as T; |T { own_id:_, origin:_, written:_, feed:_, counters:_, frames_lost:_, queue:_,
     peers:_, peers_linked:_, peers_eager:_, peers_behind:_, peers_ahead:_, statistics:_, tasks:_, watches:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::restore::BackupNotes as T; |T { directories:_, omitted:_, settings:_, .. }: &T| (); };
+const _: fn() = || { use basic_agent_api_types::restore::Promotion as T; |T { force:_, by:_, why:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::restore::RedisRestored as T; |T { keys:_, saved:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::restore::Restored as T; |T { cluster:_, node:_, taken:_, writes:_, taken_in:_, superseded:_, known:_, deleted:_,
     exported:_, left_out:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::restore::RollbackNote as T; |T { stage:_, by:_, why:_ }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::restore::RollbackStage as T; |(T::Begun { cluster:_, node:_, taken:_, delete_newer:_ } | T::Ended { written:_,
     deleted:_, refused:_ } | T::Aborted { written:_, deleted:_, refused:_ }): &T| (); };
+const _: fn() = || { use basic_agent_api_types::restore::ServerRollback as T; |T { replay:_, moment:_, dry_run:_, by:_, why:_, .. }: &T| (); };
+const _: fn() = || { use basic_agent_api_types::restore::StandbySite as T; |T { place:_, moment:_, lag_ms:_, has_all_stored:_, is_copying:_, error:_, omitted:_,
+    .. }: &T| (); };
 const _: fn() = || { use basic_agent_api_types::safety::BackupState as T; |(T::Scheduled | T::Failing | T::Stopped | T::None | _): &T| (); };
 const _: fn() = || { use basic_agent_api_types::safety::Drill as T; |T { node:_, finished:_, duration_ms:_, checked:_, skipped_database:_, error:_, .. }: &T|
     (); };
@@ -898,32 +943,30 @@ const _: fn() = || { use basic_agent_api_types::verify::VerificationProgress as 
 const _: fn() = || { use basic_agent_autopilot::apps::Apps as T; T::new; T::supervisor; T::list; T::stop_local; T::restart; };
 const _: fn() = || { use basic_agent_autopilot::apps::RestartError as T; |(T::Unknown(_) | T::Unsupervised(_) | T::NotReady(_, _) | T::Busy | T::Failed(_, _) |
     T::Operation(_)): &T| (); };
-const _: fn() = || { use basic_agent_autopilot::backups::Backups as T; T::new; T::offsite; T::include; T::include_settings; T::include_redis; T::report_on;
-    T::status; T::report; T::run; };
-const _: fn() = || { use basic_agent_autopilot::backups::Contents as T; T::new; T::with_redis; T::next_bytes; T::writes; T::omitted; };
-const _: fn() = || { use basic_agent_autopilot::cluster_backups::ClusterBackups as T; T::new; T::list; };
-const _: fn() = || { use basic_agent_autopilot::continuous::Continuous as T; T::run; T::omit_redis; T::new; };
-const _: fn() = || { use basic_agent_autopilot::continuous::Location as T; |(T::Bucket(_) | T::Directory(_) | _): &T| (); T::of; };
-const _: fn() = || { use basic_agent_autopilot::continuous::Storage as T; T::open; T::restorable; };
-const _: fn() = || { use basic_agent_autopilot::drill::DrillError as T; |(T::NoBackup | T::Node(_, _) | _): &T| (); };
-const _: fn() = || { use basic_agent_autopilot::drill::Drills as T; T::new; T::request; T::run; };
-const _: fn() = || { use basic_agent_autopilot::drill::Outcome as T; |T { checked:_, skipped_database:_, error:_, .. }: &T| (); T::PREFIX; };
-const _: fn() = || { use basic_agent_autopilot::drill::Plan as T; |T { scratch:_, name:_, moment:_, database:_, .. }: &T| (); T::VARIABLE; T::storage; };
-const _: fn() = || { use basic_agent_autopilot::drill::PlannedDatabase as T; T::is_primary; T::settings; };
 const _: fn() = || { use basic_agent_autopilot::inspection::Inspections as T; T::new; T::run; T::report; };
 const _: fn() = || { use basic_agent_autopilot::jobs::Jobs as T; T::new; T::list; T::request; };
 const _: fn() = || { use basic_agent_autopilot::jobs::RunError as T; |(T::Unknown | T::Running | T::NoWriter | _): &T| (); };
-const _: fn() = || { use basic_agent_autopilot::offsite::Catalog as T; |T { unreadable:_, .. }: &T| (); T::files; };
-const _: fn() = || { use basic_agent_autopilot::offsite::Error as T; |(T::Unset(_) | T::File(_, _) | T::Storage(_) | T::Missing(_) | T::Corrupt(_) | T::WrongKey
-    | T::Foreign(_) | T::Local(_) | _): &T| (); };
-const _: fn() = || { use basic_agent_autopilot::offsite::Repository as T; T::open; T::catalog; T::release; };
 const _: fn() = || { use basic_agent_autopilot::placement::Placement as T; T::new; T::serve_none; T::is_probed; T::include; T::start; T::stop; T::run; };
-const _: fn() = || { use basic_agent_autopilot::process::Process as T; T::wait; T::stop; };
-const _: fn() = || { use basic_agent_autopilot::process::User as T; T::find; };
-const _: fn() = || { use basic_agent_autopilot::safety::SafetyMonitor as T; T::new; T::report_on; T::report; T::run; };
 const _: fn() = || { use basic_agent_autopilot::scaling::Advisor as T; T::new; T::advice; };
 const _: fn() = || { use basic_agent_autopilot::supervisor::Supervisor as T; T::new; T::run_as; T::run_in; T::start; T::is_running; T::set_environment;
     T::signal; };
+const _: fn() = || { use basic_agent_backup::continuous::Continuous as T; T::run; T::omit_redis; T::new; };
+const _: fn() = || { use basic_agent_backup::drill::DrillError as T; |(T::NoBackup | T::Node(_, _) | _): &T| (); };
+const _: fn() = || { use basic_agent_backup::drill::Drills as T; T::new; T::request; T::run; };
+const _: fn() = || { use basic_agent_backup::drill::Outcome as T; |T { checked:_, skipped_database:_, error:_, .. }: &T| (); T::PREFIX; };
+const _: fn() = || { use basic_agent_backup::drill::Plan as T; |T { scratch:_, name:_, moment:_, database:_, .. }: &T| (); T::VARIABLE; T::storage; };
+const _: fn() = || { use basic_agent_backup::drill::PlannedDatabase as T; T::is_primary; T::settings; };
+const _: fn() = || { use basic_agent_backup::safety::SafetyMonitor as T; T::new; T::report_on; T::report; T::run; };
+const _: fn() = || { use basic_agent_backup::schedule::Backups as T; T::new; T::offsite; T::include; T::include_settings; T::include_redis; T::report_on;
+    T::status; T::report; T::run; };
+const _: fn() = || { use basic_agent_backup::schedule::ClusterBackups as T; T::new; T::list; };
+const _: fn() = || { use basic_agent_backup::schedule::Contents as T; T::new; T::with_redis; T::next_bytes; T::writes; T::omitted; };
+const _: fn() = || { use basic_agent_backup::storage::Catalog as T; |T { unreadable:_, .. }: &T| (); T::files; };
+const _: fn() = || { use basic_agent_backup::storage::Error as T; |(T::Unset(_) | T::File(_, _) | T::Storage(_) | T::Missing(_) | T::Corrupt(_) | T::WrongKey |
+    T::Foreign(_) | T::Replaced | T::Copied | T::Local(_) | _): &T| (); };
+const _: fn() = || { use basic_agent_backup::storage::Location as T; |(T::Bucket(_) | T::Directory(_) | _): &T| (); T::of; };
+const _: fn() = || { use basic_agent_backup::storage::Repository as T; T::open; T::catalog; T::release; };
+const _: fn() = || { use basic_agent_backup::storage::Storage as T; T::restorable; T::open; };
 const _: fn() = || { use basic_agent_cli::ArchiveError as T; |(T::Unsound { path:_, fault:_ } | T::Stream(_) | T::NoCollection { name:_, known:_ } | T::Exists {
     path:_ } | T::Missing { path:_ } | T::Unreadable { path:_, source:_ } | T::Unwritable { path:_, source:_ } | T::Key { path:_, fault:_ } | T::Random(_) |
     T::Scratch { path:_, source:_ } | T::NotAll { count:_, first:_ }): &T| (); };
@@ -952,6 +995,35 @@ const _: fn() = || { use basic_agent_client::Event as T; |T { data:_, id:_, kind
 const _: fn() = || { use basic_agent_client::EventStream as T; T::next; T::last_id; };
 const _: fn() = || { use basic_agent_client::Response as T; |T { version:_, body:_, is_partial:_ }: &T| (); };
 const _: fn() = || { use basic_agent_client::Target as T; T::new; T::segment; T::parameter; T::optional; T::as_str; };
+const _: fn() = || { use basic_agent_compose::Compose as T; |T { config:_, engine:_, .. }: &T| (); T::of; T::words; T::variables; T::project; T::containers;
+    T::create; T::up; T::await_operator; T::is_being_changed; T::run; T::prepare; T::start_idle; T::update_image; T::staleness; T::container_of; T::place;
+    T::write_override; T::override_path; T::variable_line; T::announce_override; T::image_of; T::install; T::uninstall; T::check_release; T::release; };
+const _: fn() = || { use basic_agent_compose::Staleness as T; |(T::Changed | T::Incompatible): &T| (); };
+const _: fn() = || { use basic_agent_compose::engine::Container as T; |T { id:_, image:_, state:_, config:_, mounts:_, network_settings:_ }: &T| ();
+    T::addresses; T::mount_of; T::host_path; };
+const _: fn() = || { use basic_agent_compose::engine::Engine as T; T::at; T::socket; T::information; T::running; T::containers; T::finished_commands;
+    T::remove_finished; T::container; T::changes; T::image; T::volume; T::start; T::stop; T::remove; T::kill_and_remove; };
+const _: fn() = || { use basic_agent_compose::engine::ImageDetails as T; |T { id:_, config:_, root_fs:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::engine::Information as T; |T { docker_root_dir:_, security_options:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::engine::MountPoint as T; |T { r#type:_, source:_, destination:_, is_writable:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::engine::Port as T; |T { public_port:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::engine::RunConfig as T; |T { env:_, cmd:_, tty:_ }: &T| (); T::variables; T::variable; };
+const _: fn() = || { use basic_agent_compose::engine::State as T; |T { running:_, pid:_, exit_code:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::engine::Summary as T; |T { id:_, state:_, labels:_, ports:_ }: &T| (); T::label; T::service; T::is_running; };
+const _: fn() = || { use basic_agent_compose::engine::Volume as T; |T { driver:_, mountpoint:_, options:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::leased::Containers as T; T::new; };
+const _: fn() = || { use basic_agent_compose::leased::Process as T; T::open; T::kill; T::exit; };
+const _: fn() = || { use basic_agent_compose::project::Project as T; |T { name:_, services:_, volumes:_, .. }: &T| (); T::parse; T::service; T::secret_files;
+    T::is_one_shot; T::dependencies; };
+const _: fn() = || { use basic_agent_compose::project::Service as T; |T { image:_, build:_, is_only_built:_, command:_, entrypoint:_, environment:_, volumes:_,
+    depends_on:_, healthcheck:_, network_mode:_, stop_grace_period:_, .. }: &T| (); T::replicas; T::context; T::stop_timeout; T::repository; T::product; };
+const _: fn() = || { use basic_agent_compose::project::ServiceVolume as T; |T { r#type:_, source:_, target:_, read_only:_ }: &T| (); T::writable_file; };
+const _: fn() = || { use basic_agent_compose::project::VolumeDefinition as T; |T { name:_, others:_ }: &T| (); };
+const _: fn() = || { use basic_agent_compose::server::Kind as T; |(T::Postgres | T::Mysql | T::Redis): &T| (); T::programs; T::sockets; T::obstacles; T::port;
+    T::start; };
+const _: fn() = || { use basic_agent_compose::server::Server as T; |T { kind:_, service:_, data_dir:_, password_file:_ }: &T| (); T::all; T::former_directory;
+    T::receive_data; T::check_is_taken_over; };
+const _: fn() = || { use basic_agent_compose::server::Start as T; |(T::Words(_, _) | T::Shell(_)): &T| (); };
 const _: fn() = || { use basic_agent_config::AccessConfig as T; |T { auth:_, tls_cert:_, tls_key:_, hosts:_, probe_listen:_ }: &T| (); T::certificate; };
 const _: fn() = || { use basic_agent_config::AccessLogFormat as T; |(T::Json | T::Combined): &T| (); };
 const _: fn() = || { use basic_agent_config::Affinity as T; |(T::None | T::Cookie): &T| (); };
@@ -964,7 +1036,8 @@ const _: fn() = || { use basic_agent_config::AppConfig as T; |T { url:_, tls_ca:
     probe_headers:_, probe_statuses:_, probe_interval:_, probe_timeout:_, probes_up:_, probes_down:_ }: &T| (); T::probe_options; };
 const _: fn() = || { use basic_agent_config::AppUrl as T; |(T::Http(_) | T::Https(_) | T::Unix(_)): &T| (); T::host_port; T::at; T::curl; };
 const _: fn() = || { use basic_agent_config::ApplicationConfig as T; |T { directories:_, ignore:_, replicates_wipes:_, run_on:_, user:_, unit:_, working_dir:_,
-    environment_file:_, dismiss:_, pauses_on_migrations:_, https:_, redis:_, jobs:_, offsite:_, .. }: &T| (); T::needs_writer; };
+    environment_file:_, dismiss:_, pauses_on_migrations:_, https:_, redis:_, jobs:_, services:_, start_timeout:_, busy_timeout:_, offsite:_, .. }: &T| ();
+    T::needs_writer; };
 const _: fn() = || { use basic_agent_config::Auth as T; |(T::Auto | T::Remote | T::Always): &T| (); };
 const _: fn() = || { use basic_agent_config::BackupConfig as T; |T { dir:_, interval:_, keep:_, key_file:_ }: &T| (); };
 const _: fn() = || { use basic_agent_config::ClusterName as T; T::as_str; };
@@ -972,8 +1045,8 @@ const _: fn() = || { use basic_agent_config::CollectionFault as T; |(T::Name { r
 const _: fn() = || { use basic_agent_config::CollectionSettings as T; |T { merge:_, document_max:_, ttl:_, history:_, history_age:_ }: &T| (); };
 const _: fn() = || { use basic_agent_config::CommandLine as T; T::words; };
 const _: fn() = || { use basic_agent_config::Config as T; |T { node:_, peer:_, gossip:_, app:_, launch:_, database:_, api:_, access:_, proxy:_, replication:_,
-    backup:_, scaling:_, sync:_, events:_, log:_, log_store:_, alerts:_, traces:_, collections:_, routes:_, files:_, sinks:_ }: &T| (); T::load;
-    T::shutdown_timeout; };
+    backup:_, scaling:_, sync:_, events:_, log:_, log_store:_, alerts:_, traces:_, collections:_, routes:_, files:_, sinks:_ }: &T| (); T::shutdown_timeout;
+    T::load; };
 const _: fn() = || { use basic_agent_config::ConfigErrors as T; T::problems; T::one_line; };
 const _: fn() = || { use basic_agent_config::Conflict as T; |(T::SameAddress { address:_, other:_ } | T::OwnAddress { url:_, own:_ } | T::AdvertiseRequired {
     listen:_ } | T::AdvertiseUnusable { advertise:_ } | T::SeedBeyondLoopback { seed:_, listen:_ } | T::SecretRequired { address:_ } | T::CertificateIncomplete
@@ -1000,9 +1073,10 @@ const _: fn() = || { use basic_agent_config::HooksOn as T; |(T::OneNode | T::Eve
 const _: fn() = || { use basic_agent_config::HostName as T; T::matches; };
 const _: fn() = || { use basic_agent_config::HostPort as T; T::host; T::port; T::socket_address; T::is_loopback; };
 const _: fn() = || { use basic_agent_config::HttpUrl as T; T::host_port; T::of_listener; T::parse; T::parse_api; T::is_https; };
-const _: fn() = || { use basic_agent_config::HttpsConfig as T; |T { http_listen:_, domains:_, directory:_, email:_, ca_file:_, .. }: &T| (); };
+const _: fn() = || { use basic_agent_config::HttpsConfig as T; |T { http_listen:_, https_listen:_, domains:_, directory:_, email:_, ca_file:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_config::Initial as T; |(T::Default(_) | T::Unset { example:_ }): &T| (); };
-const _: fn() = || { use basic_agent_config::JobSettings as T; |T { command:_, schedule:_, time_zone:_, timeout:_, catch_up:_, .. }: &T| (); T::due_after; };
+const _: fn() = || { use basic_agent_config::JobSettings as T; |T { command:_, schedule:_, time_zone:_, timeout:_, catch_up:_, process:_, .. }: &T| ();
+    T::due_after; };
 const _: fn() = || { use basic_agent_config::LaunchConfig as T; |T { command:_, environment:_, stop_timeout:_, restarts_max:_ }: &T| (); T::environment_warning;
     };
 const _: fn() = || { use basic_agent_config::LiveConfig as T; T::new; T::config; T::loaded; T::reread; T::with_shared; T::check_shared; T::changed_since;
@@ -1025,16 +1099,17 @@ const _: fn() = || { use basic_agent_config::PeerConfig as T; |T { listen:_, adv
 const _: fn() = || { use basic_agent_config::PeerSecret as T; T::expose; T::parse; T::random; };
 const _: fn() = || { use basic_agent_config::PeerSecretSource as T; T::is_given; T::file; T::overridden; T::read; T::read_or_create; };
 const _: fn() = || { use basic_agent_config::Preference as T; |(T::None | T::Local | T::Zone): &T| (); };
-const _: fn() = || { use basic_agent_config::PrimaryConfig as T; |T { data_dir:_, command:_, socket:_, log_max:_, .. }: &T| (); };
+const _: fn() = || { use basic_agent_config::PrimaryConfig as T; |T { data_dir:_, command:_, socket:_, listen:_, log_max:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_config::Printable as T; T::plain; T::short; T::quoted; T::is_unprintable; };
 const _: fn() = || { use basic_agent_config::PrivateUrl as T; T::expose; };
 const _: fn() = || { use basic_agent_config::ProbeMode as T; |(T::Http | T::Tcp | _): &T| (); };
 const _: fn() = || { use basic_agent_config::Problem as T; |T { origin:_, subject:_, fault:_ }: &T| (); };
+const _: fn() = || { use basic_agent_config::ProcessOverrides as T; |T { user:_, working_dir:_, environment_file:_, stop_timeout:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_config::ProxyConfig as T; |T { listen:_, strategy:_, prefer:_, tls_cert:_, tls_key:_, hash:_, trusted:_, app_networks:_,
     affinity:_, requests_max:_, app_requests_max:_, queue_timeout:_, queue_max:_, client_connections_max:_, connection_requests_max:_, workers:_,
     connect_timeout:_, response_timeout:_, body_timeout:_, app_idle_timeout:_, shutdown_timeout:_, retry_body_max:_, access_log:_, access_log_format:_,
     access_log_sample:_ }: &T| (); T::certificate; };
-const _: fn() = || { use basic_agent_config::RedisConfig as T; |T { url:_, password_file:_, data_dir:_, command:_, socket:_, .. }: &T| (); };
+const _: fn() = || { use basic_agent_config::RedisConfig as T; |T { url:_, password_file:_, data_dir:_, command:_, socket:_, listen:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_config::RedisUrl as T; |T { host:_, port:_, user:_, password:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_config::ReloadSignal as T; |(T::Hup | T::Usr1 | T::Usr2): &T| (); };
 const _: fn() = || { use basic_agent_config::ReplicationConfig as T; |T { pull_interval:_, push_buffer:_, tombstone_age:_, absent_max:_, verify_interval:_ }:
@@ -1045,6 +1120,7 @@ const _: fn() = || { use basic_agent_config::ScalingConfig as T; |T { concurrenc
 const _: fn() = || { use basic_agent_config::SecretError as T; |(T::TooShort { place:_, chars:_ } | T::TooLong { place:_ } | T::NotUnicode { place:_ } |
     T::FileMissing { path:_ } | T::NotShared { path:_ } | T::FileLost { path:_ } | T::FileExposed { path:_, mode:_ } | T::FileUnreadable { path:_, source:_ } |
     T::FileUnwritable { path:_, source:_ } | T::Random(_)): &T| (); };
+const _: fn() = || { use basic_agent_config::ServiceSettings as T; |T { launch:_, run_on:_, health:_, process:_, .. }: &T| (); T::unit; T::container; };
 const _: fn() = || { use basic_agent_config::Sources as T; |T { file:_, environment:_, flags:_ }: &T| (); T::offsite; T::api_listen; };
 const _: fn() = || { use basic_agent_config::StorageUrl as T; |T { bucket:_, prefix:_, .. }: &T| (); T::FORM; T::parse; };
 const _: fn() = || { use basic_agent_config::Strategy as T; |(T::RoundRobin | T::LeastConnections | T::TwoChoices | T::IpHash | T::Latency): &T| (); };
@@ -1114,8 +1190,8 @@ const _: fn() = || { use basic_agent_inspect::app::Hidden as T; |(T::NotRunning 
 const _: fn() = || { use basic_agent_inspect::app::Usage as T; |T { files:_, locked:_, logs:_, directories:_, connections:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_inspect::coverage::Inspector as T; T::new; T::inspect; };
 const _: fn() = || { use basic_agent_inspect::files::Files as T; |T { written:_, databases:_, idle_databases:_, locks:_, .. }: &T| (); T::search; };
-const _: fn() = || { use basic_agent_inspect::installation::Installation as T; |T { user:_, paths:_, configuration:_, code:_, .. }: &T| (); T::file_in; T::read;
-    };
+const _: fn() = || { use basic_agent_inspect::installation::Installation as T; |T { user:_, paths:_, configuration:_, code:_, programs:_, volumes:_, .. }: &T|
+    (); T::file_in; T::read; };
 const _: fn() = || { use basic_agent_inspect::process::Process as T; |T { pid:_, parent:_, name:_, .. }: &T| (); T::all; T::of; T::current; T::is_alive;
     T::ancestors; T::start_time; T::arguments; T::environment; T::directory; T::program; T::user; T::umask; T::user_unit; T::unit; T::sockets; };
 const _: fn() = || { use basic_agent_inspect::roots::Account as T; |T { name:_, user:_, group:_, is_for_service:_, .. }: &T| (); T::find; T::runs_only;
@@ -1206,7 +1282,7 @@ const _: fn() = || { use basic_agent_rollout::splits::Splits as T; T::start; T::
 const _: fn() = || { use basic_agent_wiring::EncryptedAppError as T; |(T::Name(_) | T::NoRoots(_) | T::File { path:_, source:_ } | T::Verifier(_) |
     T::Setup(_)): &T| (); };
 const _: fn() = || { use basic_agent_wiring::choices::Choices as T; |T { settings:_, password:_, environment:_, installation:_, digests:_, identities:_,
-    files:_, keys:_, owners:_, .. }: &T| (); };
+    files:_, keys:_, owners:_, version:_, .. }: &T| (); };
 const _: fn() = || { use basic_agent_wiring::clock::ClockGuard as T; T::ahead; T::watch; };
 const _: fn() = || { use basic_agent_wiring::clock::OwnClockAhead as T; |T { ahead_ms:_, since:_ }: &T| (); };
 const _: fn() = || { use basic_agent_wiring::directories::operate::Command as T; |(T::Status | T::Verify | T::Repair | T::List(_, _) | T::Restore(_, _) |
@@ -1385,18 +1461,20 @@ const _: fn() = || { use basic_membership::RosterEntry as T; |T { id:_, incarnat
 const _: fn() = || { use basic_membership::diagnostics::Counters as T; |T { datagrams_sent:_, datagrams_received:_, bytes_sent:_, bytes_received:_,
     large_frames_sent:_, large_frames_received:_, frames_dropped:_, exchanges_received:_, rejected:_, members_crowded_out:_, heartbeats_refused:_,
     metadata_refused:_, gossip_restarts:_ }: &T| (); };
+const _: fn() = || { use basic_os::process::Process as T; T::wait; T::stop; };
+const _: fn() = || { use basic_os::process::User as T; T::find; };
 const _: fn() = || { use basic_primary::Checked as T; |T { engine:_, tables:_, omitted:_, .. }: &T| (); };
-const _: fn() = || { use basic_primary::Config as T; |T { node:_, url:_, data_dir:_, command:_, socket:_, log_max:_, directories:_, directory:_,
-    is_disposable:_, .. }: &T| (); T::new; };
+const _: fn() = || { use basic_primary::Config as T; |T { node:_, url:_, data_dir:_, command:_, socket:_, listen:_, has_app_on_all_nodes:_, log_max:_,
+    directories:_, directory:_, is_disposable:_, .. }: &T| (); T::new; };
 const _: fn() = || { use basic_primary::Launch as T; |T { words:_, variables:_, interrupt:_, stop:_, .. }: &T| (); };
 const _: fn() = || { use basic_primary::Permit as T; T::writer; T::acknowledged; };
 const _: fn() = || { use basic_primary::Primary as T; T::reload; T::is_open_writer; T::write_log; T::copy_sqlite_file; T::replicates_sqlite_file;
-    T::report_lost_sqlite_file; T::permit; T::holds_responses; T::is_durable; T::hold; T::serve; T::admit; T::new; T::run; T::next_runtime; T::has_joined;
+    T::report_lost_sqlite_file; T::permit; T::holds_responses; T::is_durable; T::hold; T::admit; T::serve; T::new; T::run; T::next_runtime; T::has_joined;
     T::app_permission_changes; T::set_app_running; T::set_sqlite_files; T::set_membership; T::set_isolation; };
 const _: fn() = || { use basic_primary::Rebuild as T; T::begin; T::finish; };
 const _: fn() = || { use basic_primary::Replayed as T; |T { database:_, sqlite_files:_, omitted:_, .. }: &T| (); };
-const _: fn() = || { use basic_primary::redis::Config as T; |T { node:_, host:_, port:_, socket:_, user:_, password:_, password_file:_, data_dir:_, command:_,
-    .. }: &T| (); T::examine; T::call; };
+const _: fn() = || { use basic_primary::redis::Config as T; |T { node:_, host:_, port:_, socket:_, listen:_, user:_, password:_, password_file:_, data_dir:_,
+    command:_, .. }: &T| (); T::examine; T::call; };
 const _: fn() = || { use basic_primary::redis::Redis as T; T::serve; T::snapshot; T::new; T::run; T::set_members; T::allow_founding; T::started; T::leave;
     T::stop; T::report; };
 const _: fn() = || { use basic_sql::Acknowledgement as T; |(T::Replicated | T::Pending | T::Unknown(_) | _): &T| (); };
@@ -1419,8 +1497,8 @@ const _: fn() = || { use basic_sql::DatabaseUrl as T; T::endpoint; T::sqlite_pat
 const _: fn() = || { use basic_sql::Difference as T; |T { node:_, table:_, key:_, detail:_ }: &T| (); };
 const _: fn() = || { use basic_sql::Endpoint as T; |T { is_postgres:_, host:_, port:_, user:_, name:_, .. }: &T| (); };
 const _: fn() = || { use basic_sql::Error as T; |T { code:_, message:_, next:_, table:_ }: &T| (); T::is_warning; };
-const _: fn() = || { use basic_sql::Failover as T; |T { fenced:_, term:_, standbys:_, voters:_, witnesses:_, waiting_for:_, .. }: &T| (); T::new; T::warnings;
-    T::refusal; T::storage_problem; };
+const _: fn() = || { use basic_sql::Failover as T; |T { fenced:_, term:_, standbys:_, voters:_, witnesses:_, waiting_for:_, has_unreplicated_commits:_, .. }:
+    &T| (); T::new; T::warnings; T::refusal; T::storage_problem; };
 const _: fn() = || { use basic_sql::Joining as T; |(T::Never | T::IfLossless | T::Adopt): &T| (); };
 const _: fn() = || { use basic_sql::Link as T; |T { upper_offsets:_, standby:_, forced:_, released:_ }: &T| (); };
 const _: fn() = || { use basic_sql::Loss as T; |(T::Concurrent | T::Unacknowledged | _): &T| (); };

@@ -48,10 +48,19 @@ pub struct Summary {
     pub labels: BTreeMap<String, String>,
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<Port>,
+}
+
+/// A container in a list, with its name and its networks. [`Summary`] is released, and cannot gain fields.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+#[doc(hidden)]
+pub struct Listed {
+    #[serde(flatten)]
+    pub summary: Summary,
     /// Docker begins each with a slash.
     #[serde(deserialize_with = "or_default")]
-    pub names: Vec<String>,
-    pub network_settings: Value,
+    names: Vec<String>,
+    network_settings: Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -96,8 +105,6 @@ pub struct RunConfig {
 #[serde(default, rename_all = "PascalCase")]
 pub struct MountPoint {
     pub r#type: String,
-    /// The engine's name of a volume.
-    pub name: String,
     pub source: PathBuf,
     pub destination: PathBuf,
     #[serde(rename = "RW")]
@@ -112,8 +119,6 @@ pub struct ImageDetails {
     pub config: RunConfig,
     #[serde(rename = "RootFS")]
     pub root_fs: Value,
-    /// In bytes.
-    pub size: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -121,9 +126,17 @@ pub struct ImageDetails {
 pub struct Volume {
     pub driver: String,
     pub mountpoint: PathBuf,
-    pub created_at: String,
     #[serde(deserialize_with = "or_default")]
     pub options: BTreeMap<String, String>,
+}
+
+/// A volume that was deleted and created again has another date.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct DatedVolume {
+    #[serde(flatten)]
+    pub(crate) volume: Volume,
+    pub(crate) created_at: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -149,6 +162,12 @@ impl Engine {
 
     /// The running containers of all projects.
     pub async fn running(&self) -> io::Result<Vec<Summary>> {
+        self.get("/containers/json").await
+    }
+
+    /// Like [`Engine::running`], with their names and networks.
+    #[doc(hidden)]
+    pub async fn list_running(&self) -> io::Result<Vec<Listed>> {
         self.get("/containers/json").await
     }
 
@@ -203,8 +222,20 @@ impl Engine {
         optional(self.get(&format!("/volumes/{name}")).await)
     }
 
+    /// Like [`Engine::volume`], with its date.
+    pub(crate) async fn dated_volume(&self, name: &str) -> io::Result<Option<DatedVolume>> {
+        optional(self.get(&format!("/volumes/{name}")).await)
+    }
+
+    /// In bytes.
+    pub(crate) async fn image_size(&self, name: &str) -> io::Result<u64> {
+        let image: Value = self.get(&format!("/images/{name}/json")).await?;
+        let missing = || io::Error::other(format!("the engine gives no size for the image {name}"));
+        image["Size"].as_u64().ok_or_else(missing)
+    }
+
     /// Creates a plain volume, unless it exists.
-    pub(crate) async fn create_volume(&self, name: &str, labels: Value) -> io::Result<Volume> {
+    pub(crate) async fn create_volume(&self, name: &str, labels: Value) -> io::Result<DatedVolume> {
         let body = json!({ "Name": name, "Labels": labels }).to_string();
         let body = Full::new(Bytes::from(body)).map_err(|never| match never {});
         let sending = self.send_body(Method::POST, "/volumes/create", JSON, body.boxed());
@@ -352,6 +383,20 @@ impl Summary {
         self.label(SERVICE_LABEL)
     }
 
+    pub fn is_running(&self) -> bool {
+        matches!(&*self.state, "running" | "paused" | "restarting")
+    }
+}
+
+impl std::ops::Deref for Listed {
+    type Target = Summary;
+
+    fn deref(&self) -> &Summary {
+        &self.summary
+    }
+}
+
+impl Listed {
     pub fn name(&self) -> &str {
         let name = self.names.first().unwrap_or(&self.id);
         name.trim_start_matches('/')
@@ -365,9 +410,16 @@ impl Summary {
             .map(String::as_str)
             .filter(|it| !matches!(*it, "bridge" | "host" | "none" | "podman"))
     }
+}
 
-    pub fn is_running(&self) -> bool {
-        matches!(&*self.state, "running" | "paused" | "restarting")
+impl MountPoint {
+    /// The engine's name of a volume, and otherwise the empty text. Docker and podman keep a volume in `NAME/_data`.
+    #[doc(hidden)]
+    pub fn volume_name(&self) -> &str {
+        let data = self.source.ancestors().find(|it| it.ends_with("_data"));
+        let own = data.and_then(Path::parent).unwrap_or(&self.source);
+        let name = own.file_name().filter(|_| self.r#type == "volume");
+        name.and_then(|it| it.to_str()).unwrap_or_default()
     }
 }
 
@@ -426,5 +478,46 @@ fn optional<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_container_has_its_name_beside_its_summary() {
+        let listed = json!({
+            "Id": "3f9a", "Names": ["/shop-web-1"], "Labels": null, "Ports": [{"PublicPort": 80}],
+            "NetworkSettings": {"Networks": {"bridge": {}, "shop_default": {}}},
+        });
+        let listed: Listed = serde_json::from_value(listed).unwrap();
+        assert_eq!((listed.name(), &*listed.id), ("shop-web-1", "3f9a"));
+        assert_eq!(listed.ports[0].public_port, Some(80));
+        assert_eq!(Vec::from_iter(listed.networks()), ["shop_default"]);
+    }
+
+    #[test]
+    fn a_volume_is_named_by_its_directory() {
+        for (kind, source, expected) in [
+            (
+                "volume",
+                "/var/lib/docker/volumes/shop_data/_data",
+                "shop_data",
+            ),
+            (
+                "volume",
+                "/var/lib/containers/storage/volumes/db/_data/part",
+                "db",
+            ),
+            ("bind", "/srv/shop/_data", ""),
+        ] {
+            let mount = MountPoint {
+                r#type: kind.to_owned(),
+                source: source.into(),
+                ..MountPoint::default()
+            };
+            assert_eq!(mount.volume_name(), expected);
+        }
     }
 }

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::Compose;
-use crate::engine::{ImageDetails, PROJECT_LABEL, Volume};
+use crate::engine::{DatedVolume, ImageDetails, PROJECT_LABEL};
 
 /// In the data directory.
 const OWNERS_FILE: &str = "volume-owners.json";
@@ -65,8 +65,8 @@ impl Compose {
         for (key, definition) in project.volumes.iter().filter(|(key, _)| keys.contains(key)) {
             let name = &definition.name;
             let former = known.get(name);
-            let volume = match self.engine.volume(name).await? {
-                Some(volume) => volume,
+            let dated = match self.engine.dated_volume(name).await? {
+                Some(dated) => dated,
                 None if former.is_some() && definition.is_plain() => {
                     let labels =
                         json!({ PROJECT_LABEL: project.name, "com.docker.compose.volume": key });
@@ -74,14 +74,14 @@ impl Compose {
                 }
                 None => continue,
             };
-            if !volume.is_plain() {
+            if !dated.volume.is_plain() {
                 continue;
             }
-            if let Some(former) = former.filter(|it| it.created_at != volume.created_at) {
+            if let Some(former) = former.filter(|it| it.created_at != dated.created_at) {
                 warn!(volume = name, "restoring the owner of a deleted volume");
-                former.apply(&volume.mountpoint)?;
+                former.apply(&dated.volume.mountpoint)?;
             }
-            seen.insert(name.clone(), Ownership::of(volume)?);
+            seen.insert(name.clone(), Ownership::of(dated)?);
         }
         if seen != known {
             atomic::replace(&file, &serde_json::to_vec(&seen)?)?;
@@ -107,7 +107,7 @@ impl Compose {
             let is_idle = !self.placed.lock().contains(name);
             if current.insert(archive.clone()) && is_idle && !archive.try_exists()? {
                 // The outdated archives below may be what fills the disk.
-                outcome = outcome.and(self.save_image(&image, details.size, &archive).await);
+                outcome = outcome.and(self.save_image(&image, &archive).await);
             }
         }
         let _turn = self.images_turn.lock().await;
@@ -142,7 +142,8 @@ impl Compose {
         self.engine.image(image).await
     }
 
-    async fn save_image(&self, image: &str, bytes: u64, archive: &Path) -> io::Result<()> {
+    async fn save_image(&self, image: &str, archive: &Path) -> io::Result<()> {
+        let bytes = self.engine.image_size(image).await?;
         let directory = atomic::directory_of(archive);
         paths::create_dir_all(directory, 0o700)?;
         let space = rustix::fs::statvfs(directory)?;
@@ -184,10 +185,10 @@ impl Compose {
 }
 
 impl Ownership {
-    fn of(volume: Volume) -> io::Result<Self> {
-        let metadata = paths::metadata(&volume.mountpoint)?;
+    fn of(dated: DatedVolume) -> io::Result<Self> {
+        let metadata = paths::metadata(&dated.volume.mountpoint)?;
         Ok(Self {
-            created_at: volume.created_at,
+            created_at: dated.created_at,
             user: metadata.uid(),
             group: metadata.gid(),
             mode: metadata.mode() & 0o7777,

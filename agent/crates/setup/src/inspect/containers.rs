@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_compose::Compose;
-use basic_agent_compose::engine::{Container, MountPoint, PROJECT_LABEL, Summary};
+use basic_agent_compose::engine::{Container, Listed, MountPoint, PROJECT_LABEL};
 use basic_agent_compose::server::Server;
 use basic_agent_config::{RunOn, Settings};
 
@@ -149,7 +149,7 @@ pub(super) async fn examine(
     for (name, (mounts, started)) in &*seen {
         mounted::examine_mounts(name, mounts, *started, settings, &mut report);
     }
-    let all = compose.engine.running().await?;
+    let all = compose.engine.list_running().await?;
     let neighbors = neighbors(&all, &project.name).into_iter();
     report
         .open
@@ -188,16 +188,16 @@ fn outside_servers(name: &str, container: &Container, own: &BTreeSet<IpAddr>) ->
 }
 
 /// The containers of other projects that share a network with this one, each with that network.
-pub(crate) fn neighbors<'a>(all: &'a [Summary], project: &str) -> Vec<(&'a Summary, &'a str)> {
-    let is_own = |it: &&Summary| it.label(PROJECT_LABEL) == project;
-    let networks = BTreeSet::from_iter(all.iter().filter(is_own).flat_map(Summary::networks));
+pub(crate) fn neighbors<'a>(all: &'a [Listed], project: &str) -> Vec<(&'a Listed, &'a str)> {
+    let is_own = |it: &&Listed| it.label(PROJECT_LABEL) == project;
+    let networks = BTreeSet::from_iter(all.iter().filter(is_own).flat_map(Listed::networks));
     let others = all.iter().filter(|it| !is_own(it));
     others
         .filter_map(|it| Some((it, it.networks().find(|name| networks.contains(name))?)))
         .collect()
 }
 
-fn neighbor(container: &Summary, network: &str) -> Finding {
+fn neighbor(container: &Listed, network: &str) -> Finding {
     let name = container.name();
     let fact = format!(
         "the container {name} shares a network with the app, and is not part of the cluster"

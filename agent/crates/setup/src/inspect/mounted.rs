@@ -56,7 +56,7 @@ impl Nature {
             if is_bind {
                 file_name(source)
             } else {
-                &mount.name
+                mount.volume_name()
             },
         ) {
             Self::Harmless(why)
@@ -338,7 +338,6 @@ mod tests {
         ] {
             let mount = MountPoint {
                 r#type: kind.to_owned(),
-                name: source.to_owned(),
                 source: Path::new("/var/lib/docker/volumes").join(source),
                 destination: target.into(),
                 is_writable: true,

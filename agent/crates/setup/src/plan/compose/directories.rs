@@ -98,7 +98,7 @@ impl Places {
         let is_bind = mount.r#type == "bind";
         let mut definitions = found.project.volumes.iter();
         let key = definitions
-            .find(|(_, it)| it.name == mount.name)
+            .find(|(_, it)| it.name == mount.volume_name())
             .map(|(key, _)| key);
         let path = match key {
             _ if is_bind => Some(source),

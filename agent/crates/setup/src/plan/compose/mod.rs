@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::{env, io};
 
 use basic_agent_compose::Compose;
-use basic_agent_compose::engine::{Container, Engine, PROJECT_LABEL, Summary};
+use basic_agent_compose::engine::{Container, Engine, Listed, PROJECT_LABEL, Summary};
 use basic_agent_compose::overrides::{self, AUTOMATIC_FILES};
 use basic_agent_compose::project::Project;
 use basic_os::paths;
@@ -74,9 +74,9 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, client: &mut Client) ->
     else {
         return Ok(false);
     };
-    let running = block_on(engine.running())?.unwrap_or_default();
+    let running = block_on(engine.list_running())?.unwrap_or_default();
     let publishes =
-        |it: &&Summary| port.is_some() && it.ports.iter().any(|it| it.public_port == port);
+        |it: &&Listed| port.is_some() && it.ports.iter().any(|it| it.public_port == port);
     let Some(app) = running.iter().find(publishes) else {
         return Ok(false);
     };

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::engine::{MountPoint, Summary};
+use basic_agent_compose::engine::{Listed, MountPoint};
 use basic_agent_compose::project::{Project, ServiceVolume};
 
 use super::{Found, Request, Result, refusal, refuse};
@@ -41,7 +41,7 @@ fn difference(
         _ => real(volume.source.as_ref()),
     };
     let shown = |mount: &MountPoint| match &*mount.r#type {
-        "volume" => PathBuf::from(&mount.name),
+        "volume" => PathBuf::from(mount.volume_name()),
         _ => real(&mount.source),
     };
     for volume in service.volumes.iter().filter(|it| !it.source.is_empty()) {
@@ -61,8 +61,11 @@ fn difference(
     }
     // Secrets and configs are mounted read-only, and `volumes_from` has the mounts of another service.
     let is_undeclared = |mount: &&MountPoint| {
-        let is_named =
-            mount.r#type == "bind" || project.volumes.values().any(|it| it.name == mount.name);
+        let is_named = mount.r#type == "bind"
+            || project
+                .volumes
+                .values()
+                .any(|it| it.name == mount.volume_name());
         let is_declared = service
             .volumes
             .iter()
@@ -85,7 +88,7 @@ fn difference(
 }
 
 /// Refuses a project whose app or data is in another. The inventory names every other neighbour as open.
-pub(super) fn check_neighbors(request: &Request, found: &Found, running: &[Summary]) -> Result<()> {
+pub(super) fn check_neighbors(request: &Request, found: &Found, running: &[Listed]) -> Result<()> {
     let mut others = neighbors(running, &found.project.name);
     others.retain(|(it, _)| !request.dismisses(it.name()));
     if !others.is_empty() && found.running.keys().all(|it| found.is_front(it)) {
@@ -146,7 +149,6 @@ mod tests {
                     "volume"
                 }
                 .to_owned(),
-                name: (*source).to_owned(),
                 source: source.into(),
                 destination: target.into(),
                 is_writable: true,
