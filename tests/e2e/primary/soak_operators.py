@@ -342,6 +342,28 @@ def test_standbys_use_the_administrator_if_their_account_cannot_be_created(manag
 
 
 @postgres_only
+def test_a_rewind_that_is_interrupted_with_its_files_emptied_needs_no_operator(managed):
+    managed[0].store.create(*ITEMS)
+    managed.start()
+    managed.wait_redundant()
+    writer, other, _ = managed.roles()
+    with closing(writer.own().db.connect()) as own, managed.isolating(writer):
+        own.execute("SET synchronous_commit = local; INSERT INTO items VALUES (9, 'plum', 0)")
+        wait_writes(other, 5)
+        # pg_rewind fetches this table between emptying the agent's file and filling it.
+        other.db.sql("CREATE TABLE big AS SELECT generate_series(1, 1000000) AS id")
+    member, end = writer.store.data_dir / "basic-agent.json", time.monotonic() + TIMEOUT
+    while member.stat().st_size > 0:
+        assert time.monotonic() < end, "no rewind has emptied the file"
+        time.sleep(0.002)
+    writer.agent.kill()
+    assert member.stat().st_size == 0
+    writer.start()
+    managed.wait_redundant()
+    managed.wait_items(apple=5, pear=5)
+
+
+@postgres_only
 def test_standbys_copies_and_rewinds_use_the_agents_account(managed):
     first = managed[0]
     first.store.create(*ITEMS, "CREATE ROLE reports LOGIN")

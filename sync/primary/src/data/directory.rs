@@ -243,6 +243,12 @@ impl Directory {
         let Some(json) = self.read(MEMBERSHIP_FILE)? else {
             return Ok(None);
         };
+        // pg_rewind empties each file some time before it fetches the source's, and may be interrupted in between.
+        if json.is_empty()
+            && let Some(member) = self.rewinding().member()?
+        {
+            return Ok(Some(member));
+        }
         let member = serde_json::from_slice::<Member>(&json).ok();
         let unreadable = || {
             Error::new(
@@ -341,7 +347,7 @@ impl Directory {
         self.sibling(".diverged-log")
     }
 
-    /// A mark that exists from the start of a rewind until the data is usable again.
+    /// A mark that exists from the start of a rewind until the data is usable again. It has a copy of the disowned [`Member`].
     pub(crate) fn rewinding(&self) -> Self {
         self.sibling(".rewinding")
     }
@@ -454,5 +460,19 @@ mod tests {
         assert!(keeps_mark(0), "the rewind has disowned the data");
         assert!(keeps_mark(2), "pg_rewind has copied the source's file");
         assert!(!keeps_mark(1));
+    }
+
+    #[test]
+    fn a_member_file_that_a_rewind_has_emptied_is_not_corrupt() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = Directory::open(&scratch.path().join("data")).unwrap();
+        directory.create().unwrap();
+        directory.write(MEMBERSHIP_FILE, b"").unwrap();
+        assert!(directory.member().is_err(), "no rewind explains it");
+
+        let disowned = Member::new(0, Lineage::default());
+        directory.rewinding().create().unwrap();
+        directory.rewinding().set_member(Some(&disowned)).unwrap();
+        assert!(directory.member().unwrap() == Some(disowned));
     }
 }

@@ -295,6 +295,8 @@ impl Reconciler {
         directory.rewinding().delete()?;
         directory.rewinding().create()?;
         self.update_member(directory, Member::disown)?;
+        let disowned = directory.member()?;
+        directory.rewinding().set_member(disowned.as_ref())?;
         let (listener, port) = listen().await?;
         tokio::select! {
             outcome = engine.rewind(port, fork, end) => outcome?,
