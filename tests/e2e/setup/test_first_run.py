@@ -157,7 +157,11 @@ def test_a_dead_node_is_unreachable_and_a_dead_witness_has_no_database(cluster):
     wait_no_findings(witness.api)
     assert not any(word in witness.cli("status") for word in ("probed", "not configured"))
     safety = witness.get("/v1/safety").json()
-    assert (safety["is_witness"], safety["hosts_may_fail"], safety["redundancy"]) == (True, 0, "none")
+    assert (safety["is_witness"], safety["hosts_may_fail"], safety["redundancy"]) == (
+        True,
+        0,
+        "none",
+    )
     assert not first.get("/v1/safety").json()["is_witness"]
     wait(lambda: witness.get("/v1/status").json()["sync"]["written"] > 0)
     wait(lambda: len({node.get("/v1/status").json()["sync"]["digest"] for node in cluster}) == 1)

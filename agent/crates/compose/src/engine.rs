@@ -452,6 +452,7 @@ impl Container {
 
 impl Volume {
     /// Whether it is a directory on this host's own disk.
+    #[doc(hidden)]
     pub fn is_plain(&self) -> bool {
         self.driver == "local" && self.options.is_empty()
     }

@@ -22,6 +22,7 @@ mod export;
 pub mod leased;
 pub mod overrides;
 pub mod project;
+#[doc(hidden)]
 pub mod release;
 pub mod sandbox;
 pub mod server;

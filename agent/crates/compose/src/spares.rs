@@ -43,6 +43,7 @@ struct Ownership {
 
 impl Compose {
     /// Notes the owners of the services' volumes, and gives a volume that was deleted its former owner again.
+    #[doc(hidden)]
     pub async fn keep_volumes(&self) -> io::Result<()> {
         let _turn = self.volumes_turn.lock().await;
         let project = self.project().await?;
@@ -90,6 +91,7 @@ impl Compose {
     }
 
     /// Saves the images of the services that do not run here, loads those that were deleted, and drops outdated archives.
+    #[doc(hidden)]
     pub async fn keep_images(&self) -> io::Result<()> {
         self.check_deployed()?;
         let project = self.project().await?;
@@ -118,6 +120,7 @@ impl Compose {
     }
 
     /// Loads an image from its archive if the engine lacks it. `None` if this host has neither.
+    #[doc(hidden)]
     pub async fn restore_image(&self, image: &str) -> io::Result<Option<ImageDetails>> {
         if let Some(details) = self.engine.image(image).await? {
             return Ok(Some(details));

@@ -63,7 +63,10 @@ fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
     let is_failed = |it: &&Member| it.state == MemberState::Failed;
     // One cut link is likelier than several failures, and an alert about it arrives only after the link has returned.
     let fact = match is_alone && facts.members.iter().filter(is_failed).count() > 1 {
-        true => format!("this node cannot reach member {}, nor any other", member.id),
+        true => format!(
+            "{} cannot reach member {}, nor any other",
+            facts.own_id, member.id
+        ),
         false => format!("member {} has failed", member.id),
     };
     Finding::error(Kind::MemberFailed, fact)
@@ -263,7 +266,7 @@ mod tests {
         (other.state, other.live) = (MemberState::Failed, false);
         let facts = Vec::from_iter(fixture.findings().into_iter().map(|it| it.released.fact));
         for member in ["n2", "n3"] {
-            let expected = format!("this node cannot reach member {member}, nor any other");
+            let expected = format!("n1 cannot reach member {member}, nor any other");
             assert!(facts.contains(&expected), "{facts:?}");
         }
     }
