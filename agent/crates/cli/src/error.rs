@@ -214,12 +214,9 @@ impl CliError {
             },
             Self::Launch(LaunchError::NotFound(_)) => 2,
             Self::Launch(_) => 1,
-            // Another start cannot help, and systemd tries none after this code.
+            // Another start cannot help, and the unit tries none after this code. Scripts rely on code 1.
             Self::Agent(error)
-                if matches!(
-                    error.downcast_ref(),
-                    Some(basic_agent_wiring::error::RunError::Removed(_))
-                ) =>
+                if is_removal(&**error) && std::env::var_os("NOTIFY_SOCKET").is_some() =>
             {
                 2
             }
@@ -245,4 +242,11 @@ impl CliError {
     fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
+}
+
+fn is_removal(error: &(dyn Error + 'static)) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(basic_agent_wiring::error::RunError::Removed(_))
+    )
 }
