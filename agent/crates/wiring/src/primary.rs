@@ -11,7 +11,7 @@ use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
-use basic_membership::{Cluster, Member};
+use basic_membership::{AnnouncedState, Cluster, Member};
 use basic_primary::{Launcher, Primary};
 use basic_sql::Membership;
 use basic_writer::Voter;
@@ -148,7 +148,8 @@ impl OpenedPrimary {
         } = self;
         let current = || {
             let mut membership = membership(&cluster, &records, needs_app, directories.as_ref());
-            if needs_app && is_worse_successor.load(Relaxed) || is_being_updated(&cluster) {
+            let is_worse = needs_app && is_worse_successor.load(Relaxed);
+            if is_worse || is_being_updated(&cluster) || is_withdrawing(&cluster) {
                 // A node that is the writer all the same keeps the role, and its code is the one that counts.
                 let writer = basic_sql::Primary::report(&primary).writer;
                 membership.accepting &= writer.as_deref() == Some(cluster.identity().id.as_str());
@@ -223,6 +224,14 @@ async fn reload_on_hangup(primary: &Primary) {
 fn is_being_updated(cluster: &Cluster) -> bool {
     let app = cluster.metadata().app;
     AppReason::waiting(app.reason.as_deref()).is_some_and(|it| it.cause == Cause::Update)
+}
+
+/// Such a node is about to stop or to restart its app, so its election would cost a second interruption.
+fn is_withdrawing(cluster: &Cluster) -> bool {
+    matches!(
+        cluster.metadata().announced,
+        AnnouncedState::Draining | AnnouncedState::Leaving
+    )
 }
 
 /// The health of the writer's app, and its files, matter only if no other serves.
