@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basic_agent_autopilot::error_rate::ErrorRate;
 use basic_agent_autopilot::fingerprint::{self, Fingerprints};
+use basic_agent_autopilot::proof::Proofs;
 use basic_agent_autopilot::site::SiteWatch;
 
 use super::Context;
@@ -12,7 +13,7 @@ use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,
-    site: Arc<SiteWatch>,
+    (site, proofs): (Arc<SiteWatch>, Arc<Proofs>),
     tasks: &mut Tasks,
     features: &mut Features,
 ) {
@@ -37,6 +38,7 @@ pub(super) fn start(
         writer: roles.writer.clone(),
         deployments: deployments.clone(),
         site,
+        proofs,
         is_worse_successor: roles.is_worse_successor.clone(),
     });
     tasks.spawn("fingerprints", fingerprints.clone().run());

@@ -91,8 +91,8 @@ pub(crate) async fn start(
     observe::start(context, tasks, &mut features)?;
     let backups = autopilot::start(context, tasks, &mut features);
     let inspections = inspection::start(context, tasks, &mut features);
-    let site = public::start(context, (&inspections, &backups), tasks, &mut features).await;
-    deploy::start(context, site, tasks, &mut features);
+    let public = public::start(context, (&inspections, &backups), tasks, &mut features).await;
+    deploy::start(context, public, tasks, &mut features);
     directories::start(context, &mut features);
     restores::start(context, tasks, &mut features)?;
     setup::start(context, tasks, &mut features)?;

@@ -18,7 +18,7 @@ pub(super) async fn start(
     (inspections, backups): (&Inspections, &CurrentBackups),
     tasks: &mut Tasks,
     features: &mut Features,
-) -> Arc<SiteWatch> {
+) -> (Arc<SiteWatch>, Arc<Proofs>) {
     let core = context.core;
     let site = SiteWatch::new(site::Parts {
         settings: context.reloader.loaded(),
@@ -47,9 +47,10 @@ pub(super) async fn start(
     });
     features.monitored.push(proofs.clone());
     features.monitored.push(context.forwarder.clone());
-    let routes = basic_agent_api::public::routes(site.clone(), proofs, context.audit.clone());
+    let routes =
+        basic_agent_api::public::routes(site.clone(), proofs.clone(), context.audit.clone());
     features.routes.push(routes);
-    site
+    (site, proofs)
 }
 
 /// Prepares one of the web server's certificates for the proxy.

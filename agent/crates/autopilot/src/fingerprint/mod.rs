@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tracing::info;
 
 use self::files::Hashes;
 use self::scans::Scan;
@@ -58,7 +59,9 @@ pub struct Parts {
     pub deployments: Arc<Deployments>,
     /// Knows the web server's files, which are part of the app.
     pub site: Arc<crate::site::SiteWatch>,
-    /// Set while this node differs from the writer and another standby does not.
+    /// Knows which standbys have failed their test as the writer.
+    pub proofs: Arc<crate::proof::Proofs>,
+    /// Set while another standby is more likely to serve the site as the writer does.
     pub is_worse_successor: Arc<AtomicBool>,
 }
 
@@ -138,10 +141,14 @@ impl Fingerprints {
             let lasting = Vec::from_iter(found.iter().filter(has_lasted).cloned());
             let own = self.parts.cluster.identity().id.as_str();
             let differs = lasting.iter().any(|it| it.node == own);
-            self.parts.is_worse_successor.store(
-                differs && has_match || self.parts.site.is_server_down(),
-                Relaxed,
-            );
+            let is_worse = differs && has_match
+                || self.parts.site.is_server_down()
+                || self.parts.proofs.favours_another();
+            if !self.parts.is_worse_successor.swap(is_worse, Relaxed) && is_worse {
+                info!(
+                    "another standby is preferred as the next writer, if the app runs only there"
+                );
+            }
             *self.differences.lock() = lasting;
             before = found;
         }

@@ -25,7 +25,7 @@ use basic_agent_wiring::writer::Writer;
 use basic_membership::{Cluster, Member, MemberState};
 use basic_sql::{Code, Error};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -77,8 +77,8 @@ pub struct Proofs {
     parts: Parts,
     /// Held while this node coordinates a test.
     coordinating: Mutex<()>,
-    /// Held while this node is tested.
-    visiting: Mutex<()>,
+    /// Its one permit is held while this node is tested.
+    visiting: Semaphore,
 }
 
 /// How the site is on the writer.
@@ -94,7 +94,7 @@ impl Proofs {
         let this = Arc::new(Self {
             parts,
             coordinating: Mutex::default(),
-            visiting: Mutex::default(),
+            visiting: Semaphore::new(1),
         });
         let asked = Arc::downgrade(&this);
         this.parts.rpc.handle(BASELINE, move |()| {
@@ -129,6 +129,26 @@ impl Proofs {
             }));
         }
         Ok(list)
+    }
+
+    /// Whether this node has failed its last test, and another running standby has not. A new test and a deployment
+    /// must be able to give it the role.
+    pub(crate) fn favours_another(&self) -> bool {
+        let has_failed = |node: &str| {
+            let proof = self.parts.records.get::<Proof>(TABLE, node);
+            proof.map(|proof| proof.is_some_and(|it| !it.causes.is_empty()))
+        };
+        let writer = self.writer();
+        let is_alternative = |member: &Member| {
+            member.live
+                && Some(member.id.as_str()) != writer.as_deref()
+                && matches!(has_failed(member.id.as_str()), Ok(false))
+        };
+        // A store that cannot be read has a finding of its own.
+        matches!(has_failed(self.own_id()), Ok(true))
+            && self.visiting.available_permits() > 0
+            && !self.parts.deployments.is_in_progress()
+            && self.candidates().iter().any(is_alternative)
     }
 
     /// Tests `only` that standby, or else all. The result lists those. Dropping the future does not end the test.
@@ -220,7 +240,7 @@ impl Proofs {
     async fn prove(&self, baseline: &Baseline) -> Result<Proof, String> {
         let _turn = self
             .visiting
-            .try_lock()
+            .try_acquire()
             .map_err(|_| "it is being tested already")?;
         let causes = self.visit(baseline).await.err().unwrap_or_default();
         info!(?causes, "this node was tested as the writer");
