@@ -66,6 +66,16 @@ def test_deployments_and_a_service_take_one_command_each(stack):
     stack.wait_well()
 
 
+def test_a_slow_start_of_the_change_is_no_interruption(stack):
+    # The nodes compare their settings meanwhile, which reads the record of the change.
+    slow = '#!/bin/sh\nsleep 4\nexec /usr/bin/systemd-run "$@"\n'
+    for host in stack.hosts:
+        host.write("/usr/local/bin/systemd-run", slow)
+        host.sh("chmod 755 /usr/local/bin/systemd-run")
+    configure(stack.hosts[0], JOB)
+    assert all("[jobs.tidy]" in host.sh(f"cat {CONFIG}") for host in stack.hosts)
+
+
 def test_a_failure_takes_the_change_back_and_an_absent_node_follows(stack):
     first, second, third = stack.hosts
     before = settings_of(stack)

@@ -14,6 +14,7 @@ use basic_agent_control::operations::{Actor, AuditLog};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use basic_os::program::Program;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -69,6 +70,8 @@ pub(super) struct Responder {
     pub(super) ability: Ability,
     pub(super) data_dir: PathBuf,
     audit: AuditLog,
+    /// Held while a pending record has no process yet, because a reader would take that for an interruption.
+    starting: Arc<Mutex<()>>,
     /// Told when the nodes' settings may have become equal.
     pub(super) settled: Arc<Notify>,
 }
@@ -100,6 +103,7 @@ impl Responder {
             ability,
             data_dir: std::path::absolute(&node.data_dir)?,
             audit,
+            starting: Arc::default(),
             settled: Arc::default(),
         };
         let responder = this.clone();
@@ -134,6 +138,7 @@ impl Responder {
             .arg("apply-settings")
             .arg(&self.data_dir)
             .arg(&change.id);
+        let _starting = self.starting.lock();
         self.records().write(change, phase)?;
         if let Err(error) = run.run() {
             let cause = format!("systemd-run has failed: {error}");
@@ -144,6 +149,7 @@ impl Responder {
 
     /// Reads a record, and notices if the process that was at work on it has died. It blocks.
     pub(super) fn read(&self, id: &str) -> io::Result<Record> {
+        let _starting = self.starting.lock();
         let record = self.records().read(id)?;
         if record.phase.is_pending()
             && basic_os::unit::property(&unit_of(&record.change, &record.phase), "ActiveState")? == "inactive"
