@@ -11,7 +11,8 @@ import pytest
 
 from harness.steps.backups import restorable_moment
 from harness.steps.systemd import detect, drop_in, set_up
-from harness.support import request, wait
+from harness.support import request, run, wait
+from lifecycle.steps import CONFIG
 from public.internet import OTHER_NAME
 from public.journey import assert_same_everywhere, form_cluster, observe, renew, there_and_back
 from public.sites import (
@@ -134,6 +135,21 @@ def test_the_test_names_what_a_standby_lacks(boot, directory):
         wait_settled(machines)
 
 
+def test_a_failover_avoids_the_standby_that_has_failed_its_test(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 3) as (internet, machines):
+        first, second, third = machines
+        form_cluster(site, internet, machines)
+        # The comparison of the hosts' files does not see this defect.
+        damage, repair, _ = DEFECTS["permission"]
+        second.sh(damage)
+        first.sh(f"basic-agent handover --test {second.name}", code=1)
+        wait(second.sh, "journalctl -u basic-agent | grep 'another standby is preferred'")
+        first.destroy()
+        wait(lambda: internet.request("/", third)[0] == 200)
+        assert writer_of([third, second]) is third
+
+
 def test_a_set_up_that_fails_gives_the_ports_back(boot, directory):
     site = Nginx()
     with live_site(boot, directory, site, 1) as (internet, [machine]):
@@ -194,6 +210,34 @@ def test_a_new_name_gets_its_redirect_and_outlasts_a_rollback(boot, directory):
         assert wait(orders, internet) == {"before"}
         machine.sh("nginx -t")
         assert internet.get("/", name=name) == "news"
+
+
+def test_a_recovery_has_the_last_edit_of_a_site(boot, directory):
+    site, store, key = Nginx(), "/var/backups/shop", "/etc/backup.key"
+    with live_site(boot, directory, site, 2) as (internet, (first, second)):
+        first.sh(f"install -d {store}; umask 77; openssl rand -hex 32 >{key}")
+        backup = {"dir": store, "key_file": key, "continuous": "true"}
+        flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
+        set_up(first, detect(first, "init", f"--public {flags}"))
+        restorable_moment(SimpleNamespace(get=lambda path: api(first, path)))
+        wait(first.sh, f"ls {store}/*.backup")
+
+        versions = f"ls {store}/continuous/settings"
+        before = wait(first.sh, versions)
+        first.sh(f"sed -i --follow-symlinks '1i # the last edit' {SITE_FILE}")
+        first.sh("basic-agent configure --public --yes")
+        wait(lambda: first.sh(versions) != before)
+
+        second.write(key, first.sh(f"cat {key}"))
+        second.sh(f"chmod 600 {key}")
+        run("cp", "-a", f"/proc/{first.init()}/root{store}", f"/proc/{second.init()}/root/mnt")
+        # Production sends to the rehearsal's address, as it does to that of a former member.
+        first.sh(f"sed -i '/^\\[peer\\]/a seeds = [\"{second.address}:9400\"]' {CONFIG}")
+        first.sh("systemctl restart basic-agent")
+        recover = f"--recover /mnt/shop --key-file {key} --rehearse --service --yes"
+        second.sh(f"basic-agent init {recover} --advertise {second.address}:9400")
+        assert "# the last edit" in second.sh(f"cat {SITE_FILE}")
+        assert "rehearsal" in wait(finding, second, "strange-agent")["next"]
 
 
 def test_the_settings_of_php_are_compared(boot, directory):

@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_config::{KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
-use basic_agent_wiring::choices::{self, Choices};
+use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
+use basic_agent_control::generation::Generation;
+use basic_agent_wiring::choices::{self, Choices, SITE_FILE};
 use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -93,8 +94,10 @@ fn files_of(loaded: &Loaded) -> Vec<PathBuf> {
     let mut document: DocumentMut = loaded.to_file().parse().unwrap_or_default();
     let named = choices::named_files(&mut document).into_iter();
     let named = named.filter_map(|item| item.as_str().map(PathBuf::from));
-    let own = [KEYS_FILE_NAME, VERSION_FILE_NAME].map(|it| loaded.config.node.data_dir.join(it));
-    named.chain(own).collect()
+    let data_dir = &loaded.config.node.data_dir;
+    let own = [KEYS_FILE_NAME, VERSION_FILE_NAME, SITE_FILE].map(|it| data_dir.join(it));
+    let records = [Installation::file_in, Generation::file_in].map(|file_in| file_in(data_dir));
+    named.chain(own).chain(records).collect()
 }
 
 async fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {

@@ -63,6 +63,28 @@ pub struct Choices {
 pub const SITE_FILE: &str = "site.json";
 
 impl Choices {
+    /// A hash of the web server's files that define the sites. The nodes of a cluster have the same.
+    #[doc(hidden)]
+    pub fn sites_digest(&self) -> serde_json::Result<blake3::Hash> {
+        #[derive(Deserialize)]
+        struct Site {
+            files: Vec<File>,
+        }
+        #[derive(Deserialize)]
+        struct File {
+            text: serde_json::Value,
+            defines_site: bool,
+        }
+        let mut hasher = blake3::Hasher::new();
+        if let Some(site) = &self.site {
+            let files = serde_json::from_str::<Site>(site)?.files;
+            for file in files.iter().filter(|it| it.defines_site) {
+                hasher.update(file.text.to_string().as_bytes());
+            }
+        }
+        Ok(hasher.finalize())
+    }
+
     /// The keys of `[api]` that keep it as closed as the member's, with their values.
     #[doc(hidden)]
     pub fn access(&self) -> Vec<(&'static str, String)> {
@@ -98,6 +120,8 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Choic
 }
 
 /// What a backup needs to set this node up again. Blocks.
+///
+/// The continuous backup stores this again only when a file that it watches changes, so a new source must be added there.
 ///
 /// # Errors
 /// If a file of the data directory, the database's password or the app's variables cannot be read.

@@ -1,5 +1,6 @@
 //! The directory `standby` in the agent's data directory. A node that has it is a standby site.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -9,7 +10,7 @@ use basic_agent_control::generation::Generation;
 use basic_agent_wiring::choices::Choices;
 use basic_os::atomic;
 use serde::{Deserialize, Serialize};
-use toml_edit::DocumentMut;
+use toml_edit::{DocumentMut, Item};
 
 use crate::restore::{Recovery, Remainder};
 
@@ -28,7 +29,27 @@ pub(super) struct Origin {
     /// The directory or the URL of the backups.
     pub(super) place: String,
     /// The [`fingerprint`] of the other site's settings.
-    pub(super) settings: String,
+    settings: String,
+    /// The hash of its [`directories_and_sites`]. Earlier releases did not record it.
+    #[serde(default)]
+    directories_and_sites: Option<String>,
+}
+
+impl Origin {
+    fn new(place: String, choices: &Choices) -> io::Result<Self> {
+        Ok(Self {
+            place,
+            settings: fingerprint(choices),
+            directories_and_sites: Some(directories_and_sites(choices)?),
+        })
+    }
+
+    /// Whether a promoted site would work differently from one with these choices.
+    pub(super) fn is_outdated(&self, choices: &Choices) -> io::Result<bool> {
+        let now = directories_and_sites(choices)?;
+        let then = self.directories_and_sites.as_ref();
+        Ok(fingerprint(choices) != self.settings || then.is_some_and(|then| *then != now))
+    }
 }
 
 impl StandbyFiles {
@@ -41,10 +62,7 @@ impl StandbyFiles {
         self.remove()?;
         DirBuilder::new().mode(0o700).create(&self.0)?;
         self.keep(recovery)?;
-        let origin = Origin {
-            place: recovery.location.to_string(),
-            settings: fingerprint(&recovery.choices),
-        };
+        let origin = Origin::new(recovery.location.to_string(), &recovery.choices)?;
         atomic::replace(&self.0.join(ORIGIN), &serde_json::to_vec(&origin)?)
     }
 
@@ -116,7 +134,7 @@ impl StandbyFiles {
 }
 
 /// A hash of the names in the [`COMPARED_TABLES`]. Their values hold paths, which may differ between that site's nodes.
-pub(super) fn fingerprint(choices: &Choices) -> String {
+fn fingerprint(choices: &Choices) -> String {
     let settings = choices.settings.parse::<DocumentMut>().unwrap_or_default();
     let mut hasher = blake3::Hasher::new();
     for name in COMPARED_TABLES {
@@ -126,4 +144,53 @@ pub(super) fn fingerprint(choices: &Choices) -> String {
         }
     }
     hasher.finalize().to_string()
+}
+
+/// A hash of the names of the replicated directories, and of the web server's sites.
+fn directories_and_sites(choices: &Choices) -> io::Result<String> {
+    let settings = choices.settings.parse::<DocumentMut>().unwrap_or_default();
+    let directories = settings.get("app").and_then(|it| it.get("directories"));
+    let directories = directories.and_then(Item::as_table_like);
+    let names = directories.into_iter().flat_map(|it| it.iter());
+    let mut hasher = blake3::Hasher::new();
+    for name in BTreeSet::from_iter(names.map(|(name, _)| name)) {
+        hasher.update(format!("{name}\n").as_bytes());
+    }
+    // The parser's message could quote a key.
+    let unreadable = |_| io::Error::other("the copy of the web server's files cannot be read");
+    hasher.update(choices.sites_digest().map_err(unreadable)?.as_bytes());
+    Ok(hasher.finalize().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn choices(directories: &str, site: &str, key: &str) -> Choices {
+        let file =
+            |text, defines_site| json!({ "text": { "text": text }, "defines_site": defines_site });
+        let mut choices = Choices::default();
+        choices.settings = format!("[app]\ndirectories = {{ {directories} }}");
+        choices.site = Some(json!({ "files": [file(site, true), file(key, false)] }).to_string());
+        choices
+    }
+
+    #[test]
+    fn a_new_directory_or_an_edited_site_outdates_a_standby_site() {
+        let origin = Origin::new(String::new(), &choices("a = '/a'", "site", "key")).unwrap();
+        let is_outdated = |choices| origin.is_outdated(&choices).unwrap();
+        assert!(!is_outdated(choices("a = '/moved'", "site", "renewed")));
+        assert!(is_outdated(choices("a = '/a', b = '/b'", "site", "key")));
+        assert!(is_outdated(choices("a = '/a'", "edited", "key")));
+    }
+
+    #[test]
+    fn the_origin_of_an_earlier_release_is_not_outdated_by_what_it_lacks() {
+        let choices = choices("a = '/a'", "site", "key");
+        let stored = json!({ "place": "", "settings": fingerprint(&choices) });
+        let origin: Origin = serde_json::from_value(stored).unwrap();
+        assert!(!origin.is_outdated(&choices).unwrap());
+    }
 }

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::files::{Origin, StandbyFiles, fingerprint};
+use super::files::{Origin, StandbyFiles};
 use super::watchdog::watched;
 use super::{Progress, Promotion, Refusal};
 use crate::console::Unwatched;
@@ -300,7 +300,7 @@ impl Follower {
             let path = self.settings.node.data_dir.join(VERSION_FILE_NAME);
             atomic::replace(&path, version.as_bytes()).map_err(crate::unusable)?;
         }
-        let is_outdated = fingerprint(&recovery.choices) != self.origin.settings;
+        let is_outdated = (self.origin.is_outdated(&recovery.choices)).map_err(crate::unusable)?;
         self.progress.send_modify(|it| it.is_outdated = is_outdated);
         self.downloaded = Some(began);
         Ok(recovery.has_clean_end)

@@ -169,7 +169,7 @@ impl Progress {
         };
         let outdated = self.is_outdated.then(|| {
             Finding::warning(Kind::StandbySiteOutdated, "this standby site has outdated settings")
-                .cause("the other site has added or removed a job, a service, a route, a sink or a collection")
+                .cause("the other site has added or removed a job, a service, a directory, a route, a sink or a collection, or has changed a site of its web server")
                 .next("stop this agent, and repeat `basic-agent init --recover --follow` with --force")
         });
         let unreadable = self.refresh_error.as_ref().filter(|_| self.error.is_none());

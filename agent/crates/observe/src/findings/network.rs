@@ -51,8 +51,8 @@ fn foreign_peer(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
         ),
         RejectReason::OtherCluster => (
             format!("an agent at {source} belongs to another cluster"),
-            "the same secret is used with another cluster name, or a recovery has replaced one of the two clusters",
-            "set the same [node] cluster on all nodes; after a recovery, stop the old hosts",
+            "the same secret is used with another cluster name, a recovery has replaced one of the two clusters, or a rehearsal runs at a former member's address",
+            "set the same [node] cluster on all nodes; after a recovery, stop the old hosts; beside a rehearsal, keep the cluster running, and end the rehearsal or give it another peer port",
         ),
         RejectReason::AddressTaken => (
             format!(

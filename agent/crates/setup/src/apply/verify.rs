@@ -132,6 +132,8 @@ fn obstacle<'a>(status: &'a Status, goal: Goal, known: &[Code]) -> Option<&'a Fi
     let matters = |finding: &&Finding| match finding.code {
         // The node serves without its backups and without a lost member, and `status` reports those.
         Code::BackupFailed | Code::MemberFailed => false,
+        // The old hosts still send to the address of a former member, on which a recovery or a rehearsal may run.
+        Code::StrangeAgent if status.ready => false,
         Code::AppUnhealthy if goal == Goal::ReadyWithoutApp => false,
         // The other nodes may still have the previous settings.
         _ if goal == Goal::Reconfigured => {
