@@ -78,13 +78,29 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
     for (file, digest) in &choices.digests {
         let own = paths.translate(file);
         if choices::digest(&own).as_ref() != Some(digest) {
-            plan.note(format!(
-                "{} is missing here, or differs from the cluster's. The app needs the same database password and secret keys on every host, or it fails here after a failover",
-                own.display()
-            ));
+            plan.note(difference(&plan.settings, &own));
         }
     }
     Ok(plan)
+}
+
+/// What it means that one of the app's settings files is not the cluster's.
+fn difference(settings: &toml_edit::Table, file: &Path) -> String {
+    let deliveries = settings.get("files").and_then(Item::as_table_like);
+    let shared = deliveries.and_then(|deliveries| {
+        let is_its = |item: &Item| item.get("path").and_then(Item::as_str) == file.to_str();
+        deliveries.iter().find(|(_, item)| is_its(item))
+    });
+    let consequence = match shared {
+        Some((id, _)) => format!(
+            "It is the shared file {id}, so the agent replaces it if `basic-agent config set` has stored a version. Otherwise copy it to this host, or the app may fail here after a failover"
+        ),
+        None => "The app needs the same database password and secret keys on every host, or it fails here after a failover".to_owned(),
+    };
+    format!(
+        "{} is missing here, or differs from the cluster's. {consequence}",
+        file.display()
+    )
 }
 
 /// Fits the launch and the data of an app that runs on the host itself.
@@ -538,6 +554,15 @@ impl Paths {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_note_on_a_shared_file_says_that_the_agent_may_replace_it() {
+        let text = "[files.\"agent/app.env\"]\npath = \"/etc/shop.env\"";
+        let settings = text.parse::<DocumentMut>().unwrap();
+        let note = |file: &str| difference(&settings, file.as_ref());
+        assert!(note("/etc/shop.env").contains("the shared file agent/app.env"));
+        assert!(!note("/etc/shop.conf").contains("shared"));
+    }
 
     #[test]
     fn the_longest_known_path_is_replaced() {

@@ -128,9 +128,16 @@ fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<Str
         .and_then(|it| it.endpoint())
         .is_some_and(|it| !it.is_postgres);
     if let Some(server) = settings.database.server().filter(|_| is_mysql) {
+        // The data of a container's server moves back into its volume.
+        let in_image = Server::all(settings)
+            .into_iter()
+            .find(|it| it.data_dir == server.data_dir);
+        let place = match in_image {
+            Some(it) => format!("the data directory of the service {}", it.service),
+            None => server.data_dir.display().to_string(),
+        };
         notes.push(format!(
-            "the agent's binary logs stay in {}, and the plain server does not need them: you can delete basic-agent-log.* there",
-            server.data_dir.display()
+            "the agent's binary logs stay in {place}, and the plain server does not need them: you can delete basic-agent-log.* there"
         ));
     }
     match role {
