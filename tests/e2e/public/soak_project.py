@@ -37,7 +37,11 @@ services:
     command: caddy run --config /etc/caddy/Caddyfile
     environment: {{XDG_DATA_HOME: /data, XDG_CONFIG_HOME: /config}}
     ports: ["80:80", "443:443"]
-    volumes: ["./caddy:/etc/caddy:ro", "caddy_data:/data", "caddy_config:/config"]
+    volumes:
+      - ./caddy:/etc/caddy:ro
+      - ./notes.conf:/etc/nginx/notes.conf
+      - caddy_data:/data
+      - caddy_config:/config
     depends_on: [web]
 volumes: {{data: {{}}, caddy_data: {{}}, caddy_config: {{}}}}
 """
@@ -57,6 +61,7 @@ def install(host, internet):
     host.write("shop/app/shop_library.py", 'NAME = "a shop that sells everything"\n')
     host.write("shop/app/VERSION", "v1\n")
     host.write("shop/secret", "troubadour\n")
+    host.write("shop/notes.conf", "")
     host.write("shop/caddy/root.pem", internet.acme_root)
     # Like Traefik, the front then responds with 404 while the app starts.
     upstream = "web:8080\n    handle_errors {\n        respond 404\n    }"
@@ -130,6 +135,8 @@ def test_the_project_keeps_its_addresses(directory):
                 wait(first.sh, "basic-agent uninstall --yes")
             assert observe(internet) == certificate
             assert orders(internet) == {"before", "moved"}
+            # An edit of a web server's configuration is not taken for the container's data.
+            first.write("shop/notes.conf", "# edited")
             set_up(first, detect(first, "init"))
             assert "basic-agent" in first.sh("ss -Hltnp sport = :443")
             assert observe(internet) == certificate

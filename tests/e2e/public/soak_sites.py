@@ -235,7 +235,9 @@ def test_a_recovery_has_the_last_edit_of_a_site(boot, directory):
         first.sh(f"sed -i '/^\\[peer\\]/a seeds = [\"{second.address}:9400\"]' {CONFIG}")
         first.sh("systemctl restart basic-agent")
         recover = f"--recover /mnt/shop --key-file {key} --rehearse --service --yes"
+        drop_in(second, "shop", "ExecStartPre=/bin/sleep 5")
         second.sh(f"basic-agent init {recover} --advertise {second.address}:9400")
+        assert second.sh("systemctl is-active shop") == "active\n"
         assert "# the last edit" in second.sh(f"cat {SITE_FILE}")
         assert "rehearsal" in wait(finding, second, "strange-agent")["next"]
 

@@ -185,7 +185,7 @@ fn state_of_nodes(deployment: &Deployment) -> String {
             format!("the nodes return to {previous}; `basic-agent status` names those that cannot")
         }
         (None, _) if deployment.held.is_empty() => {
-            "there is no earlier deployment to return to; deploy a version that works".to_owned()
+            "there is no earlier deployment to return to, and no node is held out of rotation; remove the cause, and deploy again".to_owned()
         }
         (None, _) => format!(
             "there is no earlier deployment to return to. The old code serves on the other nodes, and {} stays out of rotation until you deploy a version that works",

@@ -66,7 +66,7 @@ impl Recovery {
         }
         output.remark(&format!("restored the state of {:.3}", state.moment));
         if self.has_clean_end {
-            output.remark("the cluster stopped cleanly at that time, so no write is missing");
+            output.remark("the cluster stopped cleanly at that time, so no write is missing. If it was uninstalled then, the backups lack what the plain server has written since");
         }
         Ok(true)
     }

@@ -146,6 +146,8 @@ impl Chores {
         }
         if self.goal == Some(Goal::ReadyWithoutApp) {
             output.remark("start the app now; the agent does not launch it");
+        } else if self.goal == Some(Goal::Ready) && self.recovery.is_some() {
+            verify::recovered_app(&node.settings, output)?;
         }
         if self.goal.is_some_and(|it| it != Goal::Responding) {
             output.remark("the node is ready; check the cluster with `basic-agent status`");

@@ -17,6 +17,8 @@ use crate::{Operator, block_on, fetch, preflight, shown};
 
 /// How long something may be wrong after the start.
 const TROUBLE_MAX: Duration = Duration::from_secs(120);
+/// How long a recovery waits for the app.
+const RECOVERED_APP_MAX: Duration = Duration::from_secs(60);
 /// How long the first node's database server may fail to start. The site is down meanwhile.
 const SERVER_FAILURE_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -125,6 +127,27 @@ pub(crate) fn service(
         }
         sleep(POLL_INTERVAL);
     }
+}
+
+/// Waits for the app of a recovered node, which starts only once the agent is ready. The restored data must stay in any
+/// case, so an app that does not serve is only a warning.
+pub(crate) fn recovered_app(settings: &Settings, output: &mut dyn Operator) -> Result<()> {
+    let client = Client::new(settings)?;
+    let began = Instant::now();
+    let mut waiting = Waiting::new(began);
+    while let Some(trouble) = app_trouble(&client, settings, false) {
+        let trouble = shown(&trouble);
+        if began.elapsed() > RECOVERED_APP_MAX {
+            output.remark(&format!(
+                "warning: the data is restored, but {trouble}; `basic-agent logs` has the app's output"
+            ));
+            break;
+        } else if waiting.is_report_due(Instant::now()) {
+            output.remark(&format!("waiting for the app: {trouble}"));
+        }
+        sleep(POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 /// The error that keeps the agent from its goal, if it reports one.

@@ -72,6 +72,21 @@ impl Nature {
     }
 }
 
+/// Whether a file at this path in a container configures a web server. Those only read their configuration.
+pub(crate) fn is_front_settings(path: &Path) -> bool {
+    const DIRECTORIES: [&str; 7] = [
+        "/etc/apache2",
+        "/etc/caddy",
+        "/etc/haproxy",
+        "/etc/nginx",
+        "/etc/traefik",
+        "/usr/local/apache2/conf",
+        "/usr/local/etc/haproxy",
+    ];
+    DIRECTORIES.iter().any(|it| path.starts_with(it))
+        && (names::is_edited(path) || file_name(path) == "Caddyfile")
+}
+
 /// What a mount's path in the container suggests, unless the name of its source contradicts that.
 fn harmless(target: &Path, source_name: &str) -> Option<Harmless> {
     let (_, why) = suggest::of_directory(target, &BTreeSet::new())?;
@@ -158,6 +173,11 @@ pub(super) fn examine_mounts(
             }
             Nature::Harmless(why) => why.entry(subject),
             Nature::File if names::is_disposable_file(source) => Harmless::Logs.entry(subject),
+            Nature::File if is_front_settings(&mount.destination) => Entry::new(
+                subject,
+                Class::Code,
+                "it is a web server's configuration, which only the operator changes",
+            ),
             Nature::File if is_new(source) && !names::is_system(source) => {
                 let finding = unreplicated(format!(
                     "the file {} of the container {name}",
@@ -343,6 +363,19 @@ mod tests {
                 is_writable: true,
             };
             assert_eq!(Nature::of(&mount), expected, "{target}");
+        }
+    }
+
+    #[test]
+    fn only_a_web_servers_configuration_is_taken_for_the_operators() {
+        for (path, expected) in [
+            ("/etc/caddy/Caddyfile", true),
+            ("/etc/nginx/conf.d/default.conf", true),
+            ("/etc/traefik/traefik.yml", true),
+            ("/etc/traefik/acme.json", false),
+            ("/app/config.yml", false),
+        ] {
+            assert_eq!(is_front_settings(path.as_ref()), expected, "{path}");
         }
     }
 

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use basic_agent_config::SET;
+use basic_agent_config::{FlagValue, SET};
 use basic_sync::storage::RedbStorage;
 use toml_edit::DocumentMut;
 
@@ -35,6 +35,7 @@ const GUIDING_KEYS: [(&str, &str, &str); 4] = [
     ("peer", "advertise", "--advertise"),
 ];
 
+const DISMISS: &str = "app.dismiss=";
 const KEPT: &str = "it is among the kept settings";
 
 pub struct Kept(DocumentMut);
@@ -55,8 +56,7 @@ impl Kept {
         let mut kept = Self(edits::parse(&text)?);
         // The ports are back with their programs, so they are taken anew.
         request.is_public |= crate::public::former::forget(&mut kept.0)?;
-        // Later flags win.
-        request.flags.splice(..0, kept.flags());
+        request.flags = combined(kept.flags(), &request.flags);
         request.kept = Some(kept);
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Kept {
         Ok(())
     }
 
-    fn flags(&self) -> Vec<basic_agent_config::FlagValue> {
+    fn flags(&self) -> Vec<FlagValue> {
         let item = |table: &str, key: &str| self.0.get(table)?.get(key);
         let guiding = GUIDING_KEYS.iter();
         let mut flags = Vec::from_iter(
@@ -114,8 +114,7 @@ impl Kept {
             .into_iter()
             .flatten();
         let dismissed = Vec::from_iter(dismissed.filter_map(|it| it.as_str())).join(",");
-        flags
-            .extend((!dismissed.is_empty()).then(|| flag(SET, format!("app.dismiss={dismissed}"))));
+        flags.extend((!dismissed.is_empty()).then(|| flag(SET, format!("{DISMISS}{dismissed}"))));
         let directories = edits::directories(&self.0)
             .into_iter()
             .map(|(name, path)| format!("{name}={path}"));
@@ -134,9 +133,60 @@ impl Kept {
     }
 }
 
+/// Later flags win. But a refusal's advice names only one more place, so the given lists extend the kept ones.
+fn combined(mut kept: Vec<FlagValue>, given: &[FlagValue]) -> Vec<FlagValue> {
+    let mut given = given.to_vec();
+    for (name, prefix) in [(SET, DISMISS), ("--directory", "")] {
+        let is_list = |it: &FlagValue| it.flag == name && it.value.starts_with(prefix);
+        let Some(earlier) = kept.iter().find(|it| is_list(it)) else {
+            continue;
+        };
+        // An empty list is given on purpose.
+        for list in given
+            .iter_mut()
+            .filter(|it| is_list(it) && it.value != prefix)
+        {
+            let own = list.value[prefix.len()..].to_owned();
+            // A directory has the form NAME=PATH, and is given again by either part.
+            let is_given = |item: &str| {
+                let mut parts = own.split([',', '=']);
+                parts.any(|part| item.split('=').any(|it| it == part))
+            };
+            let items = earlier.value[prefix.len()..].split(',');
+            for item in items.filter(|it| !it.is_empty() && !is_given(it)) {
+                list.value = format!("{},{item}", list.value);
+            }
+        }
+    }
+    kept.extend(given);
+    kept
+}
+
 fn job_names(settings: &DocumentMut) -> impl Iterator<Item = &str> {
     let jobs = settings.get("jobs").and_then(|it| it.as_table_like());
     jobs.into_iter()
         .flat_map(|it| it.iter())
         .map(|(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn given_lists_extend_the_kept_ones() {
+        let kept = vec![flag(SET, "app.dismiss=a,b"), flag("--directory", "up=/up")];
+        let last = |name, value: &str| {
+            combined(kept.clone(), &[flag(name, value)])
+                .pop()
+                .unwrap()
+                .value
+        };
+        assert_eq!(last(SET, "app.dismiss=c,a"), "app.dismiss=c,a,b");
+        assert_eq!(last(SET, "app.health=/up"), "app.health=/up");
+        assert_eq!(last("--directory", "/scans"), "/scans,up=/up");
+        assert_eq!(last("--directory", "/up"), "/up");
+        assert_eq!(last("--directory", "up=/moved"), "up=/moved");
+        assert_eq!(last("--directory", ""), "");
+    }
 }

@@ -24,7 +24,7 @@ use super::decisions::{Plan, as_text};
 use super::{Client, Recipe, Request, Result, health, refuse};
 use crate::containers::ProjectTakeover;
 use crate::inspect::process::Process;
-use crate::inspect::volumes;
+use crate::inspect::{mounted, volumes};
 use crate::node::NewNode;
 use crate::{Error, block_on};
 
@@ -451,11 +451,13 @@ impl Found {
             plan.note("COMPOSE_FILE in .env will name the project's files and the agent's, so run Compose without -f from now on");
         }
         plan.installation.paths = self.paths(&plan.data_dir);
-        plan.installation.configuration = config
-            .files
-            .iter()
-            .map(|it| config.directory.join(it))
-            .collect();
+        let files = config.files.iter().map(|it| config.directory.join(it));
+        let mounts = self.project.services.values().flat_map(|it| &it.volumes);
+        let of_fronts = mounts
+            .filter(|it| it.r#type == "bind" && mounted::is_front_settings(&it.target))
+            .map(|it| PathBuf::from(&it.source))
+            .filter(|it| it.is_file());
+        plan.installation.configuration = files.chain(BTreeSet::from_iter(of_fronts)).collect();
         plan.project
             .get_or_insert_with(ProjectTakeover::default)
             .running = self.running.keys().cloned().collect();
