@@ -15,6 +15,8 @@ const LENGTH: std::ops::Range<usize> = 9..13;
 const FLAGS_AT: usize = MAGIC_BYTES + HEADER_BYTES - 2;
 /// In the first event, after the format (2 bytes) and the server's version (50): the time of the server's start, or zero.
 const STARTED_AT: usize = MAGIC_BYTES + HEADER_BYTES + 52;
+/// MySQL's second event, which lists the transactions of the earlier files.
+const PREVIOUS_GTIDS: u8 = 35;
 /// MariaDB's event before each transaction: its number (8 bytes) and its domain (4).
 const GTID: u8 = 162;
 /// MariaDB's event at the start of a file: a count (4 bytes), and for each a domain (4), a server (4) and a number (8).
@@ -67,13 +69,28 @@ impl Joiner {
         let length = number(&head[MAGIC_BYTES..][LENGTH]);
         let body = length.checked_sub(HEADER_BYTES as u64);
         io::copy(&mut (&mut file).take(body.ok_or_else(corrupt)?), to)?;
-        file.seek(SeekFrom::Start(start.max(MAGIC_BYTES as u64 + length)))?;
+        let second = MAGIC_BYTES as u64 + length;
+        if start > second {
+            copy_previous_gtids(&mut file, to)?;
+        }
+        file.seek(SeekFrom::Start(start.max(second)))?;
         let is_joined = (writer > 0).then_some(self.joined == writer);
         if read_events(&mut BufReader::new(file), to, &mut self.seen, is_joined)? {
             self.joined = writer;
         }
         to.flush()
     }
+}
+
+/// Copies the next event if it is of that kind. MySQL takes a file with transactions for corrupt if it lacks one.
+fn copy_previous_gtids(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
+    let mut header = [0; HEADER_BYTES];
+    from.read_exact(&mut header)?;
+    if header[4] == PREVIOUS_GTIDS {
+        let length = number(&header[LENGTH]);
+        io::copy(&mut header.chain(from).take(length), to)?;
+    }
+    Ok(())
 }
 
 /// Copies the transactions beyond `seen`, and returns whether there were any. `is_joined` is `None` for the first
@@ -132,13 +149,14 @@ fn number(bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
+    fn event(kind: u8, body: &[u8]) -> Vec<u8> {
+        let mut header = [0; HEADER_BYTES];
+        (header[4], header[9]) = (kind, u8::try_from(HEADER_BYTES + body.len()).unwrap());
+        [&header, body].concat()
+    }
+
     /// A file with one transaction for each number.
     fn log(numbers: &[u64]) -> Vec<u8> {
-        let event = |kind, body: &[u8]| {
-            let mut header = [0; HEADER_BYTES];
-            (header[4], header[9]) = (kind, u8::try_from(HEADER_BYTES + body.len()).unwrap());
-            [&header, body].concat()
-        };
         let transaction = |number: &u64| {
             let id = [&number.to_le_bytes()[..], &[0; 4]].concat();
             [event(GTID, &id), event(2, &id)].concat()
@@ -171,6 +189,22 @@ mod tests {
             assert_eq!(copy, log(&[new]));
         }
         assert!(joiner.skip(io::Cursor::new(log(&[])), base).is_err());
+    }
+
+    #[test]
+    fn each_part_of_a_mysql_file_lists_the_previous_transactions_once() {
+        let head = [log(&[]), event(PREVIOUS_GTIDS, b"1-3")].concat();
+        let [old, new] = [b"old", b"new"].map(|body| event(33, body));
+        let file = [&head[..], &old, &new].concat();
+        let part = |start: usize| {
+            let (from, mut copy) = (io::Cursor::new(&file), Vec::new());
+            (Joiner::default().copy(from, 0, start as u64, &mut copy)).unwrap();
+            copy
+        };
+        for start in [0, log(&[]).len(), head.len()] {
+            assert_eq!(part(start), file);
+        }
+        assert_eq!(part(head.len() + old.len()), [&head[..], &new].concat());
     }
 
     #[test]

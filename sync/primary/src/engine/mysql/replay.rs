@@ -1,7 +1,8 @@
 //! Replays the binary log of a continuous backup in a scratch server.
 
 use std::collections::BTreeMap;
-use std::io::BufWriter;
+use std::io::{self, BufWriter};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::fchown;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use basic_os::paths;
 use basic_sql::{Code, Error};
 use basic_writer::Node;
 use rustix::process::Signal;
+use tokio::net::TcpSocket;
 use tokio::time::sleep;
 
 use super::binlog::Joiner;
@@ -54,9 +56,8 @@ impl Replay {
             let offset = words.next().and_then(|it| it.parse().ok());
             base_end = Some(file.map(str::to_owned).zip(offset).ok_or_else(gap)?);
         }
-        let port = std::net::TcpListener::bind((LOOPBACK, 0))?
-            .local_addr()?
-            .port();
+        let reservation = reserve_port()?;
+        let port = reservation.local_addr()?.port();
         let scratch = Mysql {
             config: Arc::new(Config {
                 url: live.config.url.clone().on_loopback(port),
@@ -73,6 +74,7 @@ impl Replay {
             .args(as_standby)
             .args(SCRATCH_OPTIONS);
         let server = scratch.start_scratch(command, data, port).await?;
+        drop(reservation);
         Ok(Self {
             live: live.clone(),
             scratch,
@@ -244,6 +246,15 @@ impl Mysql {
     }
 }
 
+/// Binds a free port without listening. The kernel then offers it to nobody else, and the server can still bind it.
+/// Another replay that got the same port during this server's start would send its statements here.
+fn reserve_port() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    Ok(socket)
+}
+
 /// The number of a file's writer, and its name on that server.
 fn split(label: &str) -> (u32, &str) {
     let (writer, name) = label.split_once('/').unwrap_or(("", label));
@@ -252,4 +263,21 @@ fn split(label: &str) -> (u32, &str) {
 
 fn gap() -> Error {
     Error::new(Code::Invalid, "the log does not begin at the base copy")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_reserved_port_goes_only_to_the_server() {
+        let reservations = [(); 100].map(|()| reserve_port().unwrap());
+        let reserved = reservations.each_ref().map(|it| it.local_addr().unwrap());
+        for _ in 0..1000 {
+            assert!(!reserved.contains(&reserve_port().unwrap().local_addr().unwrap()));
+        }
+        TcpListener::bind(reserved[0]).unwrap();
+    }
 }
