@@ -119,8 +119,13 @@ impl Proofs {
         let mut unready_at = began;
         let mut silent_at = began;
         loop {
+            let has_settled = unready_at.elapsed() >= settling;
             let mut unready = None;
             for service in self.services() {
+                // The usual look at a unit is too seldom to have seen a crash by now.
+                if has_settled {
+                    service.look_at_unit().await;
+                }
                 let now = service.describe();
                 if has_failed(before.iter().find(|it| it.name == now.name), &now) {
                     let error = now.error.unwrap_or_else(|| "it has exited".to_owned());
@@ -134,7 +139,7 @@ impl Proofs {
             if !app.part().life.checks.has_responded || unready.is_none_or(|it| !it.is_app()) {
                 silent_at = Instant::now();
             }
-            if unready.is_none() && unready_at.elapsed() >= settling {
+            if unready.is_none() && has_settled {
                 return Ok(());
             }
             if let Some(service) = unready
