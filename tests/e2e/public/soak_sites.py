@@ -34,6 +34,7 @@ from public.sites import (
 )
 
 SITE_FILE = "/etc/nginx/sites-enabled/shop"
+STORE, KEY, EDIT = "/var/backups/shop", "/etc/backup.key", "# the last edit"
 # What breaks a standby, what repairs it, and what the test must name.
 DEFECTS = {
     "library": (f"mv {LIBRARY} /srv/kept", f"mv /srv/kept {LIBRARY}", "shop_library"),
@@ -212,34 +213,96 @@ def test_a_new_name_gets_its_redirect_and_outlasts_a_rollback(boot, directory):
         assert internet.get("/", name=name) == "news"
 
 
+def back_up(first, second):
+    """Sets the first host up with a continuous backup, and gives the second its key."""
+    first.sh(f"install -d {STORE}; umask 77; openssl rand -hex 32 >{KEY}")
+    backup = {"dir": STORE, "key_file": KEY, "continuous": "true"}
+    flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
+    set_up(first, detect(first, "init", f"--public {flags}"))
+    restorable_moment(SimpleNamespace(get=lambda path: api(first, path)))
+    wait(first.sh, f"ls {STORE}/*.backup")
+    second.write(KEY, first.sh(f"cat {KEY}"))
+    second.sh(f"chmod 600 {KEY}")
+
+
+def copy_backups(first, second):
+    """The agent may rename a file during the copy."""
+    source, target = f"/proc/{first.init()}/root{STORE}", f"/proc/{second.init()}/root/mnt"
+    wait(run, "cp", "-au", source, target)
+
+
+def edit_site(machine):
+    """Returns once the backups have new settings."""
+    versions = f"ls {STORE}/continuous/settings"
+    before = wait(machine.sh, versions)
+    machine.sh(f"sed -i --follow-symlinks '1i {EDIT}' {SITE_FILE}")
+    machine.sh("basic-agent configure --public --yes")
+    wait(lambda: machine.sh(versions) != before)
+
+
+def recover(machine, flags, code=0):
+    own = f"--key-file {KEY} --service --yes --advertise {machine.address}:9400"
+    return machine.sh(f"basic-agent init --recover /mnt/shop {own} {flags} 2>&1", code)
+
+
 def test_a_recovery_has_the_last_edit_of_a_site(boot, directory):
-    site, store, key = Nginx(), "/var/backups/shop", "/etc/backup.key"
-    with live_site(boot, directory, site, 2) as (internet, (first, second)):
-        first.sh(f"install -d {store}; umask 77; openssl rand -hex 32 >{key}")
-        backup = {"dir": store, "key_file": key, "continuous": "true"}
-        flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
-        set_up(first, detect(first, "init", f"--public {flags}"))
-        restorable_moment(SimpleNamespace(get=lambda path: api(first, path)))
-        wait(first.sh, f"ls {store}/*.backup")
-
-        versions = f"ls {store}/continuous/settings"
-        before = wait(first.sh, versions)
-        first.sh(f"sed -i --follow-symlinks '1i # the last edit' {SITE_FILE}")
-        first.sh("basic-agent configure --public --yes")
-        wait(lambda: first.sh(versions) != before)
-
-        second.write(key, first.sh(f"cat {key}"))
-        second.sh(f"chmod 600 {key}")
-        run("cp", "-a", f"/proc/{first.init()}/root{store}", f"/proc/{second.init()}/root/mnt")
+    with live_site(boot, directory, Nginx(), 2) as (_, (first, second)):
+        back_up(first, second)
+        edit_site(first)
+        copy_backups(first, second)
         # Production sends to the rehearsal's address, as it does to that of a former member.
         first.sh(f"sed -i '/^\\[peer\\]/a seeds = [\"{second.address}:9400\"]' {CONFIG}")
         first.sh("systemctl restart basic-agent")
-        recover = f"--recover /mnt/shop --key-file {key} --rehearse --service --yes"
-        drop_in(second, "shop", "ExecStartPre=/bin/sleep 5")
-        second.sh(f"basic-agent init {recover} --advertise {second.address}:9400")
+        drop_in(second, "shop", f"Environment=GREETER_PORT={GREETER}", "ExecStartPre=/bin/sleep 5")
+        recover(second, "--rehearse")
         assert second.sh("systemctl is-active shop") == "active\n"
-        assert "# the last edit" in second.sh(f"cat {SITE_FILE}")
+        assert EDIT in second.sh(f"cat {SITE_FILE}")
         assert "rehearsal" in wait(finding, second, "strange-agent")["next"]
+
+
+def test_an_outdated_standby_site_is_set_up_again(boot, directory):
+    with live_site(boot, directory, Nginx(), 2) as (internet, (first, second)):
+        back_up(first, second)
+        copy_backups(first, second)
+        recover(second, "--follow")
+        wait(second.sh, "basic-agent status | grep 'it has the state of'")
+        edit_site(first)
+        copy_backups(first, second)
+        assert "--force" in wait(finding, second, "standby-site-outdated")["next"]
+
+        for machine, name in (first, "new"), (second, "own"):
+            machine.sh(f"install -d -o shop /srv/scans; echo {name} >/srv/scans/{name}")
+        first.sh("basic-agent configure --add app.directories=/srv/scans --yes")
+        place_order(internet, "later")
+        first.sh("systemctl stop basic-agent")
+        copy_backups(first, second)
+        assert "still runs" in recover(second, "--follow --force", code=1)
+        second.sh("systemctl stop basic-agent")
+        assert "has files of this host" in recover(second, "--follow --force", code=1)
+        second.sh("rm /srv/scans/own")
+        recover(second, "--follow --force")
+        wait(second.sh, "basic-agent status | grep 'it has the state of'")
+        assert "outdated" not in second.sh("basic-agent status", None)
+        second.sh("basic-agent backup promote")
+        assert wait(orders, internet, second) == {"before", "later"}
+        assert EDIT in second.sh(f"cat {SITE_FILE}")
+        assert second.sh("ls /srv/scans") == "new\n"
+
+
+def test_the_test_notices_a_service_that_waits_for_its_restart(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 2) as (internet, machines):
+        first, second = machines
+        form_cluster(site, internet, machines)
+        start = "ExecStart=/bin/sh -c 'sleep 0.3; test ! -e /run/broken && exec sleep infinity'"
+        unit = f"[Service]\n{start}\nRestart=on-failure\nRestartSec=4\n"
+        for machine in machines:
+            machine.write("/etc/systemd/system/mailer.service", unit)
+            machine.sh("systemctl daemon-reload")
+        first.sh("basic-agent configure --set services.mailer.unit=mailer.service --yes")
+        wait_settled(machines)
+        second.sh("touch /run/broken")
+        assert "mailer" in first.sh("basic-agent handover --test", code=1)
 
 
 def test_the_settings_of_php_are_compared(boot, directory):

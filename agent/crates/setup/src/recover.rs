@@ -81,6 +81,15 @@ fn check_purpose(
     Err(refusal)
 }
 
+/// The directory of the backups that a standby site follows, unless they are in a bucket.
+pub(crate) fn followed_directory(request: &Request) -> Option<&Path> {
+    let recovery = request.recovery()?;
+    match &recovery.location {
+        Location::Directory(path) if recovery.purpose == Purpose::StandbySite => Some(path),
+        _ => None,
+    }
+}
+
 /// Whether the new cluster now takes over the place that it was recovered from.
 fn keeps_place(recovery: &Recovery, node: &NewNode) -> bool {
     recovery.purpose == Purpose::Replacement && has_same_place(recovery, node)
@@ -113,8 +122,8 @@ pub(crate) fn launches_app(node: &NewNode) -> bool {
 }
 
 /// Whether the set-up only gives a standby site new settings. Its files are the other site's, and stay.
-pub(crate) fn is_standby_site_again(recovery: &Recovery, node: &NewNode) -> bool {
-    let standby = StandbyFiles::in_data_dir(&node.settings.node.data_dir);
+pub(crate) fn is_standby_site_again(recovery: &Recovery, data_dir: &Path) -> bool {
+    let standby = StandbyFiles::in_data_dir(data_dir);
     recovery.purpose == Purpose::StandbySite && standby.exist() && !standby.is_promoted()
 }
 
@@ -124,7 +133,9 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
     let database = &settings.database;
     let mut steps = Vec::new();
     let mut previous = None;
-    if !is_standby_site_again(recovery, node) {
+    if is_standby_site_again(recovery, &settings.node.data_dir) {
+        require_new_directories_empty(node)?;
+    } else {
         let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
         // The data directory would be deleted, with the log and the files that were set aside.
         let data_dir = quoted(&settings.node.data_dir);
@@ -157,6 +168,29 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
             .then(|| node.file.clone()),
     }));
     Ok(steps)
+}
+
+/// A standby site makes its directories equal to the other site's, which would delete this host's own files in a new one.
+fn require_new_directories_empty(node: &NewNode) -> Result<()> {
+    let followed = crate::node::existing(&node.file)?
+        .settings()
+        .directories
+        .paths;
+    let directories = node.settings.directories.paths.values();
+    for directory in directories.filter(|new| !followed.values().any(|it| it == *new)) {
+        let entries =
+            basic_os::paths::if_present(directory.read_dir()).map_err(about(directory))?;
+        if entries.is_some_and(|mut it| it.next().is_some()) {
+            return Err(refuse(
+                format!(
+                    "{} is to get the other site's files, and has files of this host",
+                    directory.display()
+                ),
+                "move them away, and repeat the command",
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn describe(recovery: &Recovery, node: &NewNode) -> Vec<String> {
@@ -198,7 +232,7 @@ pub(crate) fn run(
 ) -> Result<()> {
     let data_dir = &node.settings.node.data_dir;
     let standby = StandbyFiles::in_data_dir(data_dir);
-    if is_standby_site_again(recovery, node) {
+    if is_standby_site_again(recovery, data_dir) {
         return standby.create(recovery).map_err(about(data_dir));
     }
     let database = &node.settings.database;

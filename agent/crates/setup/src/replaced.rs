@@ -8,7 +8,7 @@ use basic_agent_config::{Loaded, REPLACED_LABEL};
 use basic_agent_control::generation::Replacement;
 use basic_agent_wiring::adoption::REPLACED_FILE_NAME;
 use basic_os::atomic::replace;
-use basic_os::saved;
+use basic_os::{paths, saved};
 use basic_sync::storage::RedbStorage;
 
 use crate::Operator;
@@ -48,13 +48,7 @@ pub fn set_aside(
     {
         return Ok(());
     }
-    let store = RedbStorage::file_in(data_dir);
-    if is_locked(&store).map_err(about(&store))? {
-        return Err(refuse(
-            "this host's agent still runs",
-            "stop it, as with `systemctl stop basic-agent`, and repeat the command",
-        ));
-    }
+    require_stopped(data_dir)?;
     let saved = data_dir.with_added_extension(format!("replaced-{}", saved::timestamp()));
     let step = Step::SetAside(SetAside {
         directory: data_dir.clone(),
@@ -67,6 +61,18 @@ pub fn set_aside(
         "the agent's data of the replaced cluster is now in {}",
         saved.display()
     ));
+    Ok(())
+}
+
+/// Refuses if an agent runs with this data directory.
+pub(crate) fn require_stopped(data_dir: &Path) -> Result<()> {
+    let store = RedbStorage::file_in(data_dir);
+    if paths::if_present(is_locked(&store)).map_err(about(&store))? == Some(true) {
+        return Err(refuse(
+            "this host's agent still runs",
+            "stop it, as with `systemctl stop basic-agent`, and repeat the command",
+        ));
+    }
     Ok(())
 }
 

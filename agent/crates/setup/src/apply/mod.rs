@@ -81,7 +81,7 @@ pub fn prepare(
     let owners = intent::future_owners(&intent::new_directories(&request, &plan, &node));
     let service = request
         .is_service
-        .then(|| Service::plan_with(settings, &owners));
+        .then(|| Service::plan_with(settings, &owners, recover::followed_directory(&request)));
     let service = service.and_then(|it| obstacles.note(it));
     obstacles.note(recover::check(&request, &plan, &node));
     let later = left_for_first_start(&request, &plan, &node);
@@ -238,7 +238,9 @@ fn left_for_first_start(request: &Request, plan: &Plan, node: &NewNode) -> Takeo
     let keeps_files = match &request.origin {
         Origin::App => true,
         Origin::Cluster(_) => false,
-        Origin::Backup(recovery) => recover::is_standby_site_again(recovery, node),
+        Origin::Backup(recovery) => {
+            recover::is_standby_site_again(recovery, &settings.node.data_dir)
+        }
     };
     let mut later = Takeover {
         sets_aside: has_data && !keeps_files,

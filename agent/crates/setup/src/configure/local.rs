@@ -187,7 +187,7 @@ fn plan(change: &Change) -> Result<Planned> {
         });
     }
     obstacles.check()?;
-    let service = Service::plan_with(&node.settings, &future_owners(&directories))?;
+    let service = Service::plan_with(&node.settings, &future_owners(&directories), None)?;
 
     let has_new_sandbox = lacks_lines(&service.files.drop_in)?;
     if has_new_sandbox {

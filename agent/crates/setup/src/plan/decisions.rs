@@ -21,7 +21,7 @@ use crate::inventory::scan::Scans;
 use crate::node::DATA_DIR_DEFAULT;
 use crate::public::install::SiteSteps;
 use crate::public::listeners::Listener;
-use crate::{Operator, shown};
+use crate::{Operator, recover, replaced, shown};
 
 pub(crate) struct Plan {
     /// The flags override these.
@@ -73,7 +73,11 @@ struct Found {
 impl Plan {
     pub(crate) fn new(request: &Request) -> Result<Self> {
         let data_dir = Path::new(request.value("node.data_dir").unwrap_or(DATA_DIR_DEFAULT));
-        if request.kept.is_none() && RedbStorage::file_in(data_dir).exists() {
+        let is_standby_site_again =
+            (request.recovery()).is_some_and(|it| recover::is_standby_site_again(it, data_dir));
+        if is_standby_site_again {
+            replaced::require_stopped(data_dir)?;
+        } else if request.kept.is_none() && RedbStorage::file_in(data_dir).exists() {
             let what = format!(
                 "an agent has already run with {}, so this host's data may be a cluster's",
                 data_dir.display()

@@ -143,14 +143,15 @@ impl Service {
 
     /// Decides the unit's user and drop-in, and changes nothing.
     pub fn plan(settings: &Settings) -> Result<Self, Error> {
-        Self::plan_with(settings, &BTreeMap::new())
+        Self::plan_with(settings, &BTreeMap::new(), None)
     }
 
     /// Like [`Service::plan`], before the set-up has created the `future` directories. Each is given with its user, unless
-    /// that is the owner of the directory above it.
+    /// that is the owner of the directory above it. A standby site claims its `followed` backups at its promotion.
     pub(crate) fn plan_with(
         settings: &Settings,
         future: &BTreeMap<PathBuf, Option<u32>>,
+        followed: Option<&Path>,
     ) -> Result<Self, Error> {
         let server = settings.database.server();
         let writable = writable_paths(settings, future)?;
@@ -204,6 +205,15 @@ impl Service {
         };
         for path in writable.iter().filter(is_outermost) {
             drop_in += &format!("ReadWritePaths={}\n", quoted(path)?);
+        }
+        if let Some(path) = followed.filter(|path| !writable.iter().any(|it| path.starts_with(it)))
+        {
+            // The promoted node must start without that directory too.
+            let optional = format!(
+                "-{}",
+                std::path::absolute(path).map_err(about(path))?.display()
+            );
+            drop_in += &format!("ReadWritePaths={}\n", quoted(optional.as_ref())?);
         }
         if let Some(unit) = &settings.process.unit {
             // If the agent is killed, so is the process that holds the app's lease.
