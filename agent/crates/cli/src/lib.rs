@@ -157,7 +157,7 @@ enum Command {
     /// agents must restart, they do so one at a time. A failure takes the change back, and a node that is down follows when
     /// it returns. Scripts and other files that a new setting names are copied to the nodes that lack them.
     ///
-    /// Keys that belong to one node, such as those of [node] and [peer], change only on this host. Needs root, and agents
+    /// Keys that belong to one node, such as those of `[node]` and `[peer]`, change only on this host. Needs root, and agents
     /// that were set up with --service.
     Configure(configure::Configure),
     /// Remove the agent from this host, and give the host back.
