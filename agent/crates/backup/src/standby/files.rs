@@ -39,7 +39,7 @@ impl Origin {
     fn new(place: String, choices: &Choices) -> io::Result<Self> {
         Ok(Self {
             place,
-            settings: fingerprint(choices),
+            settings: fingerprint(choices)?,
             directories_and_sites: Some(directories_and_sites(choices)?),
         })
     }
@@ -48,7 +48,7 @@ impl Origin {
     pub(super) fn is_outdated(&self, choices: &Choices) -> io::Result<bool> {
         let now = directories_and_sites(choices)?;
         let then = self.directories_and_sites.as_ref();
-        Ok(fingerprint(choices) != self.settings || then.is_some_and(|then| *then != now))
+        Ok(fingerprint(choices)? != self.settings || then.is_some_and(|then| *then != now))
     }
 }
 
@@ -134,8 +134,8 @@ impl StandbyFiles {
 }
 
 /// A hash of the names in the [`COMPARED_TABLES`]. Their values hold paths, which may differ between that site's nodes.
-fn fingerprint(choices: &Choices) -> String {
-    let settings = choices.settings.parse::<DocumentMut>().unwrap_or_default();
+fn fingerprint(choices: &Choices) -> io::Result<String> {
+    let settings = settings_of(choices)?;
     let mut hasher = blake3::Hasher::new();
     for name in COMPARED_TABLES {
         let table = settings.get(name).and_then(|it| it.as_table());
@@ -143,12 +143,18 @@ fn fingerprint(choices: &Choices) -> String {
             hasher.update(format!("{name}.{key}\n").as_bytes());
         }
     }
-    hasher.finalize().to_string()
+    Ok(hasher.finalize().to_string())
+}
+
+fn settings_of(choices: &Choices) -> io::Result<DocumentMut> {
+    // The parser's message could quote a secret.
+    let invalid = |_| io::Error::other("the other site's settings cannot be read");
+    choices.settings.parse().map_err(invalid)
 }
 
 /// A hash of the names of the replicated directories, and of the web server's sites.
 fn directories_and_sites(choices: &Choices) -> io::Result<String> {
-    let settings = choices.settings.parse::<DocumentMut>().unwrap_or_default();
+    let settings = settings_of(choices)?;
     let directories = settings.get("app").and_then(|it| it.get("directories"));
     let directories = directories.and_then(Item::as_table_like);
     let names = directories.into_iter().flat_map(|it| it.iter());
@@ -184,12 +190,13 @@ mod tests {
         assert!(!is_outdated(choices("a = '/moved'", "site", "renewed")));
         assert!(is_outdated(choices("a = '/a', b = '/b'", "site", "key")));
         assert!(is_outdated(choices("a = '/a'", "edited", "key")));
+        assert!(origin.is_outdated(&choices("a =", "site", "key")).is_err());
     }
 
     #[test]
     fn the_origin_of_an_earlier_release_is_not_outdated_by_what_it_lacks() {
         let choices = choices("a = '/a'", "site", "key");
-        let stored = json!({ "place": "", "settings": fingerprint(&choices) });
+        let stored = json!({ "place": "", "settings": fingerprint(&choices).unwrap() });
         let origin: Origin = serde_json::from_value(stored).unwrap();
         assert!(!origin.is_outdated(&choices).unwrap());
     }
