@@ -85,7 +85,26 @@ pub fn spool(settings: &Settings) -> Option<Spool> {
         Spool::new(
             settings.node.data_dir.clone(),
             buffers.disk_max.as_u64(),
-            |directory| DiskSpace::at(directory).is_ok_and(|space| !space.is_nearly_full()),
+            |directory| DiskSpace::at(directory).is_ok_and(has_room_for_bodies),
         )
     })
+}
+
+/// The free share of the disk does not matter: a large disk that counts as nearly full still has gigabytes left.
+fn has_room_for_bodies(space: DiskSpace) -> bool {
+    space.free >= DiskSpace::FREE_MIN
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bodies_leave_the_same_reserve_on_a_disk_of_any_size() {
+        for total in [1 << 30, 250 << 30, 4 << 40] {
+            let has_room = |free| has_room_for_bodies(DiskSpace { free, total });
+            assert!(has_room(256 << 20), "{total}");
+            assert!(!has_room(255 << 20), "{total}");
+        }
+    }
 }
