@@ -87,9 +87,14 @@ def root(request):
 
 @pytest.fixture
 def directory(root, request):
+    """The test's own directory. It is deleted as soon as the test has passed, to save space."""
     path = root / request.node.name.replace("[", "-").rstrip("]")
     path.mkdir()
-    return path
+    earlier_failures = request.session.testsfailed
+    yield path
+    if request.session.testsfailed == earlier_failures:
+        # The removal of `root` reports what cannot be deleted.
+        shutil.rmtree(path, ignore_errors=True)
 
 
 @pytest.fixture(scope="session")

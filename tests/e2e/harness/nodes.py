@@ -248,7 +248,8 @@ class Node:
         if self.db and self.db.process:
             parts.append(self.db.process.tail(10))
         try:
-            parts.append(self.request(self.api, "/v1/database").text)
+            for path in ("/v1/database", "/v1/findings"):
+                parts.append(self.request(self.api, path).text)
         except Exception as error:
-            parts.append(f"no database status: {error}")
+            parts.append(f"no response to {path}: {error}")
         return "\n".join(parts)
