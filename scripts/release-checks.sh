@@ -30,19 +30,48 @@ print_release_table() {
         total=$((total + seconds))
         [[ $result == passed ]] || failed=$((failed + 1))
     done
-    tell "release: ${#lines[@]} lines in $((total / 60)) minutes"
+    tell "release: ${#lines[@]} lines in $((total / 60)) minutes; this run took $((SECONDS / 60)) with its builds"
+}
+
+# Most lines spend much of their time waiting. This compiles what the last lines need, in the CPU time that they leave.
+compile_ahead() {
+    # The job gets its own process group, so that `finish` can stop all of it.
+    set -m
+    (
+        renice -n 19 -p "$BASHPID"
+        cargo build --locked --workspace --bins --tests
+        prepare_fuzz
+        prepare_semver
+        "${install_from_git[@]}"
+    ) </dev/null >"$logs/release-compile.log" 2>&1 &
+    compiling=$!
+    set +m
+}
+
+# Each line builds what it lacks, so a build that failed in the background fails again in its own line.
+wait_for_compiler() {
+    [[ -n $compiling ]] || return 0
+    say "waiting for the builds; their output is in $logs/release-compile.log"
+    wait "$compiling" || say "a build failed"
+    compiling=
 }
 
 release() {
-    local results=$logs/release.tsv lines number released
+    local results=$logs/release.tsv lines number part released
     mapfile -t lines < <(release_lines)
     [[ -n $resume && -e $results ]] || : >"$results"
     # A build of each older release would take too long. The fixtures of scripts/test cover their data.
     RELEASED_AGENT=${NEWEST_RELEASED_AGENT:-} build_release 542483ad
     export {,PREVIOUS_,LAST_,NEWEST_}RELEASED_AGENT="$released"
+    build_binaries
+    # With this variable, a line does not call cargo, and so does not wait for its lock.
+    export BASIC_CLUSTER_BINARIES=${BASIC_CLUSTER_BINARIES:-$target/debug}
+    compile_ahead
     for number in "${!lines[@]}"; do
-        [[ $(release_record "${lines[number]}" | cut -f 2) == passed ]] ||
-            run_release_line "${lines[number]}" "$logs/release-$number-${lines[number]%% *}.log"
+        part=${lines[number]%% *}
+        [[ $(release_record "${lines[number]}" | cut -f 2) != passed ]] || continue
+        [[ ! $part =~ ^(fuzz|semver|rustdoc|crates)$ ]] || wait_for_compiler
+        run_release_line "${lines[number]}" "$logs/release-$number-$part.log"
     done
     print_release_table
 }
