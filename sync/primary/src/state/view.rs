@@ -442,7 +442,14 @@ impl View {
         ) {
             return Ok(());
         }
-        Err(Failover::refusal(&self.quorum, election.waiting_for()).expect("it waits for a node"))
+        // A lost peer's connection for votes can time out later than its reports, and must not count as reachable.
+        let mut quorum = Quorum::clone(&self.quorum);
+        quorum.connected.retain(|node| {
+            *node == self.quorum.node
+                || self.peers.contains_key(&node.name)
+                || self.quorum.witnesses.contains(&node.name)
+        });
+        Err(Failover::refusal(&quorum, election.waiting_for()).expect("it waits for a node"))
     }
 
     fn check_invariants(&self) {
