@@ -16,7 +16,13 @@ from harness.support import REPOSITORY, run, wait, wait_no_findings
 
 pytestmark = pytest.mark.engines("sqlite", "mariadb", "postgres")
 
-RECORDINGS = {"ed93fce": "ed93fce", "0f04d4a5": "0f04d4a5/primary", "542483ad": "542483ad/primary"}
+RECORDINGS = [
+    pytest.param("ed93fce"),
+    pytest.param("0f04d4a5/primary", id="0f04d4a5"),
+    pytest.param("542483ad/primary", id="542483ad"),
+    # It repeats the formats of the release before it.
+    pytest.param("cab6fb7e/primary", id="cab6fb7e", marks=pytest.mark.soak),
+]
 PEER_PORT = 9500
 ITEMS = {"apple": APPLE, "pear": 20, "lime": 4}
 BACKED_UP = {
@@ -34,7 +40,7 @@ MERGED = {name: data for name, data in BACKED_UP.items() if name != "offline.txt
 
 @pytest.fixture(params=RECORDINGS)
 def recording(request):
-    return REPOSITORY / "tests/fixtures" / RECORDINGS[request.param]
+    return REPOSITORY / "tests/fixtures" / request.param
 
 
 @pytest.fixture

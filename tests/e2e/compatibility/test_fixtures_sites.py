@@ -21,8 +21,10 @@ from harness.steps.recorded import APPLE, assert_subset, clock_at
 from harness.support import REPOSITORY, Process, cluster_findings, request, run, wait
 
 FIXTURES = REPOSITORY / "tests/fixtures"
-RELEASES = ["0f04d4a5", "542483ad"]
+# A release has the mark soak wherever it repeats the formats of the one before it.
+RELEASES = ["0f04d4a5", "542483ad", pytest.param("cab6fb7e", marks=pytest.mark.soak)]
 since_542483ad = pytest.mark.parametrize("release", RELEASES[1:])
+since_cab6fb7e = pytest.mark.parametrize("release", ["cab6fb7e"])
 BUCKET_PORT = 9402
 ITEMS = ["apple", "pear", "fig", "lime"]
 LOCATIONS = {"bucket": "s3://bucket/shop", "directory": "/srv/storage"}
@@ -152,6 +154,7 @@ def serve_bucket(site):
     wait(request, BUCKET_PORT, "/bucket")
 
 
+@pytest.mark.parametrize("release", ["0f04d4a5", "542483ad", "cab6fb7e"])
 def test_each_moment_of_a_continuous_backup_is_restored(backed_up, release):
     rows = list(ITEMS)
     for name, moment in backed_up.site.recorded["moments"].items():
@@ -169,7 +172,12 @@ def test_each_moment_of_a_continuous_backup_is_restored(backed_up, release):
 # With 542483ad's backups a recovery takes half a minute, so only one kind of storage is tried.
 @pytest.mark.parametrize(
     ("release", "backed_up"),
-    [("0f04d4a5", "bucket"), ("0f04d4a5", "directory"), ("542483ad", "bucket")],
+    [
+        ("0f04d4a5", "bucket"),
+        ("0f04d4a5", "directory"),
+        ("542483ad", "bucket"),
+        pytest.param("cab6fb7e", "bucket", marks=pytest.mark.soak),
+    ],
     indirect=True,
 )
 def test_a_recovery_key_brings_a_lost_host_back(backed_up):
@@ -218,7 +226,7 @@ def test_a_copy_of_the_host_stores_nothing_in_the_backups(backed_up):
     assert set((node.site.srv / "storage").rglob("*")) == before
 
 
-@since_542483ad
+@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e"])
 def test_a_standby_site_goes_on_following_and_is_promoted(unpack):
     node = RecordedNode(unpack("standby"), 2)
     before = node.site.recorded["api"]["/v1/backups/standby"]
@@ -234,7 +242,7 @@ def test_a_standby_site_goes_on_following_and_is_promoted(unpack):
     assert node.installed() == ["v1"]
 
 
-@since_542483ad
+@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e"])
 def test_a_promoted_site_keeps_the_backups_when_the_old_one_returns(unpack):
     site = unpack("promoted")
     old, new = (RecordedNode(site, number) for number in (1, 2))
@@ -249,7 +257,34 @@ def test_a_promoted_site_keeps_the_backups_when_the_old_one_returns(unpack):
     assert old.items() == [*ITEMS, "plum"]
 
 
-@since_542483ad
+@since_cab6fb7e
+def test_a_promoted_site_keeps_the_generation_that_stops_the_old_one(unpack):
+    site = unpack("promoted")
+    old, new = (RecordedNode(site, number) for number in (1, 2))
+    # Without the storage, the old node can learn of the promotion only from its seed.
+    shutil.rmtree(site.srv / "storage")
+    config = site.srv / old.config
+    settings = config.read_text().replace("/srv/storage", "/srv/other-storage")
+    config.write_text(settings.replace("seeds = []", f"seeds = ['127.0.0.1:{new.peer}']"))
+    new.start()
+    new.wait_ready()
+    old.start()
+    wait(lambda: "site-replaced" in old.kinds())
+    new.get("/readyz").expect(200)
+
+
+@since_cab6fb7e
+def test_a_replaced_site_stays_stopped_without_the_storage_and_its_successor(unpack):
+    node = RecordedNode(unpack("replaced"), 1)
+    node.start()
+    wait(lambda: "a recovery has replaced" in node.get("/readyz").expect(503).text)
+    assert "init --recover /srv/storage" in node.cli("status", code=1)
+    with pytest.raises(ConnectionRefusedError):
+        request(node.app, "/")
+    assert node.items() == [*ITEMS, "plum"]
+
+
+@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e"])
 def test_a_node_installs_the_deployment_that_it_missed_and_a_rollback_follows(unpack):
     site = unpack("deployments")
     first, second = nodes = [RecordedNode(site, number) for number in (1, 2)]
@@ -357,6 +392,18 @@ def test_the_first_start_finishes_a_detected_set_up(detected):
     assert not list(first.site.srv.rglob("takeover.json"))
 
 
+@since_cab6fb7e
+def test_an_interrupted_set_up_is_refused_until_its_journal_is_undone(detected):
+    node = detected[0]
+    journal = f"{node.config}.journal"
+    refusal = node.cli(f"init --detect --yes --app 127.0.0.1:{node.app}", code=1)
+    assert "an earlier set-up was interrupted" in refusal and journal in refusal
+    run(*node.site.confined(AGENT, "undo-setup", f"/srv/{journal}"))
+    assert not list((node.site.srv / "n1-agent").iterdir())
+    assert node.column("SELECT name FROM items") == ["n1"]
+
+
+@pytest.mark.parametrize("release", ["0f04d4a5", "542483ad"])
 def test_an_interrupted_set_up_is_refused_until_its_script_has_undone_it(detected):
     node = detected[0]
     script = f"{node.config}.undo"
