@@ -25,9 +25,12 @@ def release(variable):
     return Path(os.environ[variable])
 
 
-@pytest.fixture(params=["LAST_RELEASED_AGENT", "NEWEST_RELEASED_AGENT"])
+@pytest.fixture(
+    params=["LAST_RELEASED_AGENT", "PRE_JOURNAL_RELEASED_AGENT", "NEWEST_RELEASED_AGENT"]
+)
 def recent_release(request):
-    """0f04d4a5 gives each client of a relay its own connection, and 542483ad multiplexes them."""
+    """0f04d4a5 gives each client of a relay its own connection, 542483ad multiplexes them, and
+    cab6fb7e is the last release."""
     return release(request.param)
 
 

@@ -1,6 +1,7 @@
 """`uninstall` in every role, and under faults. Run by `scripts/soak lifecycle`.
 
-RELEASED_AGENT names the binary of the release 542483ad.
+RELEASED_AGENT names the binary of the release cab6fb7e, and PRE_JOURNAL_RELEASED_AGENT that of
+542483ad, whose set-up keeps no journal.
 """
 
 import os
@@ -98,12 +99,13 @@ def test_init_takes_up_the_kept_settings(engine, directory):
         assert_plain_server_has(second, {"a", "b", "c"})
 
 
-def test_a_cluster_that_a_release_has_set_up(engine, directory):
+@pytest.mark.parametrize("release", ["PRE_JOURNAL_RELEASED_AGENT", "RELEASED_AGENT"])
+def test_a_cluster_that_a_release_has_set_up(engine, directory, release):
     with servers(directory, engine, 2) as stack:
         first, second = stack.hosts
         before = snapshot(first)
         for host in stack.hosts:
-            shutil.copy(os.environ["RELEASED_AGENT"], host.path("/var/released"))
+            shutil.copy(os.environ[release], host.path("/var/released"))
             host.sh("mount --bind /var/released /usr/bin/basic-agent")
         stack.form_cluster()
         place_orders(second, "a")

@@ -32,6 +32,7 @@ from harness.together.stack import (
 )
 from platforms.layouts import LAYOUTS, PackagedMysql, install_shop, start_shop
 
+# The last release whose drop-in lacks CAP_SETUID.
 RELEASE = "542483ad"
 
 
@@ -189,7 +190,7 @@ def test_a_failed_set_up_gives_the_packaged_mysql_back(new_hosts):
     assert host.sh("mysql -Ne 'SELECT username FROM shop.users'").split() == [USER]
 
 
-def test_a_node_of_the_last_release_gets_the_correction_with_the_package(new_hosts, directory):
+def test_a_node_of_an_earlier_release_gets_the_correction_with_the_package(new_hosts, directory):
     """The release can be set up under systemd 257 only with a drop-in, which is then removed. That
     leaves a node as it is after an upgrade of its system."""
     layout = LAYOUTS["debian-13-postgres"]

@@ -1,6 +1,6 @@
 """A live site that the last release has clustered. Run by `scripts/soak lifecycle`, as root.
 
-RELEASED_AGENT names the binary of the release 542483ad.
+RELEASED_AGENT names the binary of the release cab6fb7e.
 """
 
 import itertools
@@ -29,7 +29,7 @@ from public.sites import (
 @pytest.fixture
 def mounts(directory):
     unit = directory / "released.service"
-    source = "542483ad:scripts/deploy/basic-agent.service"
+    source = "cab6fb7e:scripts/deploy/basic-agent.service"
     unit.write_text(run("git", "-C", REPOSITORY, "show", source))
     return MOUNTS | {"/mnt/released": os.environ["RELEASED_AGENT"], "/mnt/released.service": unit}
 
