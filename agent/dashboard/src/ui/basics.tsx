@@ -12,7 +12,7 @@ export interface Parent {
 
 const TONES = {
   good: "active healthy up-to-date connected ready applied released completed joined returned app-healthy succeeded",
-  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict overdue partial refilling rolling-back rolled-back",
+  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict overdue partial refilling rolling-back rolled-back second-choice last-resort",
   bad: "error disconnected failed failing unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open timed-out",
   info: "joining catching-up starting copying gray running operator writer current",
 };

@@ -3,6 +3,10 @@ import { fanOutInterval, type Cluster, type FanOut, type Finding } from "../clus
 import { useApi } from "../resource";
 import { FindingItem } from "../ui/finding";
 
+/** What visitors get comes before its causes, and errors before warnings. */
+const byUrgency = (a: Finding, b: Finding) =>
+  Number(b.kind === "site-down") - Number(a.kind === "site-down") || a.severity.localeCompare(b.severity);
+
 export function useFindings(cluster: Cluster) {
   const report = useApi<FanOut & { findings: (Finding & { reported_by: string[] })[] }>(
     "findings",
@@ -16,7 +20,7 @@ export function useFindings(cluster: Cluster) {
     ...finding,
   }));
   const remote = report.data?.findings.filter((finding) => !finding.reported_by.includes(cluster.self)) ?? [];
-  return { report, findings: [...own, ...remote].sort((a, b) => a.severity.localeCompare(b.severity)) };
+  return { report, findings: [...own, ...remote].sort(byUrgency) };
 }
 
 /** The first finding is expanded, unless the list is `collapsed`. */

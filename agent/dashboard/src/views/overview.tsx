@@ -1,4 +1,4 @@
-// The first page: current problems, the app, the data's safety, and then the nodes and their traffic.
+// The first page: what visitors get, current problems, the app, the data's safety, and then the nodes and their traffic.
 import { ERROR_RATE_HIGH, LAG_HIGH_MS, LATENCY_HIGH_MS, type ClusterNode, type ClusterProps } from "../cluster";
 import { duration, number, percent } from "../format";
 import { t } from "../i18n";
@@ -6,9 +6,10 @@ import { Stat } from "../ui/basics";
 import { latest } from "../ui/chart";
 import { Loaded } from "../ui/states";
 import { AppCard } from "./app/card";
+import { UnfitNodes } from "./candidates";
 import { SeriesCharts, useSeries } from "./charts";
 import { JobStat } from "./jobs";
-import { CurrentProblems, useHealth } from "./problems";
+import { CurrentProblems, SiteServing, useHealth } from "./problems";
 import { Safety, useSafety } from "./safety";
 import { Topology } from "./topology";
 import { useIdleServers } from "./traffic-split";
@@ -17,7 +18,8 @@ import { WriterStats } from "./writer";
 export function Overview({ cluster }: ClusterProps) {
   const series = useSeries("1h");
   const safety = useSafety();
-  const health = useHealth(cluster, safety.error ? null : safety.data?.outage);
+  const report = safety.error ? undefined : safety.data;
+  const health = useHealth(cluster, report);
   const idle = useIdleServers(cluster);
   const nodes = cluster.nodes.map((node) =>
     idle.includes(node.id) ? { ...node, serving: false, standsBy: true } : node,
@@ -29,11 +31,13 @@ export function Overview({ cluster }: ClusterProps) {
   const latency = requests ? latest(total?.latency_p99_ms) : null;
   return (
     <>
+      {report?.site === "serving" && <SiteServing />}
       <CurrentProblems health={health} />
       <AppCard cluster={cluster}>
         {health.isAllClear && !safety.error && <span class="badge good">{t("No node reports a problem")}</span>}
       </AppCard>
       <Safety cluster={cluster} safety={safety} />
+      <UnfitNodes candidates={report?.candidates} />
       <div class="columns">
         <div class="key-figures">
           <NodesReady nodes={nodes} />

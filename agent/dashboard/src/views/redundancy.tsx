@@ -1,7 +1,6 @@
 // How many hosts may fail while the site keeps running without an operator.
 import type { Cluster, ClusterProps } from "../cluster";
-import { visible } from "../format";
-import { explain, t, type Message } from "../i18n";
+import { t, type Message } from "../i18n";
 import { Figure } from "../ui/basics";
 
 export interface Redundancy {
@@ -37,7 +36,7 @@ export function HostsThatMayFail({ cluster, report }: ClusterProps & { report: R
           {isUnknown ? t("Unknown") : count}
         </Figure>
         {down.length > 0 && <small>{t("Already down: {0}", down.map(({ id }) => id).join(", "))}</small>}
-        <small>{outage ? t("Outage: {0}", visible(explain(outage))) : verdict}</small>
+        {!outage && <small>{verdict}</small>}
       </dd>
     </div>
   );

@@ -6,9 +6,13 @@ import { useApi, type Resource } from "../resource";
 import { link } from "../router";
 import { Card, Figure, Time } from "../ui/basics";
 import { Failure } from "../ui/states";
+import type { Candidate } from "./candidates";
 import { HostsThatMayFail, type Redundancy } from "./redundancy";
 
-interface Report extends Redundancy {
+export interface Report extends Redundancy {
+  /** What visitors get at this node. */
+  site: "serving" | "down" | "unknown";
+  candidates: Candidate[];
   backups: string;
   backup_taken: string | null;
   backup_is_offsite: boolean;
