@@ -36,6 +36,8 @@ pub mod process;
 #[doc(hidden)]
 pub mod program;
 #[doc(hidden)]
+pub mod reserved;
+#[doc(hidden)]
 pub mod saved;
 #[doc(hidden)]
 pub mod shutdown;

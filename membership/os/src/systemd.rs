@@ -17,6 +17,45 @@ pub fn notify(state: &str) {
     notify_with(state, &[]);
 }
 
+/// Whether this process is a service of systemd, and can notify it.
+#[doc(hidden)]
+pub fn is_service() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some()
+}
+
+/// Makes systemd end this process if the returned future is not polled for 30 s, or for the unit's own `WatchdogSec=`.
+/// Never returns.
+///
+/// The process asks for the watchdog itself. A line in the unit would not reach installed units, and would kill an
+/// earlier release after a downgrade.
+#[doc(hidden)]
+pub async fn feed_watchdog() {
+    const DEFAULT_MICROSECONDS: u64 = 30_000_000;
+    /// The process may outlive the future, as when it promotes a standby site.
+    struct Armed;
+    impl Drop for Armed {
+        fn drop(&mut self) {
+            notify("WATCHDOG_USEC=0");
+        }
+    }
+
+    if !is_service() {
+        return std::future::pending().await;
+    }
+    let configured = std::env::var("WATCHDOG_USEC")
+        .ok()
+        .and_then(|text| text.parse().ok());
+    let limit = configured
+        .filter(|limit| *limit > 0)
+        .unwrap_or(DEFAULT_MICROSECONDS);
+    notify(&format!("WATCHDOG_USEC={limit}"));
+    let _armed = Armed;
+    loop {
+        tokio::time::sleep(std::time::Duration::from_micros(limit / 10)).await;
+        notify("WATCHDOG=1");
+    }
+}
+
 /// Like [`notify`], and passes descriptors along.
 pub(crate) fn notify_with(state: &str, descriptors: &[BorrowedFd<'_>]) {
     if let Ok(name) = std::env::var("NOTIFY_SOCKET")

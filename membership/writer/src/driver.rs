@@ -23,6 +23,7 @@ use crate::disk::{DiskProbe, SLOW_MIN};
 use crate::log::json;
 use crate::quorum::Quorum;
 use crate::reconnect::follow_peers;
+use crate::reconnect::hear_within;
 use crate::record::Record;
 use crate::register::{Members, Message, Register, SILENCE_MAX, TICK};
 
@@ -54,6 +55,7 @@ pub struct Voter {
     quorum: watch::Sender<Quorum>,
     /// When the majority on which `quorum` rests was last heard.
     observed: watch::Sender<Instant>,
+    echoed: watch::Sender<Instant>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -84,6 +86,7 @@ impl Voter {
             inputs: watch::Sender::default(),
             quorum: watch::Sender::new(register.quorum()),
             observed: watch::Sender::new(Instant::now()),
+            echoed: watch::Sender::new(Instant::now()),
         };
         let this = voter.clone();
         let task = async move {
@@ -103,6 +106,12 @@ impl Voter {
     /// How old [`Voter::quorum`] is. It grows while the disk, or a majority of the voters, is silent.
     pub fn age(&self) -> Duration {
         self.observed.borrow().elapsed()
+    }
+
+    /// When a majority of the voters is last known to have heard this node.
+    #[doc(hidden)]
+    pub fn echoed(&self) -> Instant {
+        *self.echoed.borrow()
     }
 
     /// Updates the other nodes.
@@ -250,6 +259,9 @@ impl Voter {
         if let Some(heard) = register.heard(now) {
             self.observed.send_replace(heard);
         }
+        if let Some(echoed) = register.echoed(now) {
+            self.echoed.send_replace(echoed);
+        }
     }
 
     fn change(&self, change: impl FnOnce(&mut Inputs)) {
@@ -278,7 +290,7 @@ impl Voter {
     async fn follow(&self, peer: &str, connect: &Connect) -> io::Result<()> {
         let stream = timeout(2 * SILENCE_MAX, connect(peer.to_owned())).await??;
         let mut frames = Framed::new(stream, LengthDelimitedCodec::new());
-        while let Some(frame) = timeout(SILENCE_MAX, frames.next()).await? {
+        while let Some(frame) = hear_within(SILENCE_MAX, frames.next()).await? {
             if self.inputs.borrow().members.removed.contains(peer) {
                 break;
             }

@@ -5,12 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::disk::STALL_MIN;
+use crate::lease::Lease;
 use crate::quorum::Quorum;
 use crate::record::{Node, Phase, Record};
+use crate::register::SILENCE_MAX;
 use crate::report::{Health, Position, Report, Reports};
 
 /// How long a writer may be absent, to reconnect for instance, before another takes over.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
+/// The same, if a successor must wait for the writer's lease anyway. The writer is absent after `SILENCE_MAX`, so it
+/// keeps its role during any pause that its lease survives.
+const LEASED_FAILOVER_DELAY: Duration = Lease::DURATION.saturating_sub(SILENCE_MAX);
 /// How long a node waits for the report of one that has only just started or reconnected.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
@@ -68,6 +73,7 @@ impl<P: Position> Inputs<'_, P> {
                 self.has_majority_lost_writer().then_some(REPORT_DELAY)
             }
             None if self.quorum.connected.contains(writer) => Some(REPORT_DELAY),
+            None if self.own.needs_lease && !is_fencing => Some(LEASED_FAILOVER_DELAY),
             None => Some(FAILOVER_DELAY),
         }
     }
@@ -90,7 +96,8 @@ impl<P: Position> Inputs<'_, P> {
     pub(crate) fn best<M: Ord>(&self, merit: impl Fn(&Report<P>) -> M) -> Option<Node> {
         let able = self.reports.iter().filter(|(_, report)| report.is_able());
         let (name, report) = able.max_by_key(|(name, report)| {
-            (!report.is_full, merit(report), report.size, Reverse(*name))
+            let rank = (merit(report), report.preferred || report.is_second_choice);
+            (!report.is_full, rank, report.size, Reverse(*name))
         })?;
         Some(Node::new(name, report.id?))
     }

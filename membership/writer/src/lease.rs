@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::contact::ECHO_DELAY;
 use crate::quorum::Quorum;
 use crate::record::{Phase, Version};
 
@@ -23,6 +24,8 @@ pub struct Lease {
     /// The term for which processes may be running.
     held: Option<Version>,
     renewed: Instant,
+    /// No renewal counts as later than this.
+    renewal_max: Option<Instant>,
 }
 
 /// A new writer's wait for one other node to stop its processes.
@@ -30,6 +33,8 @@ pub struct Lease {
 pub struct Clearance {
     heard: Instant,
     has_heard: bool,
+    /// The node has responded at some time, and may have renewed its lease for that reason.
+    has_responded: bool,
 }
 
 impl Lease {
@@ -47,6 +52,7 @@ impl Lease {
             idle_until: unsure_until,
             held: None,
             renewed: now,
+            renewal_max: None,
         }
     }
 
@@ -67,11 +73,20 @@ impl Lease {
         (quorum.leads(&version) && !is_stale).then_some(version)
     }
 
+    /// Limits the renewals by [`crate::Voter::echoed`], on which other nodes' [`Clearance::is_needless`] relies. Call it
+    /// before each other call, with a value that was read before the quorum.
+    #[doc(hidden)]
+    pub fn limit(&mut self, echoed: Instant) {
+        self.renewal_max = Some(echoed + ECHO_DELAY);
+    }
+
     /// Returns whether the processes may start. `age` is that of `quorum`, as [`crate::Voter::age`] has it.
     pub fn acquire(&mut self, term: Version, now: Instant, quorum: &Quorum, age: Duration) -> bool {
         debug_assert!(self.held.is_none() && now >= self.idle_until);
-        if age < QUORUM_AGE_MAX && quorum.leads(&term) {
-            (self.held, self.renewed) = (Some(term), now);
+        let renewed = self.renewal(now);
+        if age < QUORUM_AGE_MAX && quorum.leads(&term) && now < renewed + Self::DURATION / 2 {
+            self.held = Some(term);
+            self.renewed = renewed;
         }
         self.held.is_some()
     }
@@ -85,7 +100,7 @@ impl Lease {
             && (quorum.record.as_ref()).is_some_and(|it| matches!(it.phase, Phase::Fencing { .. }));
         let may_stop_slowly = is_vacant && self.is_held() && !self.has_expired(now);
         if age < QUORUM_AGE_MAX && (self.is_valid(now, quorum) || may_stop_slowly) {
-            self.renewed = now;
+            self.renewed = self.renewal(now);
         }
     }
 
@@ -124,9 +139,16 @@ impl Lease {
         let is_informed = (quorum.record.as_ref()).is_some_and(|record| record.version >= term);
         let is_outdated = self.held.is_some_and(|held| held < term);
         if is_outdated && is_informed && has_heard && !self.has_expired(now) {
-            self.renewed = now;
+            self.renewed = self.renewal(now);
         }
         is_informed && now >= self.unsure_until && self.held.is_none_or(|held| held > term)
+    }
+
+    /// The time from which a renewal at `now` counts.
+    fn renewal(&self, now: Instant) -> Instant {
+        self.renewal_max
+            .map_or(now, |limit| limit.min(now))
+            .max(self.renewed)
     }
 
     fn has_expired(&self, now: Instant) -> bool {
@@ -143,7 +165,14 @@ impl Clearance {
         Self {
             heard: now,
             has_heard: false,
+            has_responded: false,
         }
+    }
+
+    /// Whether the node's lease has certainly run out, because no node has heard it for longer than that lasts.
+    #[doc(hidden)]
+    pub fn is_needless(&self, node: &str, quorum: &Quorum) -> bool {
+        !self.has_responded && quorum.expired.contains(node)
     }
 
     /// The argument for the node's next [`Lease::has_stopped`].
@@ -156,6 +185,7 @@ impl Clearance {
         self.has_heard = has_stopped.is_some();
         if self.has_heard {
             self.heard = now;
+            self.has_responded = true;
         }
         has_stopped.unwrap_or(now >= self.heard + Self::SILENCE_MIN)
     }

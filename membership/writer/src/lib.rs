@@ -14,7 +14,7 @@
 //! - `election`, `inputs` and `standbys`: the rules above, as proposals for the record and goals for
 //!   the store. No IO.
 //! - `store`: the [`Store`] trait, through which that state machine drives each store. No IO.
-//! - `lease`: where the app and the jobs may run. No IO.
+//! - `lease` and `contact`: where the app and the jobs may run. No IO.
 //! - `register`, `log` and `voters`: the record on Raft, and who votes. No IO.
 //! - `driver`, `reconnect` and `disk`: the threads and the connections behind [`Voter`].
 //! - `mesh` and `frame`: connect a store to its voter and its peers.
@@ -23,6 +23,7 @@
 //!
 //! What is replicated, and how, is not known here. Neither are gossip, TLS and HTTP.
 
+mod contact;
 mod disk;
 mod driver;
 mod election;

@@ -8,6 +8,7 @@ use std::{fmt, io};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::reconnect::hear_within;
 use crate::{Record, Store, Stream, Voter, follow_peers, frame};
 
 /// The time, which a simulation replaces.
@@ -141,7 +142,7 @@ impl<S: Store> Mesh<S> {
         mut on_status: impl FnMut(&S),
     ) -> io::Result<()> {
         while self.members.borrow().contains_key(peer) {
-            let status = timeout(S::SILENCE_MAX, frame::read(&mut stream)).await??;
+            let status = hear_within(S::SILENCE_MAX, frame::read(&mut stream)).await??;
             // Most statuses are heartbeats, from which nothing follows.
             let mut is_new = true;
             self.update_silently(|view| is_new = view.peers_mut().get(peer) != Some(&status));

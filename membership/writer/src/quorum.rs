@@ -34,6 +34,8 @@ pub struct Quorum {
     pub is_paused: bool,
     /// All nodes are stopping together, so the record stays as it is.
     pub(crate) is_frozen: bool,
+    /// The nodes that no other has heard for longer than their leases can last.
+    pub(crate) expired: BTreeSet<String>,
 }
 
 impl Quorum {

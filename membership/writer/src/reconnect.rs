@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The least time between the starts of two attempts.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,6 +39,21 @@ pub async fn follow_peers<T, F>(
             Some(ended) = tasks.join_next() => drop(ended.map(|peer| followed.remove(&peer))),
             else => std::future::pending().await,
         }
+    }
+}
+
+/// Like `timeout`, for a read from a peer. If this node was paused meanwhile, the silence may be its own: timers fire
+/// before the packets of that time are read or sent again. So the read gets as much more time as the timer was late.
+pub(crate) async fn hear_within<F: Future>(
+    limit: Duration,
+    reading: F,
+) -> Result<F::Output, Elapsed> {
+    const EXTENSION_MIN: Duration = Duration::from_millis(10);
+    let deadline = Instant::now() + limit;
+    let mut reading = std::pin::pin!(reading);
+    match timeout_at(deadline, &mut reading).await {
+        Ok(read) => Ok(read),
+        Err(_) => timeout(EXTENSION_MIN + deadline.elapsed().min(limit), reading).await,
     }
 }
 

@@ -18,6 +18,7 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
+use crate::contact::{Beat, Contacts};
 use crate::log::{Log, json};
 use crate::quorum::Quorum;
 use crate::record::{Agreed, Group, Node, Record, Version};
@@ -34,6 +35,8 @@ const RESUBMIT_TICKS: usize = 5;
 const LISTENING_TICKS: usize = 15;
 /// A peer that is silent for this long counts as disconnected.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// A tick that is this late shows that this node was paused. Its peers then get as long to be heard again.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The version of the stored state.
 const FORMAT: u32 = 1;
 
@@ -68,6 +71,8 @@ struct Hello {
     leaving: bool,
     known: Option<Agreed>,
     proposal: Option<Record>,
+    /// It is added when the message is sent, so that the passing of time is no change that must be sent at once.
+    beat: Option<Beat>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -86,6 +91,9 @@ pub struct Register {
     members: Members,
     /// The last `Hello` of each connected peer, and when it arrived.
     peers: BTreeMap<String, (Hello, Instant)>,
+    contacts: Contacts,
+    /// When this node last resumed after a pause.
+    resumed: Option<Instant>,
     saved: Stored,
     failure: Option<String>,
     is_frozen: bool,
@@ -125,6 +133,8 @@ impl Register {
             raft: start_raft(saved.id, saved.log.clone()),
             members: Members::default(),
             peers: BTreeMap::new(),
+            contacts: Contacts::default(),
+            resumed: None,
             saved,
             failure: None,
             is_frozen: false,
@@ -162,7 +172,11 @@ impl Register {
     /// Handles a message from the named peer.
     pub fn receive(&mut self, from: &str, Message(body): Message, now: Instant) {
         match body {
-            Body::Hello(hello) => drop(self.peers.insert(from.to_owned(), (*hello, now))),
+            Body::Hello(hello) => {
+                self.contacts
+                    .receive(&self.name, from, hello.beat.as_ref(), now);
+                self.peers.insert(from.to_owned(), (*hello, now));
+            }
             Body::Raft { group, protobuf } => {
                 if let Ok(message) = eraftpb::Message::parse_from_bytes(&protobuf)
                     && Some(group) == self.group()
@@ -177,12 +191,20 @@ impl Register {
     /// Notes that the connection from a peer has ended.
     pub fn disconnect(&mut self, peer: &str) {
         self.peers.remove(peer);
+        self.contacts.disconnect(peer);
     }
 
     /// Advances the timeouts to `now`.
     pub fn tick(&mut self, now: Instant) {
         self.ticks += 1;
-        self.peers.retain(|_, (_, at)| now < *at + SILENCE_MAX);
+        self.contacts.advance(now);
+        self.contacts.retain(&self.members.expected);
+        if self
+            .resumed
+            .is_none_or(|resumed| now >= resumed + PAUSE_MIN)
+        {
+            self.peers.retain(|_, (_, at)| now < *at + SILENCE_MAX);
+        }
         // The library would draw this from the system's random source.
         let raft = &mut self.raft.raft;
         let draw = (raft.id ^ (self.ticks / (4 * ELECTION_TICKS)) as u64)
@@ -203,6 +225,9 @@ impl Register {
 
     /// Ticks if that is due.
     pub(crate) fn keep_time(&mut self, now: Instant) {
+        if self.next_tick().is_some_and(|due| now >= due + PAUSE_MIN) {
+            self.resumed = Some(now);
+        }
         if self.next_tick().is_none_or(|due| now >= due) {
             self.ticked = Some(now);
             (0..self.ticks_at_once()).for_each(|_| self.tick(now));
@@ -268,7 +293,11 @@ impl Register {
         }
         let mut outgoing = Vec::new();
         if self.sent.replace(self.own.clone()).as_ref() != Some(&self.own) {
-            let hello = Message(Body::Hello(Box::new(self.own.clone())));
+            let hello = Hello {
+                beat: Some(self.contacts.beat()),
+                ..self.own.clone()
+            };
+            let hello = Message(Body::Hello(Box::new(hello)));
             let peers: BTreeSet<_> =
                 (self.members.expected.iter().chain(self.peers.keys())).collect();
             outgoing.extend(peers.into_iter().map(|peer| (peer.clone(), hello.clone())));
@@ -295,14 +324,55 @@ impl Register {
             may_stall: false,
             is_paused: false,
             is_frozen: self.is_frozen,
+            expired: self
+                .contacts
+                .silent()
+                .filter(|node| self.is_silent_for_all(node))
+                .cloned()
+                .collect(),
         }
     }
 
     /// When this node last heard from a majority of the voters, itself included.
     pub(crate) fn heard(&self, now: Instant) -> Option<Instant> {
+        self.by_majority(now, |peer| Some(self.peers.get(peer)?.1))
+    }
+
+    /// A time at or after which a majority of the voters, itself included, has heard this node.
+    pub(crate) fn echoed(&self, now: Instant) -> Option<Instant> {
+        self.by_majority(now, |peer| self.contacts.echoed_by(peer))
+    }
+
+    /// Whether every other node that could echo `silent` reports that it does not. Each must know this node's record, so
+    /// that an echo after its report also tells `silent` of the new writer.
+    fn is_silent_for_all(&self, silent: &String) -> bool {
+        let Some(known) = &self.own.known else {
+            return false;
+        };
+        let agrees = |(hello, _): &(Hello, Instant)| {
+            !known.is_newer_than(hello.known.as_ref())
+                && hello
+                    .beat
+                    .as_ref()
+                    .is_some_and(|beat| beat.silent.contains(silent))
+        };
+        let voters = known.voters.iter().map(|voter| &voter.name);
+        let nodes = voters
+            .chain(&self.members.expected)
+            .chain(self.contacts.names());
+        let mut others = nodes.filter(|node| *node != silent && **node != self.name);
+        others.all(|node| self.peers.get(node).is_some_and(agrees))
+    }
+
+    /// The latest time that a majority of the voters has reached. This node's own is `now`.
+    fn by_majority(
+        &self,
+        now: Instant,
+        time_of: impl Fn(&str) -> Option<Instant>,
+    ) -> Option<Instant> {
         let voters = &self.own.known.as_ref()?.voters;
         let heard = |voter: &Node| match self.peers.get(&voter.name) {
-            Some((hello, at)) => (hello.id == voter.id).then_some(*at),
+            Some((hello, _)) => time_of(&voter.name).filter(|_| hello.id == voter.id),
             None => (voter.id == self.own.id).then_some(now),
         };
         let mut times: Vec<_> = voters.iter().filter_map(heard).collect();

@@ -46,6 +46,12 @@ pub struct Report<P> {
     pub size: u64,
     /// The node is healthy and not drained.
     pub preferred: bool,
+    /// The node is not preferred, but would serve the site, unlike other nodes that are not.
+    pub is_second_choice: bool,
+    /// As the writer, the node serves nobody until the former writer's lease has run out.
+    pub needs_lease: bool,
+    /// The node fails to store the app's files, so it must not count as a standby.
+    pub lacks_storage: bool,
     /// The store's disk is full, so its commits may block indefinitely.
     pub is_full: bool,
     /// The node would need seconds to apply its backlog before it could accept writes.

@@ -167,7 +167,7 @@ impl<P: Position> Standbys<P> {
                 Some(_) => now >= progress.since + LAG_MAX,
                 None => now >= progress.since + ABSENCE_MAX,
             };
-            if report.is_some_and(|report| report.leaving) || is_late {
+            if report.is_some_and(|report| report.leaving || report.lacks_storage) || is_late {
                 progress.keeps_up = false;
             } else if record.standbys.contains(&node) {
                 kept.push(node);

@@ -198,10 +198,12 @@ impl Placement {
         let mut clearance = Clearance::new(Instant::now().into_std());
         loop {
             let request = (term, clearance.has_heard());
-            let response = self
-                .rpc
-                .call(member, HAS_STOPPED, &request, CALL_TIMEOUT)
-                .await;
+            let mut quorum = self.quorum.clone();
+            let is_needless = |quorum: &Quorum| clearance.is_needless(member.id.as_str(), quorum);
+            let response = tokio::select! {
+                response = self.rpc.call(member, HAS_STOPPED, &request, CALL_TIMEOUT) => response,
+                Ok(_) = quorum.wait_for(is_needless) => return,
+            };
             if clearance.is_granted(response.ok(), Instant::now().into_std()) {
                 return;
             }
@@ -218,6 +220,7 @@ impl Placement {
         let mut result = None;
         self.lease.send_modify(|lease| {
             let (now, age, before) = (Instant::now(), self.voter.age(), lease.renewed());
+            lease.limit(self.voter.echoed());
             result = Some(change(lease, now.into_std(), &self.quorum.borrow(), age));
             if lease.renewed() != before {
                 self.renewed.send_replace(lease.renewed().into());

@@ -11,8 +11,8 @@ use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
-use basic_membership::replace::replace;
 use basic_membership::{Cluster, MemberState};
+use basic_os::reserved::ReservedFile;
 use basic_writer::{Connect, Members, Register, Stream, Threads, Voter};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -123,6 +123,14 @@ impl Ballot {
         let register =
             Register::open(name, is_witness, saved.as_deref(), id).map_err(unreadable)?;
 
+        let mut file = ReservedFile::new(path.clone());
+        // An earlier release has reserved nothing, and the next vote may be the one about a full disk.
+        if let Some(saved) = saved.filter(|_| !file.is_reserved())
+            && let Err(error) = file.replace(&saved)
+        {
+            tracing::warn!(%error, ?path, "cannot reserve disk space for this node's votes");
+        }
+
         let (known, caller) = (cluster.clone(), rpc.clone());
         let connect: Connect = Arc::new(move |node| {
             let (member, rpc) = (known_members(&known).remove(&node), caller.clone());
@@ -133,7 +141,7 @@ impl Ballot {
         });
         let (voter, running) = Voter::new(
             register,
-            Box::new(move |state| replace(&path, state)),
+            Box::new(move |state| file.replace(state)),
             connect,
         );
         let (handle, cluster) = (voter.clone(), cluster.clone());

@@ -15,6 +15,8 @@ pub enum Violation {
     /// Writes cannot resume, and a node names none that it waits for.
     SilentWait,
     SlowStop,
+    /// The writer was replaced, or has stopped its jobs, although that helped nobody.
+    NeedlessChange,
 }
 
 #[derive(Default)]

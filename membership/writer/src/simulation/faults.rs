@@ -73,6 +73,7 @@ impl<M: Model> World<M> {
         let size = [3, 2, 3, 4, 3, 5, 3, 6][usize::try_from(seed % 8).unwrap()];
         let mut world = Self::new(seed, size);
         world.harm = harm;
+        world.needs_lease = seed % 5 < 2;
         world.inject_faults();
         world
     }
@@ -219,6 +220,11 @@ impl<M: Model> World<M> {
             10 => host.store.backlog_until = now + TICK * self.rng.random_range(1..30),
             11 => host.store.is_down = true,
             12 => self.terminate(victim),
+            // A symptom that all nodes share leaves none of them preferred.
+            13 if other == victim => self
+                .hosts
+                .iter_mut()
+                .for_each(|host| host.is_drained = true),
             13 if other % 2 == 0 => host.is_drained = true,
             13 => self.hand_over(other),
             choice => {

@@ -57,6 +57,7 @@ pub struct Agent<M: Model> {
     pub(super) quorum: Quorum,
     pub(super) progress: Option<(Group, u64)>,
     observed: Instant,
+    echoed: Instant,
     /// When the voter began to wait for a sync, and the messages to send after it.
     pub(super) saving: Option<(Instant, Vec<(String, Message)>)>,
     /// The change to the record that the view wants.
@@ -200,6 +201,7 @@ impl<M: Model> World<M> {
                 register,
                 quorum,
                 observed: self.now,
+                echoed: self.now,
                 saving: None,
                 proposal: None,
                 heard: BTreeMap::new(),
@@ -248,14 +250,17 @@ impl<M: Model> World<M> {
             });
             agent.register.propose(agent.proposal.clone());
             agent.register.keep_time(self.now);
+            let has_reserve = !self.hosts[at].is_old && self.harm != Some(Harm::CannotVoteWhenFull);
             let (disk, mut has_saved) = (&mut self.hosts[at].disk, false);
-            let outgoing = agent.register.flush(|state| match disk.is_full {
-                true => Err(io::ErrorKind::StorageFull.into()),
-                false => {
-                    (disk.record, has_saved) = (Some(state.to_vec()), true);
-                    Ok(())
-                }
-            });
+            let outgoing = agent
+                .register
+                .flush(|state| match disk.is_full && !has_reserve {
+                    true => Err(io::ErrorKind::StorageFull.into()),
+                    false => {
+                        (disk.record, has_saved) = (Some(state.to_vec()), true);
+                        Ok(())
+                    }
+                });
             if !has_saved {
                 return self.publish(at, agent, self.now, outgoing);
             }
@@ -282,6 +287,7 @@ impl<M: Model> World<M> {
     ) {
         (agent.quorum, agent.progress) = (agent.register.quorum(), agent.register.progress());
         agent.observed = agent.register.heard(began).unwrap_or(agent.observed);
+        agent.echoed = agent.register.echoed(began).unwrap_or(agent.echoed);
         for (name, message) in sent {
             let to = index(&name);
             if !self.cut.contains(&(at, to)) && self.rng.random_bool(0.99) {
@@ -331,6 +337,12 @@ impl<M: Model> World<M> {
         let is_stopping = agent
             .stop
             .is_some_and(|(stage, _)| stage != Stop::Announcing);
+        if !matches!(
+            self.harm,
+            Some(Harm::RenewsFromCachedQuorum | Harm::RenewsWithoutEchoes)
+        ) {
+            lease.limit(agent.echoed);
+        }
         lease.renew(now, quorum, age);
         if lease.is_held() {
             let host = &mut self.hosts[at];
@@ -357,6 +369,9 @@ impl<M: Model> World<M> {
             )
         });
         clearances.retain(|other, clearance| {
+            if clearance.is_needless(&self.hosts[*other].name, quorum) {
+                return false;
+            }
             let is_delivered =
                 self.hosts[*other].is_responsive() && !self.cut.contains(&(at, *other));
             let peer = self.hosts[*other].agent.as_mut().filter(|_| is_delivered);

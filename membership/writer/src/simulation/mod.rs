@@ -43,6 +43,9 @@ pub enum Harm {
     AcknowledgesAlone,
     TrustsStaleRecord,
     RenewsFromCachedQuorum,
+    RenewsWithoutEchoes,
+    ReplacesPausedWriter,
+    CannotVoteWhenFull,
     IgnoresHungDisk,
     IgnoresSlowSync,
     IgnoresFullDisk,
@@ -62,6 +65,8 @@ pub struct World<M: Model> {
     steps: u32,
     next_id: u64,
     is_paused: bool,
+    /// The app runs only on the writer, so a successor serves nobody before it has the lease.
+    pub needs_lease: bool,
     harm: Option<Harm>,
     pub checker: Checker,
     /// With `WRITER_TRACE`, the last line that was printed for the network and for each host.
@@ -91,6 +96,7 @@ impl<M: Model> World<M> {
             steps: 0,
             next_id: 0,
             is_paused: false,
+            needs_lease: false,
             harm: None,
             checker: Checker::default(),
             traced: std::env::var_os("WRITER_TRACE").map(|_| Vec::new()),

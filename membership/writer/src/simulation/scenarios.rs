@@ -400,3 +400,101 @@ fn corrupt_or_newer_state_is_refused() {
         assert!(Register::open("n0", false, Some(state), 1).is_err());
     }
 }
+
+#[test]
+fn a_pause_that_the_lease_survives_changes_neither_the_term_nor_the_jobs() {
+    World::check_safeguard(
+        3,
+        Harm::ReplacesPausedWriter,
+        Violation::NeedlessChange,
+        |world, _| {
+            world.needs_lease = true;
+            world.recover();
+            let term = world.record().unwrap().version.term;
+            world.hosts[0].is_frozen = true;
+            world.run(seconds(2) + 2 * TICK);
+            world.hosts[0].is_frozen = false;
+            let has_changed = |world: &World| {
+                world.record().unwrap().version.term != term || !world.hosts[0].runs_jobs(world.now)
+            };
+            if world.run_until(seconds(6), has_changed) {
+                world.checker.note(Violation::NeedlessChange);
+            }
+        },
+    );
+}
+
+#[test]
+fn the_jobs_resume_within_five_seconds_of_a_power_loss() {
+    World::check_scenario(3, |world, _| {
+        world.needs_lease = true;
+        world.isolate(0);
+        world.kill(0);
+        let has_resumed = |world: &World| {
+            world.hosts[1..]
+                .iter()
+                .any(|host| host.runs_jobs(world.now))
+        };
+        assert!(world.run_until(seconds(5), has_resumed));
+    });
+}
+
+#[test]
+fn a_writer_that_hears_the_others_and_is_not_heard_loses_its_lease_in_time() {
+    World::check_safeguard(
+        3,
+        Harm::RenewsWithoutEchoes,
+        Violation::TwoLeaseHolders,
+        |world, _| {
+            world.needs_lease = true;
+            world.recover();
+            world.cut.extend([(0, 1), (0, 2)]);
+            world.run(seconds(3));
+            // Its agent hangs, so only the lease ends its jobs.
+            world.hosts[0].is_frozen = true;
+            world.run(seconds(6));
+            assert!(
+                world.hosts[1..]
+                    .iter()
+                    .any(|host| host.runs_jobs(world.now))
+            );
+        },
+    );
+}
+
+#[test]
+fn full_standbys_vote_so_that_the_writer_goes_on_alone() {
+    World::check_safeguard(
+        3,
+        Harm::CannotVoteWhenFull,
+        Violation::WritesDoNotResume,
+        |world, _| {
+            world.recover();
+            (1..3).for_each(|at| world.hosts[at].disk.is_full = true);
+            world.expect_writes(RESUMPTION_MAX);
+            assert_eq!(world.writer(), 0);
+        },
+    );
+}
+
+#[test]
+fn a_slow_standby_beside_a_full_one_does_not_stop_the_jobs() {
+    World::check_scenario(3, |world, variant| {
+        world.hosts[1 + variant % 2].disk.is_full = true;
+        world.hosts[2 - variant % 2].disk.delay = 7 * TICK;
+        assert!(!world.run_until(seconds(15), |world| !world.hosts[0].runs_jobs(world.now)));
+        world.expect_writes(RESUMPTION_MAX);
+    });
+}
+
+#[test]
+fn a_symptom_that_all_nodes_share_does_not_move_the_writer() {
+    World::check_scenario(3, |world, _| {
+        let term = world.record().unwrap().version.term;
+        (1..3).for_each(|at| world.hosts[at].is_drained = true);
+        world.run(5 * TICK);
+        world.hosts[0].is_drained = true;
+        assert!(world.run(seconds(20)));
+        assert_eq!(world.record().unwrap().version.term, term);
+    });
+}

@@ -166,6 +166,7 @@ impl Model for Running {
             preferred: !host.is_drained && !host.disk.is_full,
             is_full: host.disk.is_full && !host.is_old,
             leaving: agent.is_leaving(),
+            needs_lease: world.needs_lease && world.harm != Some(Harm::ReplacesPausedWriter),
             sees_writer: record.is_some_and(|it| agent.view.peers.contains_key(&it.writer.name)),
             waiting: !agent.view.election.waiting_for().is_empty(),
             ..world.observe(at, agent)
