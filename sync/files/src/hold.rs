@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bincode::{Decode, Encode};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 
+use crate::lag::CopyWait;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
 use crate::watcher::{Purge, Unrecorded};
@@ -69,6 +69,8 @@ pub(crate) struct Follower {
     pub(crate) applied: u64,
     /// The follower has caught up, so responses wait for it.
     pub(crate) is_awaited: bool,
+    /// Responses up to this position may have been released before it was awaited.
+    pub(crate) unawaited_until: u64,
     /// When the follower last failed to store an entry.
     pub(crate) failed: Option<Instant>,
     /// When the follower's session ended.
@@ -124,13 +126,12 @@ impl Tree {
             };
             target = Some(position);
             let mut progress = self.progress.subscribe();
+            let mut wait = CopyWait::new(position, sent);
             loop {
-                let outcome = (progress.borrow_and_update()).outcome_at(
-                    position,
-                    sent,
-                    is_late(),
-                    &members.borrow(),
-                );
+                let current = members.borrow().clone();
+                wait.advance(self, &current);
+                let outcome =
+                    (progress.borrow_and_update()).outcome_at(position, sent, is_late(), &current);
                 if let Some(outcome) = outcome {
                     return outcome;
                 }
@@ -139,14 +140,7 @@ impl Tree {
         };
         let outcome = timeout(limit(is_write), waiting).await;
         if let Some(position) = target.filter(|_| is_late()) {
-            self.progress.send_modify(|progress| {
-                for (node, follower) in &mut progress.followers {
-                    if follower.applied < position && std::mem::take(&mut follower.is_awaited) {
-                        let directory = &self.name;
-                        warn!(directory, node, "responses no longer wait for a slow node");
-                    }
-                }
-            });
+            self.stop_awaiting(position);
         }
         if self.progress.borrow().wiped >= Some(sent) {
             return Outcome::Unknown;
@@ -227,6 +221,12 @@ impl Tree {
 }
 
 impl Progress {
+    /// Whether `node` has stored the changes from `since` up to `position`.
+    pub(crate) fn has_copy(&self, node: &str, position: u64, since: Instant) -> bool {
+        let follower = self.followers.get(node);
+        follower
+            .is_some_and(|follower| follower.applied >= position && follower.failed < Some(since))
+    }
     /// `None` while a follower is still expected to reach `position`. Once it is late, one copy is enough.
     fn outcome_at(
         &self,
@@ -235,16 +235,15 @@ impl Progress {
         is_late: bool,
         members: &Members,
     ) -> Option<Outcome> {
-        let has_failed = |follower: &Follower| follower.failed >= Some(sent);
-        let has_copy = |node: &String| {
-            (self.followers.get(node)).is_some_and(|it| it.applied >= position && !has_failed(it))
-        };
         let present = members.iter().filter(|(_, member)| !member.has_left);
-        let (copies, mut others): (Vec<_>, Vec<_>) = present.partition(|(node, _)| has_copy(node));
+        let (copies, mut others): (Vec<_>, Vec<_>) =
+            present.partition(|(node, _)| self.has_copy(node, position, sent));
         let is_awaited = |(node, member): &(&String, &Member)| {
             let behind = self.followers.get(*node).filter(|it| it.applied < position);
             let is_awaited = |it: &Follower| match (copies.is_empty(), is_late) {
-                (true, false) => it.is_expected() || member.is_serving && it.lost.is_none(),
+                (true, false) => {
+                    it.is_expected() || member.is_serving && member.is_in_sync && it.lost.is_none()
+                }
                 (true, true) | (false, false) => it.is_expected(),
                 (false, true) => false,
             };

@@ -9,6 +9,7 @@
 //! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `catch_up`: the waits of a response, and of a starting node.
+//! - `lag`, `storage`: nodes that are too slow to be waited for, and file systems that take no files.
 //! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
 //! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
 //! - `mirror`: applies another cluster's continuous backup.
@@ -30,6 +31,7 @@ mod index;
 mod install;
 mod journal;
 mod kept;
+mod lag;
 mod maintenance;
 mod mirror;
 mod owners;
@@ -40,6 +42,7 @@ mod root;
 mod scan;
 mod scanner;
 mod source;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -115,6 +118,8 @@ pub struct Member {
     pub is_serving: bool,
     /// The member was stopped gracefully, so its absence is no sign of a partition.
     pub has_left: bool,
+    /// The member is the writer or an in-sync standby, so a successor will reach its copy. True without a writer.
+    pub is_in_sync: bool,
 }
 
 impl Member {
@@ -125,6 +130,7 @@ impl Member {
             is_live: true,
             is_serving: true,
             has_left: false,
+            is_in_sync: true,
         }
     }
 }
@@ -147,6 +153,9 @@ pub struct Config {
     pub trash_max: u64,
     /// Whether a mass deletion is replicated although no request or job accounts for it. Default: false.
     pub replicates_wipes: bool,
+    /// How long responses and queries wait for further copies of a file, once it has the one that makes it durable.
+    /// Default: 20 s.
+    pub lag_max: Duration,
     /// Whether a restore only adds to the directory at this path, and neither replaces nor deletes its files. Each restore
     /// asks anew, and fails with an error. Default: to none.
     pub is_never_rolled_back: fn(&Path) -> io::Result<bool>,
@@ -163,6 +172,7 @@ impl Config {
             warns_of_databases: true,
             trash_max: 1 << 30,
             replicates_wipes: false,
+            lag_max: Duration::from_secs(20),
             is_never_rolled_back: |_| Ok(false),
         }
     }

@@ -14,6 +14,7 @@ use tracing::warn;
 use crate::churn::SUSPENSION;
 use crate::entry;
 use crate::hold::{POLL, Progress};
+use crate::lag::CopyWait;
 use crate::tree::Tree;
 use crate::{Directories, Members};
 
@@ -121,10 +122,13 @@ impl Tree {
         };
         awaited.get_or_init(|| position);
         let mut progress = self.progress.subscribe();
-        while progress
-            .borrow_and_update()
-            .lacks_copy(position, &members.borrow())
-        {
+        let mut wait = CopyWait::new(position, since);
+        loop {
+            let current = members.borrow().clone();
+            wait.advance(self, &current);
+            if !progress.borrow_and_update().lacks_copy(position, &current) {
+                return;
+            }
             let _ = timeout(POLL, progress.changed()).await;
         }
     }

@@ -43,6 +43,7 @@ pub(crate) fn serve(tree: &Tree, peer: &str, link: &mut Blocking) -> io::Result<
             session,
             applied: position,
             is_awaited: follower.is_expected(),
+            unawaited_until: follower.unawaited_until,
             ..Follower::default()
         };
     });
@@ -82,7 +83,11 @@ fn offer_all(
             }
             (owed, owed_since) = (Vec::new(), None);
         }
+        let own_change = tree.progress.borrow().own_change;
         update(&|follower| {
+            if let Some((position, _)) = own_change.filter(|_| !follower.is_awaited) {
+                follower.unawaited_until = position;
+            }
             if applied.has_failed {
                 follower.failed = Some(Instant::now());
             }

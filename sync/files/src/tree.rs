@@ -26,6 +26,7 @@ use crate::kept::VersionStore;
 use crate::owners::Owners;
 use crate::report::ProblemKind;
 use crate::root::{Root, Stat};
+use crate::storage::Storage;
 use crate::watcher::Watcher;
 use crate::wipes::Wipes;
 use crate::writers::Displaced;
@@ -65,6 +66,10 @@ pub(crate) struct Tree {
     /// No query has to wait for a change from before this time.
     pub(crate) published: watch::Sender<Instant>,
     pub(crate) churn: Mutex<Churn>,
+    /// See [`Config::lag_max`].
+    pub(crate) lag_max: std::time::Duration,
+    pub(crate) lag_changed: tokio::sync::Notify,
+    pub(crate) storage: Mutex<Storage>,
     /// Ends the feed sessions. It is cancelled from the start until the directory has been scanned.
     pub(crate) sessions: watch::Sender<CancellationToken>,
     /// The paths whose content a session is fetching, each with that session's peer.
@@ -131,6 +136,9 @@ impl Tree {
             progress: watch::Sender::default(),
             published: watch::Sender::new(Instant::now()),
             churn: Mutex::default(),
+            lag_max: config.lag_max,
+            lag_changed: tokio::sync::Notify::new(),
+            storage: Mutex::default(),
             sessions: watch::Sender::new(sessions),
             fetching: watch::Sender::default(),
             problems: Mutex::default(),

@@ -1,11 +1,14 @@
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{Cluster, filled, has_problem, until, write};
+use tokio::time::timeout;
+
+use super::{Cluster, TIMEOUT, filled, has_problem, until, write};
 use crate::entry::{Content, Entry, now};
 use crate::{Config, Directories, Kept, Outcome, ProblemKind};
 
@@ -467,4 +470,22 @@ async fn a_read_only_directory_is_writable_only_while_a_file_arrives() {
     assert_eq!(mode(), 0o755);
     drop(writable);
     assert_eq!(mode(), 0o555);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_node_delays_no_response_and_lags_until_it_has_the_files() {
+    let cluster = Cluster::start_with(3, |config| config.lag_max = Duration::from_millis(50)).await;
+    // The node's sessions wait for this claim, as they would for a slow transfer.
+    let slow = cluster.node(2).0.trees[0].clone();
+    slow.fetching
+        .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "other".to_owned())));
+    for name in ["video", "photo"] {
+        let outcome = timeout(TIMEOUT / 3, cluster.upload(0, name, name)).await;
+        assert_eq!(outcome, Ok(Outcome::Pending));
+        assert_eq!(cluster.read(1, name).as_deref(), Some(name));
+    }
+    assert_eq!(cluster.node(0).lagging(), BTreeSet::from(["2".to_owned()]));
+    slow.fetching.send_modify(|claims| claims.clear());
+    until("the lag ends", || cluster.node(0).lagging().is_empty()).await;
+    assert_eq!(cluster.read(2, "photo").as_deref(), Some("photo"));
 }

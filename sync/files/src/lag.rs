@@ -1,0 +1,140 @@
+//! Keeps one slow node from delaying the responses and the queries of all others.
+//!
+//! A file survives the loss of a host once an in-sync standby has it. From then on, the remaining nodes get only
+//! [`crate::Config::lag_max`]. A node that takes longer *lags*: nothing waits for it until it has caught up.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use tracing::warn;
+
+use crate::hold::Progress;
+use crate::tree::Tree;
+use crate::{Directories, Members};
+
+/// One wait for the other nodes to reach a position of this node's feed.
+pub(crate) struct CopyWait {
+    position: u64,
+    /// When the change began. A node that has failed to store something since then may lack it.
+    since: Instant,
+    /// When the change first had the copy that its durability needs.
+    secured: Option<Instant>,
+}
+
+impl CopyWait {
+    pub(crate) fn new(position: u64, since: Instant) -> Self {
+        Self {
+            position,
+            since,
+            secured: None,
+        }
+    }
+
+    /// Stops waiting for the nodes that have had their time. Call it before each look at the progress.
+    pub(crate) fn advance(&mut self, tree: &Tree, members: &Members) {
+        let is_secured = self.is_secured(&tree.progress.borrow(), members);
+        if is_secured && self.secured.get_or_insert_with(Instant::now).elapsed() >= tree.lag_max {
+            tree.stop_awaiting(self.position);
+        }
+    }
+
+    /// A writer without standbys needs no copy.
+    fn is_secured(&self, progress: &Progress, members: &Members) -> bool {
+        let mut standbys = members
+            .iter()
+            .filter(|(_, member)| member.is_in_sync)
+            .peekable();
+        standbys.peek().is_none()
+            || standbys.any(|(node, _)| progress.has_copy(node, self.position, self.since))
+    }
+}
+
+impl Tree {
+    /// Makes the nodes that have not reached `position` lag.
+    pub(crate) fn stop_awaiting(&self, position: u64) {
+        self.progress.send_if_modified(|progress| {
+            let mut has_changed = false;
+            for (node, follower) in &mut progress.followers {
+                if follower.applied < position && std::mem::take(&mut follower.is_awaited) {
+                    warn!(
+                        directory = self.name,
+                        node, "responses no longer wait for a slow node"
+                    );
+                    has_changed = true;
+                }
+            }
+            has_changed
+        });
+        self.lag_changed.notify_one();
+    }
+}
+
+impl Directories {
+    /// The live nodes that lack changes of this node, for which its responses have not waited.
+    #[doc(hidden)]
+    pub fn lagging(&self) -> BTreeSet<String> {
+        let members = self.0.members.borrow().clone();
+        let mut lagging = BTreeSet::new();
+        for tree in &self.0.trees {
+            let progress = tree.progress.borrow();
+            let position = progress.own_change.map_or(0, |(position, _)| position);
+            for (node, follower) in &progress.followers {
+                let is_live = members.get(node).is_some_and(|member| member.is_live)
+                    && !progress.lacking.contains(node);
+                let released = if follower.is_awaited {
+                    follower.unawaited_until
+                } else {
+                    position
+                };
+                if is_live && follower.applied < released {
+                    lagging.insert(node.clone());
+                }
+            }
+        }
+        lagging
+    }
+
+    /// Waits until a node may have begun to lag. Only one task may call it.
+    #[doc(hidden)]
+    pub async fn lag_begins(&self) {
+        if self.0.trees.is_empty() {
+            return std::future::pending().await;
+        }
+        let signals = self
+            .0
+            .trees
+            .iter()
+            .map(|tree| Box::pin(tree.lag_changed.notified()));
+        futures_util::future::select_all(signals).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Member;
+
+    #[test]
+    fn only_the_copy_of_an_in_sync_standby_ends_the_wait_for_the_others() {
+        let since = Instant::now();
+        let mut progress = Progress::default();
+        progress
+            .followers
+            .entry("quick".to_owned())
+            .or_default()
+            .applied = 5;
+        let is_secured = |progress: &Progress, in_sync: &[&str]| {
+            let member = |node: &str| Member {
+                is_in_sync: in_sync.contains(&node),
+                ..Member::new(([127, 0, 0, 1], 0).into())
+            };
+            let members = ["quick", "slow"].map(|node| (node.to_owned(), member(node)));
+            CopyWait::new(5, since).is_secured(progress, &members.into())
+        };
+        assert!(is_secured(&progress, &["quick", "slow"]));
+        assert!(!is_secured(&progress, &["slow"]));
+        assert!(is_secured(&progress, &[]));
+        progress.followers.get_mut("quick").unwrap().failed = Some(since);
+        assert!(!is_secured(&progress, &["quick", "slow"]));
+    }
+}
