@@ -373,6 +373,27 @@ impl Primary {
         }
     }
 
+    /// Whether a lock in this node's database holds up other clients for more than a moment.
+    ///
+    /// # Errors
+    /// If the server does not tell.
+    #[doc(hidden)]
+    pub async fn has_lock_wait(&self) -> Result<bool> {
+        if !self.0.config.has_server() {
+            return match self.0.config.sqlite_file() {
+                Some(file) => Ok(pages::locks::has_long_transaction(&file).await?),
+                None => Ok(false),
+            };
+        }
+        let server = {
+            let view = self.view();
+            view.local.engine.clone().zip(view.local.port)
+        };
+        let stopped = || Error::new(Code::Connection, "the database server does not run");
+        let (engine, port) = server.ok_or_else(stopped)?;
+        engine.connect(port).await?.has_lock_wait().await
+    }
+
     /// Returns once `node` applies the open writer's log soon after it is written, or if either is unknown.
     async fn await_short_backlog(&self, node: &str) {
         let written = |view: &View| {

@@ -69,6 +69,8 @@ pub use process::image::{Image, Mount};
 pub use process::server::{Launch, Launcher};
 #[doc(hidden)]
 pub use relay::container::Entrance;
+#[doc(hidden)]
+pub use state::status::HostReport;
 
 use self::relay::activity::Activity;
 use self::relay::{cancellation, clients, transport};
@@ -102,6 +104,8 @@ pub struct Config {
     pub listen: Vec<SocketAddr>,
     /// Every node's app has its own connections to the writer's server.
     pub has_app_on_all_nodes: bool,
+    /// Visitors are served by the writer's app alone, which runs under a lease.
+    pub serves_only_on_writer: bool,
     /// The bytes of log that are kept for an absent standby.
     pub log_max: u64,
     /// The app's directories by name, if the SQLite files in them are to be replicated.
@@ -126,6 +130,7 @@ impl Config {
             peer_authentication: false,
             listen: Vec::new(),
             has_app_on_all_nodes: false,
+            serves_only_on_writer: false,
             log_max: 1 << 30,
             directories: BTreeMap::new(),
             directory,
@@ -332,9 +337,24 @@ impl Primary {
 
     /// Updates what is known about the cluster. Only `others` and `accepting` matter.
     pub fn set_membership(&self, membership: Membership) {
+        self.set_candidacy(membership, HostReport::default());
+    }
+
+    /// Like [`Primary::set_membership`], with what the agent knows about this node beyond its database.
+    #[doc(hidden)]
+    pub fn set_candidacy(&self, membership: Membership, host: HostReport) {
         let members = has_left(&membership.others);
-        self.update(|view| view.membership = membership);
+        self.update(|view| {
+            view.membership = membership;
+            view.host = host;
+        });
         self.0.mesh.set_members(&members);
+    }
+
+    /// Whether the writer has reported that this node lacks its latest files.
+    #[doc(hidden)]
+    pub fn lags(&self) -> bool {
+        self.view().lags
     }
 
     /// Sets or clears the reason to suspect a cluster that this node has not reached.

@@ -308,6 +308,10 @@ pub(crate) trait Session: Send + Sync {
     async fn stand_in(&self, _client: IpAddr) -> Result<Ipv4Addr> {
         Err(Error::new(Code::Connection, "the server is starting"))
     }
+    /// Whether a client has waited for a lock for a second, or a transaction of that age keeps a table from all others.
+    async fn has_lock_wait(&self) -> Result<bool> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
     /// Identifies the clients' open transactions.
     async fn transactions(&self) -> Result<BTreeSet<String>>;
     /// Ends all writing. Returns false if only stopping the server does that.

@@ -20,6 +20,7 @@ mod continuous;
 mod copy;
 mod digest;
 mod hold;
+pub(crate) mod locks;
 mod receipt;
 mod reconciler;
 mod source;

@@ -119,3 +119,10 @@ fn failure(code: i32, output: &str) -> Error {
         format!("the database server exited with code {code}: {output}"),
     )
 }
+
+/// Whether the process is stopped by a signal or a debugger. Blocks.
+pub(crate) fn is_suspended(process: i32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
+    let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
+    state.is_some_and(|it| it.starts_with(['T', 't']))
+}

@@ -33,6 +33,9 @@ use crate::{Primary, Result};
 
 /// A server that does not respond for this long is restarted.
 pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
+/// How often the agent logs in anew, as most apps do for each request, and how long that may take.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How much longer maintenance waits while the server is idle.
 const IDLE_MAINTENANCE_DELAY: Duration = Duration::from_secs(4);
@@ -338,19 +341,20 @@ impl Reconciler {
             view.member().is_some_and(|member| !member.led)
                 && view.local.current().is_some_and(|seen| seen.writable)
         };
+        let connection = server.connection();
         tokio::select! {
             outcome = work => outcome,
             error = server.process.exit() => Err(error),
-            error = self.keep_up(server) => Err(error),
+            error = self.keep_up(server, &connection) => Err(error),
+            error = server.ignores_logins(&connection) => Err(error),
             () = self.primary.until(is_promoted) => Err(Error::new(Code::Server, "this standby was made writable without the agent")),
             () = watchdog => Err(Error::new(Code::Server, format!("the database server did not respond for {HANG_MAX:?}"))),
         }
     }
 
     /// Maintenance has a connection of its own, because its statements can wait behind commits that wait for a standby.
-    async fn keep_up(&self, server: &Server) -> Error {
+    async fn keep_up(&self, server: &Server, connection: &ReconnectingSession) -> Error {
         let directory = server.engine.directory();
-        let connection = server.connection();
         let mut behavior_due = Instant::now();
         loop {
             sleep(MAINTENANCE_INTERVAL).await;
@@ -401,7 +405,7 @@ impl Reconciler {
             }
             if Instant::now() >= behavior_due {
                 behavior_due = Instant::now() + BEHAVIOR_INTERVAL;
-                self.read_behavior(&connection).await;
+                self.read_behavior(connection).await;
             }
         }
     }
@@ -417,6 +421,25 @@ impl Reconciler {
 }
 
 impl Server {
+    /// Returns once the server leaves a new client waiting, while it still serves the `established` ones. A refusal is
+    /// a response, and a login may wait for a lock on the accounts.
+    async fn ignores_logins(&self, established: &ReconnectingSession) -> Error {
+        loop {
+            sleep(LOGIN_INTERVAL).await;
+            let logs_in =
+                async |limit| timeout(limit, self.engine.connect(self.port)).await.is_ok();
+            if logs_in(LOGIN_TIMEOUT).await {
+                continue;
+            }
+            let asking = established.with(|session| async move { session.has_lock_wait().await });
+            // The second attempt rules out that the whole host was paused during the first.
+            if matches!(asking.await, Ok(false)) && !logs_in(LOGIN_TIMEOUT / 3).await {
+                let message =
+                    format!("the database server accepted no new connection for {LOGIN_TIMEOUT:?}");
+                return Error::new(Code::Server, message);
+            }
+        }
+    }
     fn connection(&self) -> ReconnectingSession {
         ReconnectingSession::new(self.engine.clone(), self.port)
     }

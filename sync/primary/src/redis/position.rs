@@ -15,6 +15,9 @@ pub(super) struct Position {
     /// The term of the last writer whose data the server had, as of the promotion. `None` if the data is not the cluster's.
     pub(super) term: Option<Version>,
     pub(super) extent: Extent,
+    /// The last offset that a restarted standby had recorded, and otherwise zero. An older agent does not report it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) checkpoint: u64,
 }
 
 /// How much of a term's data a server has. The append-only file does not store the offset.
@@ -62,6 +65,7 @@ impl Position {
             is_current: true,
             term: Some(term),
             extent: Extent::Offset(offset),
+            checkpoint: 0,
         }
     }
 
@@ -76,6 +80,7 @@ impl Position {
                 None if keys > 0 => Extent::Keys(keys),
                 None => Extent::Empty,
             },
+            checkpoint: 0,
         }
     }
 
@@ -100,4 +105,8 @@ impl Mark {
     pub(super) fn includes(&self, other: &Self) -> bool {
         self.id == other.id && self.offset >= other.offset
     }
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }

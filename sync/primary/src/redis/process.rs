@@ -9,6 +9,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::checkpoint::Checkpoint;
 use super::position::Position;
 use super::reconciler::Reconciler;
 use super::server;
@@ -18,6 +19,7 @@ use super::{Redis, blocking, files};
 use crate::Result;
 use crate::data::directory::Directory;
 use crate::process::server::Process;
+use crate::process::server::is_suspended;
 use crate::reconciler::control_loop::{BACKOFF, STABLE_AFTER};
 use crate::state::view::Shutdown;
 
@@ -104,6 +106,8 @@ impl Redis {
         let config = self.0.config.clone();
         let node = self.view().quorum.node.id;
         let plan = blocking(move || server::plan(&config, node, databases)).await??;
+        let directory = plan.directory.clone();
+        let checkpoint = blocking(move || Checkpoint::read(&directory)).await??;
         let process = process.insert(Process::start(&self.0.launcher, plan.launch));
         let running = async {
             let config = &self.0.config;
@@ -112,6 +116,9 @@ impl Redis {
             let info = session.info("default").await?;
             self.update(|view| {
                 view.local.position = Position::restarted(&plan.stored, info.keys());
+                if let Some(checkpoint) = checkpoint {
+                    checkpoint.apply(&mut view.local.position);
+                }
                 view.local.promoted = plan.stored.promoted;
                 view.local.is_cache = keeper.is_cache();
                 view.local.databases = databases;
@@ -177,7 +184,7 @@ impl Redis {
             let seen = self.view().local.observation.as_ref().map(|it| it.at);
             let is_suspended =
                 match id.filter(|_| seen.is_none_or(|at| at.elapsed() > WATCH_INTERVAL)) {
-                    Some(id) => blocking(move || server::is_suspended(id)).await?,
+                    Some(id) => blocking(move || is_suspended(id)).await?,
                     None => false,
                 };
             self.update(|view| view.local.is_suspended = is_suspended);

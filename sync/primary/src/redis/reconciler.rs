@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use basic_sql::{Code, Error};
 use basic_writer::Version;
 use tokio::task::yield_now;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 use tracing::info;
 
+use super::checkpoint::Checkpoint;
 use super::handover::Stage;
 use super::position::{Mark, Position, Stored};
 use super::profile::Profile;
@@ -40,6 +42,8 @@ pub(super) struct Reconciler<'a> {
     saved: Option<Position>,
     /// The server has had a replication backlog.
     had_backlog: bool,
+    /// The last checkpoint, and the task that writes it.
+    checkpoint: Option<(Checkpoint, JoinHandle<()>)>,
 }
 
 impl<'a> Reconciler<'a> {
@@ -61,6 +65,7 @@ impl<'a> Reconciler<'a> {
             next_check: Instant::now(),
             saved: None,
             had_backlog: false,
+            checkpoint: None,
         }
     }
 
@@ -239,6 +244,33 @@ impl<'a> Reconciler<'a> {
             view.local.warnings = warnings;
         });
         self.next_check = Instant::now() + CHECK_INTERVAL;
+        self.record_offset().await
+    }
+
+    /// The writer's clients wait for this node's next observation, so the write runs beside it.
+    async fn record_offset(&mut self) -> Result<()> {
+        let reached = {
+            let view = self.redis.view();
+            Checkpoint::of(&view.local.position)
+                .filter(|_| view.own.is_streaming && !view.local.is_cache)
+        };
+        let is_due = |reached: &Checkpoint| {
+            self.checkpoint
+                .as_ref()
+                .is_none_or(|(last, task)| last != reached && task.is_finished())
+        };
+        if let Some(reached) = reached.filter(is_due)
+            && self.is_logged().await?
+        {
+            let directory = self.directory.clone();
+            let task = spawn_blocking(move || {
+                // A disk that fails has its own report.
+                if let Err(error) = reached.write(&directory) {
+                    tracing::debug!(%error, "cannot record the offset of Redis");
+                }
+            });
+            self.checkpoint = Some((reached, task));
+        }
         Ok(())
     }
 

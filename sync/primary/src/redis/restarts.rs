@@ -1,7 +1,7 @@
 //! What follows when several holders of the data have restarted together. No IO.
 //!
 //! A restarted server does not know its offset, and its log may lack its last writes. So the election waits for every
-//! standby, one of which may still have them in memory. That wait is limited here, and a server whose data may have
+//! holder, one of which may still have them. That wait is limited here, and a server whose data may have
 //! acknowledged writes that the new writer lacks saves it.
 
 use std::collections::BTreeSet;
@@ -12,18 +12,20 @@ use basic_writer::{Node, Phase, Record, Reports};
 use super::position::{Extent, Position};
 use super::view::{View, is_same_term};
 
-/// How long a restarted writer waits for a standby.
+/// How long a restarted writer waits for a standby, and restarted standbys for the writer.
 const STANDBY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct Restarts {
     waiting_since: Option<Instant>,
     is_overdue: bool,
+    /// The wait is for the writer, and not for a standby.
+    lacks_writer: bool,
     /// This server has restarted together with the writer, and a standby that may lack writes outranks it.
     is_outranked: bool,
     /// All holders had reported by then. A holder that has copied the data since looks as if it had not restarted.
     is_certain: bool,
-    /// The standbys without which the writer has resumed, until they are in sync.
+    /// The holders without which the writer has resumed, until they are in sync.
     pub(super) passed_over: BTreeSet<String>,
 }
 
@@ -41,6 +43,9 @@ impl View {
         };
         let is_fencing = matches!(record.phase, Phase::Fencing { .. });
         let is_waiting = self.awaits_holder(record);
+        if self.awaits_writer(record) != self.restarts.lacks_writer {
+            self.restarts.waiting_since = None;
+        }
         let is_restarted = self.local.position.is_restarted();
         let is_outranked = is_restarted
             && match is_fencing && !self.restarts.is_certain {
@@ -59,12 +64,18 @@ impl View {
             if !self.restarts.is_overdue {
                 tracing::warn!(absent = ?passed_over, "Redis no longer waits for these nodes after a restart");
             }
-        } else if !is_fencing && !self.is_leading() {
-            passed_over.clear();
+        } else if let Some(writer) = self.followed_writer() {
+            // The role may move again before those nodes return.
+            passed_over.clone_from(&writer.passed_over);
         }
-        passed_over.retain(|node| !self.status(node).is_some_and(|it| it.is_streaming));
+        passed_over.retain(|node| {
+            !self
+                .status(node)
+                .is_some_and(|it| it.is_streaming || it.is_leading)
+        });
         self.restarts = Restarts {
             waiting_since: since,
+            lacks_writer: self.awaits_writer(record),
             is_overdue,
             is_outranked,
             is_certain,
@@ -72,12 +83,17 @@ impl View {
         };
     }
 
-    /// Once the wait is over, lets the restarted writer count as having every write. In a cache, all holders do.
+    /// Once the wait is over, lets the restarted writer count as having every write. Without it, and in a cache, all
+    /// holders do.
     pub(super) fn vouch(&self, reports: &mut Reports<Position>) {
         let Some(record) = self.record().filter(|_| self.restarts.is_overdue) else {
             return;
         };
-        let count = if self.local.is_cache { usize::MAX } else { 1 };
+        let count = if self.local.is_cache || self.awaits_writer(record) {
+            usize::MAX
+        } else {
+            1
+        };
         for node in record.holders().take(count) {
             if let Some(report) = reports.get_mut(&node.name) {
                 report.data_term = report.data_term.max(1);
@@ -95,7 +111,7 @@ impl View {
         let position = &self.local.position;
         let is_passed_over = (self.source())
             .is_some_and(|it| it.passed_over.contains(&self.quorum.node.name))
-            && matches!(position.extent, Extent::Offset(_))
+            && matches!(position.extent, Extent::Offset(_) | Extent::RestartedWriter)
             && !is_same_term(position.term, self.term);
         self.restarts.is_outranked || is_passed_over
     }
@@ -115,13 +131,29 @@ impl View {
             let is_led = (self.status(&record.writer.name)).is_some_and(|it| it.is_leading);
             return !is_led && positions().flatten().any(|it| it.term.is_none());
         }
-        self.position_of(record.last_writer())
-            .is_some_and(|writer| {
-                writer.extent == Extent::RestartedWriter
-                    && writer.is_current
-                    && positions().flatten().all(|it| it.term <= writer.term)
-                    && positions().any(|it| it.is_none())
-            })
+        self.awaits_writer(record)
+            || self
+                .position_of(record.last_writer())
+                .is_some_and(|writer| {
+                    writer.extent == Extent::RestartedWriter
+                        && writer.is_current
+                        && positions().flatten().all(|it| it.term <= writer.term)
+                        && positions().any(|it| it.is_none())
+                })
+    }
+
+    /// Whether the writer's agent is absent, and all standbys are back with the data of its term.
+    fn awaits_writer(&self, record: &Record) -> bool {
+        let positions = || record.standbys.iter().map(|node| self.position_of(node));
+        let has_restarted = positions().flatten().any(Position::is_restarted)
+            && positions().all(|position| {
+                position.is_some_and(|position| is_same_term(position.term, self.term))
+            });
+        // The takeover that ends the wait begins another term.
+        let is_taking_over = matches!(record.phase, Phase::Fencing { .. })
+            && self.restarts.lacks_writer
+            && positions().all(|position| position.is_some_and(|position| position.is_current));
+        self.status(&record.last_writer().name).is_none() && (has_restarted || is_taking_over)
     }
 
     /// Whether this node is a holder, and only some of the standbys have outlived the writer's server.

@@ -1,10 +1,10 @@
 //! The server's directory, its command line, and the checks before it is used.
 
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use basic_os::paths;
 use basic_os::{atomic, saved};
@@ -223,13 +223,6 @@ pub(super) async fn is_logged(session: &mut Session, directory: &Directory) -> R
     }
     let directory = directory.clone();
     Ok(!blocking(move || files::is_first_rewrite(&directory)).await??)
-}
-
-/// Whether the process is stopped by a signal or a debugger. Blocks.
-pub(super) fn is_suspended(process: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
-    state.is_some_and(|it| it.starts_with(['T', 't']))
 }
 
 /// Whether the server has exited because it cannot read its files.

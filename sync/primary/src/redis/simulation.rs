@@ -9,6 +9,7 @@ use std::time::Instant;
 use basic_writer::simulation::{Entry, Model, RESUMPTION_MAX, index, seconds};
 use basic_writer::{Quorum, TICK, Version};
 
+use super::checkpoint::Checkpoint;
 use super::handover::{Role, Stage};
 use super::position::{Mark, Position, Stored};
 use super::view::{Access, Goal, Local, Observation, View, is_same_term};
@@ -55,6 +56,12 @@ struct Server {
     replies: VecDeque<Reply>,
 }
 
+#[derive(Default)]
+struct Files {
+    stored: Stored,
+    checkpoint: Option<Checkpoint>,
+}
+
 /// A reply that the relay holds.
 struct Reply {
     /// The length of the log after its write.
@@ -74,7 +81,7 @@ impl Server {
 
 impl Model for Node {
     type View = View;
-    type Files = Stored;
+    type Files = Files;
 
     fn view(quorum: Quorum, now: Instant) -> View {
         let mut view = View::new(quorum, now);
@@ -136,12 +143,15 @@ impl Tasks<'_> {
         }
         let id = self.world.random().to_string();
         let host = &mut self.world.hosts[self.at];
-        if host.files.node != self.agent.view.quorum.node.id {
-            host.files = Stored::default();
+        if host.files.stored.node != self.agent.view.quorum.node.id {
+            host.files.stored = Stored::default();
         }
         let local = &mut self.agent.view.local;
-        local.position = Position::restarted(&host.files, host.store.log.len() as u64);
-        local.promoted = host.files.promoted;
+        local.position = Position::restarted(&host.files.stored, host.store.log.len() as u64);
+        if let Some(checkpoint) = host.files.checkpoint {
+            checkpoint.apply(&mut local.position);
+        }
+        local.promoted = host.files.stored.promoted;
         self.agent.model.server = Some(Server {
             id,
             base: host.store.log.len(),
@@ -156,6 +166,7 @@ impl Tasks<'_> {
 
     /// Redis survives the loss of one host, and a restart of all. A restarted server does not know its offset. So if
     /// the writer and only some of its standbys restart or stay away, the others are preferred, although they may lack writes.
+    /// If the writer stays away after a restart of all, the writes after the standbys' checkpoints may be missing too.
     fn excuse_several_restarts(&mut self) -> Option<()> {
         let record = self.agent.view.record()?;
         let has_restarted = |node: &basic_writer::Node| {
@@ -167,7 +178,13 @@ impl Tasks<'_> {
         };
         let restarted = record.standbys.iter().filter(|it| has_restarted(it));
         let is_mixed = (1..record.standbys.len()).contains(&restarted.count());
-        if is_mixed
+        let lacks_writer = self
+            .agent
+            .view
+            .restarts
+            .passed_over
+            .contains(&record.last_writer().name);
+        if (is_mixed || lacks_writer)
             && has_restarted(record.last_writer())
             && self.agent.view.election.preparing().is_some()
         {
@@ -270,7 +287,7 @@ impl Tasks<'_> {
             return None;
         } else if server.storing.is_some() {
             world.sync(at).then_some(())?;
-            world.hosts[at].files = server.storing.take()?;
+            world.hosts[at].files.stored = server.storing.take()?;
         }
         if server.observed.is_none() {
             self.agent.model.observations += 1;
@@ -296,7 +313,10 @@ impl Tasks<'_> {
         let host = &mut self.world.hosts[self.at];
         let view = &mut self.agent.view;
         let server = self.agent.model.server.as_mut()?;
-        let mut stored = host.files.clone();
+        let mut stored = host.files.stored.clone();
+        if view.own.is_streaming && id.is_multiple_of(4) {
+            host.files.checkpoint = Checkpoint::of(&view.local.position);
+        }
         view.local.is_profile_final |= view.access().stage == Stage::Quiet;
         match view.goal() {
             Goal::Follow(source) => {
@@ -319,7 +339,7 @@ impl Tasks<'_> {
             }
             Goal::Offer | Goal::Lead | Goal::Wait => {}
         }
-        server.storing = Some(view.to_store(&stored)).filter(|it| *it != host.files);
+        server.storing = Some(view.to_store(&stored)).filter(|it| *it != host.files.stored);
         Some(())
     }
 }
@@ -391,6 +411,28 @@ fn after_a_restart_of_all_servers_the_standbys_wait_for_the_writer() {
         (1..3).for_each(|at| world.start(at));
         assert!(!world.run(seconds(5)));
         assert!(world.agent(1).election().waiting_for().contains("n0"));
+    });
+}
+
+#[test]
+fn without_the_writer_the_standby_with_more_data_resumes_and_the_writers_data_is_saved() {
+    check(|world, variant| {
+        let slow = 1 + variant % 2;
+        world.hang_disk(slow);
+        world.run(seconds(1));
+        let older = world.hosts[3 - slow].store.log.clone();
+        world.run(seconds(2));
+        let written = world.hosts[0].store.log.clone();
+        world.all().for_each(|at| world.kill(at));
+        world.heal();
+        world.kill(0);
+        world.expect_writes(2 * RESUMPTION_MAX);
+        assert!(world.hosts[world.writer()].store.log.starts_with(&older));
+        world.run(seconds(3));
+        world.hand_over(3 - world.writer());
+        world.run(seconds(5));
+        world.recover();
+        assert_eq!(world.agent(0).model.saved, written);
     });
 }
 

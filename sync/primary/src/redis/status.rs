@@ -39,7 +39,7 @@ pub(super) struct Status {
     pub(super) moves_clients: bool,
     pub(super) is_sending: bool,
     pub(super) is_resuming: bool,
-    /// The standbys that were absent when this writer resumed after a restart.
+    /// The holders that were absent when this writer resumed after a restart.
     pub(super) passed_over: BTreeSet<String>,
     /// The product and its modules, in words.
     pub(super) server: String,

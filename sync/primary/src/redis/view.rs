@@ -25,6 +25,8 @@ const REJECTION_TIME: Duration = Duration::from_secs(600);
 const DEFERENCE_MAX: Duration = Duration::from_secs(2);
 /// How long an override of the cluster's writer also applies to Redis.
 const OVERRIDE_TIME: Duration = Duration::from_secs(5);
+/// How long clients and the app's start wait while absent nodes block the election. It exceeds the wait after a restart.
+const BLOCKED_MAX: Duration = Duration::from_secs(15);
 /// The most observations that wait for a standby. Later replies share the newest one.
 const HELD_MAX: usize = 256;
 
@@ -88,6 +90,7 @@ pub(super) struct Access {
     /// The writer's server also accepts commands.
     pub(super) is_open: bool,
     pub(super) stage: Stage,
+    /// No writer is to be expected soon, so clients are refused at once and do not occupy the app's workers.
     pub(super) is_cut_off: bool,
     pub(super) is_stopping: bool,
     pub(super) upstream: Option<(Version, String)>,
@@ -138,6 +141,9 @@ pub(super) struct View {
     overrides_until: Instant,
     /// Since when the writer of both records has been unreachable.
     undecided_since: Option<Instant>,
+    /// Since when absent nodes have kept Redis from getting a writer, and whether that is longer than `BLOCKED_MAX`.
+    blocked_since: Option<Instant>,
+    is_blocked: bool,
 }
 
 impl Store for View {
@@ -195,6 +201,15 @@ impl Store for View {
         }
         self.own = self.describe(now);
         self.follow_resumption(now);
+        let is_led = self
+            .record()
+            .and_then(|record| self.status(&record.writer.name))
+            .is_some_and(|writer| writer.is_leading);
+        let waits = !is_led && !self.election.waiting_for().is_empty();
+        self.blocked_since = waits.then(|| self.blocked_since.unwrap_or(now));
+        self.is_blocked = self
+            .blocked_since
+            .is_some_and(|since| now >= since + BLOCKED_MAX);
         self.check_invariants();
         self.proposal.clone()
     }
@@ -229,6 +244,8 @@ impl View {
             cluster: None,
             overrides_until: now,
             undecided_since: None,
+            blocked_since: None,
+            is_blocked: false,
         }
     }
 
@@ -367,7 +384,7 @@ impl View {
             writer: serving.map(|record| record.writer.name.clone()),
             is_open,
             stage: serving.map_or(Stage::Closed, |_| self.stage(is_open)),
-            is_cut_off,
+            is_cut_off: is_cut_off || self.is_blocked,
             is_stopping: self.shutdown.is_some(),
             upstream: self.local.upstream.clone().filter(is_wanted),
             peers: self.peers.keys().cloned().collect(),
@@ -389,12 +406,13 @@ impl View {
     }
 
     /// Whether the app can use Redis. A server that runs must also have taken its place, for a rolling restart.
+    ///
+    /// The app also starts if Redis waits for absent nodes, because some of its pages may not need Redis.
     pub(super) fn has_started(&self) -> bool {
         let is_placed = (self.own.is_leading || self.own.is_streaming)
             && (self.record()).is_some_and(|record| record.has_placed(&self.quorum.node));
-        self.listening == Some(Ok(()))
-            && self.access().is_open
-            && (is_placed || self.failure.is_some())
+        let is_usable = self.access().is_open && (is_placed || self.failure.is_some());
+        self.listening == Some(Ok(())) && (is_usable || self.is_blocked)
     }
 
     /// Whether this node's source has reported more data than this node has.

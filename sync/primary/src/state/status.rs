@@ -50,6 +50,9 @@ pub(crate) struct Status {
     pub(crate) candidacy: Candidacy,
     /// The disk of the data is full. An older agent does not report it.
     pub(crate) full: bool,
+    /// An older agent does not report it.
+    #[serde(skip_serializing_if = "HostReport::is_default")]
+    pub(crate) host: HostReport,
     pub(crate) waiting: bool,
     pub(crate) sees_writer: bool,
     /// The node's app can reach the writer's server.
@@ -65,6 +68,32 @@ pub(crate) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) behavior: Option<Arc<Behavior>>,
     pub(crate) problems: Vec<Error>,
+}
+
+/// What the agent knows about its node beyond the database, and the election must respect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct HostReport {
+    /// See [`Report::is_second_choice`].
+    pub is_second_choice: bool,
+    /// The node is not preferred as a successor, but is as the writer, because no other would do better.
+    #[serde(skip)]
+    pub keeps_role: bool,
+    /// See [`Report::lacks_storage`].
+    pub lacks_storage: bool,
+    /// The node's app cannot create files.
+    pub is_unwritable: bool,
+    /// The proxies avoid the node's app, because it is unhealthy or drained.
+    pub is_out_of_rotation: bool,
+    /// The other nodes that lack files of this one, and that its responses do not wait for.
+    pub lagging: std::collections::BTreeSet<String>,
+}
+
+impl HostReport {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -135,6 +164,8 @@ impl Status {
         report.has_backlog = self.backlog > 0;
         report.preferred = self.candidacy == Candidacy::Preferred;
         report.is_full = self.full;
+        report.is_second_choice = self.host.is_second_choice;
+        report.lacks_storage = self.host.lacks_storage;
         report.leaving = self.candidacy == Candidacy::Leaving;
         report.sees_writer = self.sees_writer;
         report.waiting = self.waiting;

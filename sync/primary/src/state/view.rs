@@ -10,6 +10,7 @@ use basic_writer::{
 };
 
 use crate::Config;
+use crate::HostReport;
 use crate::data::directory::{Directory, Member};
 use crate::data::history::{Log, Position};
 use crate::state::access::{Access, Route};
@@ -77,6 +78,9 @@ pub(crate) enum Shutdown {
 pub(crate) struct View {
     pub(crate) config: Arc<Config>,
     pub(crate) membership: Membership,
+    pub(crate) host: HostReport,
+    /// The writer has last reported that this node lacks its files. That still counts once the writer is lost.
+    pub(crate) lags: bool,
     /// Why this node must not found a cluster.
     pub(crate) isolation: Option<String>,
     pub(crate) quorum: Quorum,
@@ -142,6 +146,9 @@ impl Store for View {
             self.held = None;
             self.requests.end_term();
         }
+        if let Some(writer) = self.record().and_then(|record| self.leader(record)) {
+            self.lags = writer.host.lagging.contains(&self.config.node);
+        }
         self.own = self.describe();
         self.collect_reports()
     }
@@ -181,6 +188,8 @@ impl View {
         Self {
             config,
             membership: Membership::default(),
+            host: HostReport::default(),
+            lags: false,
             isolation: None,
             quorum,
             election: Election::default(),
@@ -354,11 +363,18 @@ impl View {
         record.is_some_and(|record| record.standbys.contains(&self.quorum.node))
     }
 
-    /// The nodes whose app may be sent requests.
+    /// The nodes whose app may be sent requests. Trouble with files excludes a node only while another can serve.
     pub(crate) fn serving(&self) -> BTreeSet<String> {
-        let nodes = self.peers.iter().chain([(&self.config.node, &self.own)]);
-        nodes
-            .filter(|(_, status)| status.relaying)
+        let nodes = || self.peers.iter().chain([(&self.config.node, &self.own)]);
+        let has_files = |node: &String, host: &HostReport| {
+            let lags = nodes().any(|(_, other)| other.host.lagging.contains(node));
+            !(lags || host.lacks_storage || host.is_unwritable)
+        };
+        let relaying = || nodes().filter(|(_, status)| status.relaying);
+        let has_alternative = relaying()
+            .any(|(node, status)| !status.host.is_out_of_rotation && has_files(node, &status.host));
+        relaying()
+            .filter(|(node, status)| !has_alternative || has_files(node, &status.host))
             .map(|(node, _)| node.clone())
             .collect()
     }
@@ -497,6 +513,8 @@ impl View {
         let is_settled = (local.service == Service::Serving || !self.config.has_server())
             && local.promoted.is_none_or(|term| Some(term) == self.term);
         let intact = self.member().is_some_and(|member| member.intact);
+        let is_writer = record.is_some_and(|record| record.writer == self.quorum.node);
+        let is_preferred = self.membership.accepting || self.host.keeps_role && is_writer;
         let route = self.route();
         let failure = self
             .listening
@@ -549,12 +567,13 @@ impl View {
             },
             candidacy: if self.leaving {
                 Candidacy::Leaving
-            } else if self.membership.accepting && !local.is_full {
+            } else if is_preferred && !local.is_full {
                 Candidacy::Preferred
             } else {
                 Candidacy::LastResort
             },
             full: local.is_full,
+            host: self.host.clone(),
             waiting: !self.election.waiting_for().is_empty(),
             sees_writer: record.is_some_and(|record| self.peers.contains_key(&record.writer.name)),
             relaying: self.listening == Some(Ok(()))
@@ -584,15 +603,18 @@ impl View {
     fn collect_reports(&self) -> Reports<Position> {
         let mut own = self.own.report();
         own.is_copying = self.local.is_copying;
+        own.needs_lease = self.config.serves_only_on_writer;
         own.busy = self.local.service != Service::Closed;
         own.confirmation = match self.local.current() {
             Some(_) => self.local.stamp.confirmation.clone(),
             None => Confirmation::NotRequired,
         };
-        let peers = self
-            .peers
-            .iter()
-            .map(|(node, peer)| (node.clone(), peer.report()));
+        let peers = self.peers.iter().map(|(node, peer)| {
+            let mut report = peer.report();
+            // A node must not become a standby without the files that this one has acknowledged alone.
+            report.has_never_followed |= self.host.lagging.contains(node);
+            (node.clone(), report)
+        });
         peers.chain([(self.config.node.clone(), own)]).collect()
     }
 }

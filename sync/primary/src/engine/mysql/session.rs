@@ -411,6 +411,15 @@ impl Session for Connection {
         Ok(self.column(sql).await?.into_iter().collect())
     }
 
+    async fn has_lock_wait(&self) -> Result<bool> {
+        // The server has only these state names for the locks outside InnoDB.
+        let sql = "SELECT 'table' FROM information_schema.processlist \
+            WHERE time > 0 AND (state LIKE 'Waiting for %lock' OR state = 'Waiting for table flush') \
+            UNION SELECT 'row' FROM information_schema.innodb_trx \
+            JOIN information_schema.processlist ON id = trx_mysql_thread_id WHERE trx_state = 'LOCK WAIT' AND time > 0";
+        Ok(!self.column(sql).await?.is_empty())
+    }
+
     async fn quiesce(&self) -> Result<bool> {
         self.rows("SET GLOBAL event_scheduler = OFF").await?;
         self.rows("SET GLOBAL read_only = ON").await.map(|_| true)

@@ -288,6 +288,15 @@ impl Session for Connection {
         Ok(self.column(sql).await?.into_iter().collect())
     }
 
+    async fn has_lock_wait(&self) -> Result<bool> {
+        // Clients with a short `lock_timeout` never wait for long, so the holder counts too. Workers wait for advisory
+        // locks by design.
+        let sql = "SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid) \
+            WHERE xact_start < now() - interval '1 s' AND locktype <> 'advisory' \
+            AND (NOT granted OR locktype = 'relation' AND mode = 'AccessExclusiveLock') LIMIT 1";
+        Ok(!self.column(sql).await?.is_empty())
+    }
+
     async fn quiesce(&self) -> Result<bool> {
         Ok(false)
     }
