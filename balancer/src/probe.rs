@@ -17,6 +17,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CONNECTION, HOST, HeaderValue, USER_AGENT};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, StatusCode, Uri};
+use http_body_util::BodyExt as _;
 use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -134,38 +135,45 @@ enum CheckError {
     Call(#[from] call::CallError),
 }
 
-/// Why [`check_once`] failed.
-#[derive(Clone, Debug)]
+/// What the agent's own requests have in their `User-Agent`.
 #[doc(hidden)]
-pub struct FailedCheck {
-    pub message: String,
-    /// The status of the response, if there was one.
-    pub status: Option<u16>,
-}
+pub const PROBE_AGENT: &str = "basic-agent-probe";
+
+/// How long a check goes on reading a body that it does not need. Many apps log an error if the client leaves early.
+const BODY_TIME_MAX: Duration = Duration::from_millis(20);
+
+/// Why [`request_once`] or the check of its status failed.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+#[doc(hidden)]
+pub struct FailedCheck(CheckError);
 
 impl FailedCheck {
     /// The failure of a check that got no response within `limit`.
     pub fn timed_out(limit: Duration) -> Self {
-        CheckError::TimedOut(limit).into()
+        Self(CheckError::TimedOut(limit))
+    }
+
+    /// The failure of a check that got this status.
+    pub fn rejected(status: StatusCode) -> Self {
+        Self(CheckError::Status(status))
     }
 }
 
-impl From<CheckError> for FailedCheck {
-    fn from(error: CheckError) -> Self {
-        Self {
-            message: error.to_string(),
-            status: match error {
-                CheckError::Status(status) => Some(status.as_u16()),
-                _ => None,
-            },
-        }
-    }
-}
-
-/// Makes one check, for a caller that has its own timeout and thresholds.
+/// Makes one request, for a caller that has its own timeout and judges the response itself. There is no response to judge
+/// if the check only connects, or is a gRPC call.
 #[doc(hidden)]
-pub async fn check_once(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), FailedCheck> {
-    Ok(check(config, options).await?)
+pub async fn request_once(
+    config: &ProbeConfig,
+    options: &ProbeOptions,
+) -> Result<Option<http::Response<()>>, FailedCheck> {
+    request(config, options).await.map_err(FailedCheck)
+}
+
+/// Whether a check with these settings is an ordinary HTTP request.
+#[doc(hidden)]
+pub fn is_http(config: &ProbeConfig, options: &ProbeOptions) -> bool {
+    !options.connect_only && config.path.path() != call::METHOD
 }
 
 /// Constructors for a running probe.
@@ -291,6 +299,18 @@ async fn probe(
 }
 
 async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), CheckError> {
+    match request(config, options).await? {
+        Some(response) if !options.accepts(response.status()) => {
+            Err(CheckError::Status(response.status()))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn request(
+    config: &ProbeConfig,
+    options: &ProbeOptions,
+) -> Result<Option<http::Response<()>>, CheckError> {
     let target = &config.target;
     let is_call = config.path.path() == call::METHOD;
     let version = if is_call {
@@ -306,10 +326,11 @@ async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), Check
             source,
         })?;
     if options.connect_only {
-        return Ok(());
+        return Ok(None);
     }
     if is_call {
-        return Ok(call::check(stream, target.scheme()).await?);
+        call::check(stream, target.scheme()).await?;
+        return Ok(None);
     }
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut request = Request::new(Empty::<Bytes>::new());
@@ -320,20 +341,21 @@ async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), Check
     }
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    headers.insert(USER_AGENT, HeaderValue::from_static("basic-agent-probe"));
+    headers.insert(USER_AGENT, HeaderValue::from_static(PROBE_AGENT));
     headers.extend(options.headers.clone());
-    let response = sender.send_request(request);
-    let response = tokio::select! {
-        response = response => response?,
+    let responding = async {
+        let (head, mut body) = sender.send_request(request).await?.into_parts();
+        let _ = timeout(BODY_TIME_MAX, async {
+            while let Some(Ok(_)) = body.frame().await {}
+        })
+        .await;
+        Ok(Some(http::Response::from_parts(head, ())))
+    };
+    tokio::select! {
+        response = responding => response,
         // The connection is driven here so that it ends with the check. If it ends first, the
         // response future reports the outcome.
         ended = drive(connection) => match ended {},
-    };
-    let status = response.status();
-    if options.accepts(status) {
-        Ok(())
-    } else {
-        Err(CheckError::Status(status))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_control::conditions::Conditions;
 use basic_balancer::Target;
 use basic_membership::Cluster;
 use basic_sync::net::Handle;
@@ -32,6 +33,7 @@ pub(crate) struct Core {
     pub(crate) records: Records,
     pub(crate) events: Events,
     pub(crate) rpc: Rpc,
+    pub(crate) conditions: Conditions,
     pub(crate) connector: Connector,
     pub(crate) advertised: std::net::SocketAddr,
     pub(crate) peer_statistics: Arc<peer_port::Statistics>,
@@ -134,7 +136,10 @@ impl Core {
         tasks.spawn("hooks", delivering);
         let rpc = Rpc::new(cluster.clone(), connector.clone());
         tasks.spawn("calls from peers", rpc.clone().serve(incoming_control));
+        let conditions = Conditions::new(cluster.clone());
+        tasks.spawn("conditions", conditions.clone().exchange(rpc.clone()));
         Ok(Self {
+            conditions,
             cluster,
             replica,
             records,

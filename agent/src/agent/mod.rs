@@ -26,6 +26,7 @@ use basic_agent_autopilot::continuous::Occasion;
 use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_autopilot::systemd;
 use basic_agent_rollout::files::Files;
+use basic_agent_wiring::attendance;
 use basic_balancer::RunningProxy;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
@@ -98,6 +99,8 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         signals::reload_on(hangups, Arc::clone(&agent.reloader)),
     );
 
+    agent.tasks.spawn("watchdog", systemd::feed_watchdog());
+
     let guard = ShutdownGuard::start(&settings.units()).await;
     let mut guard = guard.unwrap_or_else(|error| {
         warn!(%error, "a shutdown of this host may stop the app before its requests have ended");
@@ -122,8 +125,9 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
                     agent.events.stopping(&StopReason::Signal(name));
                     break Ok(());
                 }
-                _ = stopping.wait_for(|stop| *stop) => {
+                () = async { drop(stopping.wait_for(|stop| *stop).await) } => {
                     info!("asked to leave; stopping");
+                    attendance::expect(&agent.cluster, &agent.records, false).await;
                     agent.events.stopping(&StopReason::Asked);
                     break Ok(());
                 }
@@ -249,6 +253,7 @@ impl Agent {
     fn activation(&self) -> impl Future<Output = ()> + use<> {
         let cluster = self.cluster.clone();
         let replica = self.replica.clone();
+        let records = self.records.clone();
         let database = self.database.clone();
         let directories = self.directories.clone();
         let succession = self.succession.clone();
@@ -284,6 +289,7 @@ impl Agent {
             systemd::notify("READY=1");
             listeners::release_unused();
             info!(took_ms = began.elapsed().as_millis(), "ready");
+            attendance::expect(&cluster, &records, systemd::is_service()).await;
             if let Some(directories) = directories {
                 withdraw_while_behind(&directories, &cluster).await;
             }

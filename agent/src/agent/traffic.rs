@@ -114,7 +114,7 @@ impl Traffic {
         let opened_primary = voter.clone().and_then(|voter| {
             OpenedPrimary::new(
                 settings,
-                cluster,
+                &core.conditions,
                 &core.rpc,
                 voter,
                 database_server::launcher(),
@@ -127,7 +127,7 @@ impl Traffic {
                 primary.clone().filter(|_| settings.database.is_primary()),
                 core.connector.clone(),
                 incoming,
-                cluster.clone(),
+                core.conditions.clone(),
                 replica.clone(),
                 records.clone(),
             )
@@ -139,12 +139,10 @@ impl Traffic {
         let pages = primary
             .clone()
             .filter(|_| settings.replicates_sqlite_files());
-        let directories = start_directories(settings, &core, pages, tasks)?;
+        let directories = start_directories(settings, &core, pages, voter.clone(), tasks)?;
         let supervisor = start_supervisor(settings, reloaded, &core, app.clone(), tasks)?;
+        supervisor.observe_with(core.conditions.clone(), records.clone(), primary.clone());
         let stores = Stores {
-            is_worse_successor: (opened_primary.as_ref())
-                .map(|it| it.is_worse_successor.clone())
-                .unwrap_or_default(),
             voter: voter.clone(),
             primary,
             database: database.clone(),
@@ -244,6 +242,9 @@ impl Traffic {
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
         let proxy = match roles.gate(database.as_ref(), settings, cluster).await {
+            Some(gate) if settings.public.server.is_some() => proxy.with_write_gate(
+                basic_agent_wiring::static_files::gate(gate, cluster.identity().id.as_str()),
+            ),
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };
@@ -281,15 +282,22 @@ fn start_directories(
     settings: &Settings,
     core: &Core,
     pages: Option<Primary>,
+    voter: Option<Voter>,
     tasks: &mut Tasks,
 ) -> Result<Option<Directories>, RunError> {
     let Some(own) = directories::settings_for(settings) else {
         return Ok(None);
     };
     let sqlite = Some(directories::sqlite::access(settings, pages.clone()));
-    let (directories, replicating) =
-        directories::open_with(&own, sqlite, &core.cluster, &core.rpc, core.records.clone())
-            .map_err(RunError::feature("directories"))?;
+    let (directories, replicating) = directories::open_with(
+        &own,
+        sqlite,
+        voter,
+        &core.cluster,
+        &core.rpc,
+        core.records.clone(),
+    )
+    .map_err(RunError::feature("directories"))?;
     tasks.spawn("directories", replicating);
     if let Some(pages) = pages {
         let following = primary::follow_sqlite_files(pages, directories.clone());

@@ -1,7 +1,6 @@
 //! Starts what chooses the writer besides row replication, and what runs only on the writer.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
@@ -26,7 +25,6 @@ use crate::tasks::Tasks;
 
 /// The parts that hold the app's state, or choose its writer.
 pub(super) struct Stores {
-    pub(super) is_worse_successor: Arc<AtomicBool>,
     pub(super) voter: Option<Voter>,
     pub(super) primary: Option<Primary>,
     pub(super) database: Option<Database>,
@@ -40,8 +38,6 @@ pub(crate) struct Roles {
     /// `None` if nothing runs only on the writer.
     pub(super) placement: Option<Arc<Placement>>,
     pub(crate) primary: Option<Primary>,
-    /// While this is set, another standby is preferred as the next writer.
-    pub(crate) is_worse_successor: Arc<AtomicBool>,
     only_on_writer: bool,
     has_server: bool,
 }
@@ -56,7 +52,6 @@ impl Roles {
     ) -> Result<Self, RunError> {
         let Core { cluster, rpc, .. } = core;
         let Stores {
-            is_worse_successor,
             voter,
             primary,
             database,
@@ -93,7 +88,7 @@ impl Roles {
         }
         let (redis, running) = RedisNode::new(
             settings,
-            cluster.clone(),
+            core.conditions.clone(),
             core.advertised,
             rpc.clone(),
             core.records.clone(),
@@ -120,13 +115,13 @@ impl Roles {
             primary.clone().filter(|_| !settings.database.is_primary()),
             only_on_writer,
         )
-        .with_redis(redis);
+        .with_redis(redis)
+        .with_conditions(core.conditions.clone(), settings);
         Ok(Self {
             writer,
             jobs,
             placement,
             primary,
-            is_worse_successor,
             only_on_writer,
             has_server,
         })

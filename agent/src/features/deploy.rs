@@ -38,9 +38,12 @@ pub(super) fn start(
         writer: roles.writer.clone(),
         deployments: deployments.clone(),
         site,
-        proofs,
-        is_worse_successor: roles.is_worse_successor.clone(),
+        conditions: core.conditions.clone(),
     });
+    tasks.spawn(
+        "result of the last test",
+        proofs.report_failure(core.conditions.clone()),
+    );
     tasks.spawn("fingerprints", fingerprints.clone().run());
     features.monitored.push(fingerprints);
     let (rate, counting) = ErrorRate::new(

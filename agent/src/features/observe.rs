@@ -6,6 +6,7 @@ use basic_agent_observe::alerts::Alerts;
 use basic_agent_observe::logs::Logs;
 use basic_agent_observe::nodes::Nodes;
 use basic_agent_observe::traces::Traces;
+use basic_agent_wiring::attendance::Attendance;
 
 use super::Context;
 use crate::agent::core::Core;
@@ -70,6 +71,9 @@ pub(super) fn start(
     tasks.spawn("time series", recording);
     features.monitored.push(Arc::new(series.clone()));
     features.routes.push(api::series::routes(series));
+
+    let attendance = Attendance::new(cluster.clone(), context.core.records.clone());
+    features.monitored.push(Arc::new(attendance));
 
     let nodes = Nodes::new(context.monitor.clone(), rpc.clone());
     features.routes.push(api::nodes::routes(nodes));

@@ -21,6 +21,7 @@ pub(super) async fn start(
 ) -> (Arc<SiteWatch>, Arc<Proofs>) {
     let core = context.core;
     let site = SiteWatch::new(site::Parts {
+        conditions: core.conditions.clone(),
         settings: context.reloader.loaded(),
         cluster: core.cluster.clone(),
         rpc: core.rpc.clone(),

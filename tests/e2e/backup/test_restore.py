@@ -129,9 +129,14 @@ def test_a_restore_that_leaves_some_tables_is_reported_and_keeps_the_writer(mana
     assert "repeat the restore" in standby.cli("restore --as-new --delete-newer", backup, code=1)
     for host in managed:
         wait(lambda host=host: "restore-unfinished" in kinds(host))
-    wait(lambda: "app-unhealthy" in kinds(writer))
-    # A failing app loses the role within a second or two.
+
+    def visit():
+        writer.request(writer.proxy, "/table/parts").expect(500)
+
+    wait(lambda: visit() or "app-unhealthy" in kinds(writer))
+    # An app that fails its visitors loses the role within a few seconds.
     for _ in range(50):
+        visit()
         assert standby.status()["writer"] == writer.name
         time.sleep(0.1)
 

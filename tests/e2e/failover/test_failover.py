@@ -2,6 +2,7 @@
 
 import errno
 import json
+import json
 import os
 import random
 import shlex
@@ -260,9 +261,13 @@ def small_disk(hosts):
     run("umount", "--lazy", host.data)
 
 
+def stored_writer(vote):
+    return json.loads(vote.read_text())["known"]["record"]["writer"]["name"]
+
+
 @pytest.mark.soak
 @sqlite_only
-def test_a_voter_with_a_full_disk_stops_no_handover(hosts, small_disk):
+def test_a_voter_with_a_full_disk_stores_its_vote_for_a_handover(hosts, small_disk):
     hosts.start(*SCHEMA)
     hosts.wait_redundant()
     history, filler = History(timeout=6), small_disk.data / "filler"
@@ -274,7 +279,8 @@ def test_a_voter_with_a_full_disk_stops_no_handover(hosts, small_disk):
         writer.cli("database writer", successor.name)
         wait(lambda: all(host.status()["writer"] == successor.name for host in healthy))
         progress()
-        small_disk.wait_problem("space")
+        vote = small_disk.data / "writer.json"
+        wait(lambda: stored_writer(vote) == successor.name)
         filler.unlink()
     hosts.wait_redundant()
     history.check(hosts)

@@ -258,7 +258,9 @@ def test_an_upload_without_a_copy_is_acknowledged_only_by_a_writer_without_stand
     witness.start_witness()
     hosts.wait_redundant([writer, standby], [witness])
     assert "Basic-Replication" not in upload(writer, "small", "fits").expect(200).headers
-    assert "outcome-unknown" in upload(writer, "large", "x" * (2 << 20)).expect(503).text
+    large = upload(writer, "large", "x" * (2 << 20)).expect(200)
+    assert large.headers["Basic-Replication"] == "pending"
+    assert writer.status()["failover"]["standbys"] == []
     standby.kill()
     assert upload(writer, "alone", "text").expect(200).headers["Basic-Replication"] == "pending"
     assert writer.status()["failover"]["standbys"] == []

@@ -145,7 +145,7 @@ def test_a_failover_avoids_the_standby_that_has_failed_its_test(boot, directory)
         damage, repair, _ = DEFECTS["permission"]
         second.sh(damage)
         first.sh(f"basic-agent handover --test {second.name}", code=1)
-        wait(second.sh, "journalctl -u basic-agent | grep 'another standby is preferred'")
+        wait(second.sh, "basic-agent status | grep 'not preferred as the writer: it has failed'")
         first.destroy()
         wait(lambda: internet.request("/", third)[0] == 200)
         assert writer_of([third, second]) is third

@@ -274,17 +274,17 @@ def test_an_override_and_a_removal_apply_to_redis(bare):
     ledger.check([second])
 
 
-def test_after_an_outage_redis_waits_for_the_writer_until_it_is_removed(bare):
+def test_after_an_outage_redis_resumes_without_the_writer_and_saves_its_data(bare):
     bare.start()
     ledger, (writer, *standbys) = Ledger(), roles(bare)
     assert ledger.write(writer) is None
     wait(lambda: all(host.redis.direct("SCARD", "members") == 1 for host in standbys))
     lose_power(bare)
     parallel(lambda host: host.start(), standbys)
-    standbys[0].redis.wait_finding("only on unavailable nodes", writer.name, "remove NODE")
-    standbys[0].cli("remove", writer.name)
     wait(ledger.write, standbys[1])
     ledger.check(standbys)
+    writer.start()
+    writer.redis.wait_finding("basic-agent-saved-")
 
 
 def test_redis_is_added_node_by_node_and_restored_from_a_snapshot(bare, directory):

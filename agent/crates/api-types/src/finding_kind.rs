@@ -38,10 +38,10 @@ kinds! {
     StoreCorrupt;
     DiskNearlyFull;
     StrangeAgent: AddressTaken, OldIncarnation;
-    MemberFailed;
+    MemberFailed: AgentStopped;
     AppCrashLoop;
     AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
-    AppUnhealthy: AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
+    AppUnhealthy: SiteDown, HealthCheckFailing, FrontPageDiverted, AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
     AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven, AppChangedByHand, DeploymentFailed;
     AppUnreachable: AddressOnOneHost, PortTaken, WebServerDown, NameLeadsNowhere, NameHasOneNode;
     NoEndpoint: AllWeightsZero, ServerUnresolved;

@@ -15,6 +15,8 @@ pub mod app_reason;
 pub mod audit;
 pub mod autopilot;
 #[doc(hidden)]
+pub mod candidacy;
+#[doc(hidden)]
 pub mod condition;
 pub mod data;
 pub mod database;

@@ -7,8 +7,14 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Safety {
-    /// Why this node accepts no writes to the database.
+    /// Why this node accepts no writes to the database, or else why visitors get no pages.
     pub outage: Option<String>,
+    /// What the site's visitors get at this node.
+    #[serde(default)]
+    pub site: SiteState,
+    /// The conditions of each node that has data, and its rank as the next writer.
+    #[serde(default)]
+    pub candidates: Vec<crate::candidacy::NodeCandidacy>,
     /// What the failure of a host would mean.
     pub redundancy: Redundancy,
     /// How many hosts may fail at once, in the sense of `redundancy`.
@@ -36,6 +42,22 @@ pub struct Safety {
     /// Whether this node is a witness. It has no data, so it reports that no host may fail: ask another node.
     #[serde(default)]
     pub is_witness: bool,
+}
+
+/// What the site's visitors get.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[schema(as = safety::SiteState)]
+pub enum SiteState {
+    /// An app serves them.
+    Serving,
+    /// They get none of the app's pages. `outage` says why.
+    Down,
+    /// Neither is known, as while the app starts.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }
 
 /// A trial restore of the newest backup.

@@ -7,16 +7,22 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_compose::Compose;
+use basic_agent_config::WITNESS_LABEL;
 use basic_agent_config::{
     ApplicationConfig, Config, LaunchConfig, RunOn, ServiceSettings, Settings,
 };
+use basic_agent_control::conditions::Conditions;
+use basic_agent_control::records::Records;
 use basic_agent_rollout::files::parse_env;
 use basic_balancer::Target;
+use basic_primary::Primary;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use crate::probing::diagnosis::Blame;
 use crate::process::{Lease, Options, User};
 use crate::proxies::Proxies;
 use crate::service::Service;
@@ -47,7 +53,11 @@ pub(crate) struct Context {
     /// Set once the proxy exists.
     pub(crate) proxies: OnceLock<Proxies>,
     /// Why a deployment keeps the app out of rotation, if one does.
-    pub(crate) withdrawal: watch::Sender<Option<String>>,
+    pub(crate) withdrawal: watch::Sender<Option<NodeCondition>>,
+    /// The released constructor lacks it, so `Supervisor::observe_with` sets it late.
+    pub(crate) cluster: OnceLock<ClusterParts>,
+    /// What the current failure of the writer's app is put down to.
+    pub(crate) blame: watch::Sender<Blame>,
     /// While this is set, a new writer starts nothing, because its database is being migrated.
     pub(crate) is_migrating: watch::Sender<bool>,
     /// While this is set, nothing is launched, because the code may be half installed or lack its migration.
@@ -60,6 +70,14 @@ pub(crate) struct Context {
     pub(crate) services: OnceLock<Vec<Weak<Service>>>,
     /// Signals a change of any service's state.
     pub(crate) changed: watch::Sender<()>,
+}
+
+/// Where the app's conditions go, and where the evidence about a failure comes from.
+#[derive(Debug)]
+pub(crate) struct ClusterParts {
+    pub(crate) conditions: Conditions,
+    pub(crate) records: Records,
+    pub(crate) primary: Option<Primary>,
 }
 
 /// Where and how the app, the services and the jobs run.
@@ -118,6 +136,20 @@ impl Surroundings {
 impl Context {
     pub(crate) fn is_app_on_writer(&self) -> bool {
         self.is_app_on_writer.load(SeqCst)
+    }
+
+    /// The conditions of each other running node that could run the app.
+    pub(crate) fn others(&self) -> Vec<Vec<NodeCondition>> {
+        let Some(ClusterParts { conditions, .. }) = self.cluster.get() else {
+            return Vec::new();
+        };
+        let members = conditions.cluster().members();
+        let others = members.iter().filter(|member| {
+            !member.is_self
+                && member.state.is_running()
+                && !member.metadata.labels.contains_key(WITNESS_LABEL)
+        });
+        others.map(|member| conditions.of(member)).collect()
     }
 
     pub(crate) fn compose(&self) -> Option<&Arc<Compose>> {

@@ -62,6 +62,11 @@ impl Responses {
         self.errors >= ERRORS_MIN
     }
 
+    /// Whether more of them are errors than is normal for an app.
+    pub(crate) fn are_failing(self) -> bool {
+        self.has_many_errors() && self.percent() >= PERCENT_MIN
+    }
+
     /// The one with the greater share of errors.
     pub(crate) fn worse(self, other: Self) -> Self {
         std::cmp::max_by_key(self, other, |it| it.percent())

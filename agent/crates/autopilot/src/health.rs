@@ -1,15 +1,17 @@
-//! The health that a node announces, from the life cycles of its app and of its checked services. No IO.
+//! The conditions of a node's app and of its checked services, and the released verdict that follows from them. No IO.
 //!
 //! An app on every node is healthy only while it can serve, because other nodes take its requests meanwhile. An app
-//! on the writer is unhealthy only while it is failing, because that moves the writer. Its requests wait instead.
+//! on the writer is unhealthy only while it is failing, because that can move the writer. Its requests wait instead.
 
 use std::time::Instant;
 
 use basic_agent_api_types::app_reason;
 use basic_agent_api_types::autopilot::Phase;
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition, Symptom};
 use basic_balancer::probe::AppState;
 
 use crate::life_cycle::LifeCycle;
+use crate::probing::diagnosis::Blame;
 
 /// The app or a checked service.
 pub(crate) struct Part<'a> {
@@ -27,61 +29,123 @@ pub(crate) struct Verdict {
 }
 
 impl Part<'_> {
-    fn named(&self, cause: &str) -> String {
-        match self.service {
+    fn condition(&self, kind: ConditionKind, cause: &str) -> NodeCondition {
+        let reason = match self.service {
             Some(name) => app_reason::service(name, cause),
             None => cause.to_owned(),
+        };
+        NodeCondition::new(kind, reason).with_symptom(self.life.trouble())
+    }
+
+    /// What speaks against this node as the writer.
+    fn failure(&self, now: Instant) -> Option<NodeCondition> {
+        match (self.life.phase(), &self.missing) {
+            (Phase::Failing, _) => {
+                Some(self.condition(ConditionKind::AppFailing, &self.life.cause()?))
+            }
+            (Phase::Stopped, Some(missing)) => {
+                Some(self.condition(ConditionKind::AppCannotStart, missing))
+            }
+            (Phase::Stopped, None) => {
+                let failure = self.life.recent_failure(now)?;
+                let kind = if failure.had_served {
+                    ConditionKind::AppFailedHere
+                } else {
+                    ConditionKind::AppCannotStart
+                };
+                Some(
+                    self.condition(kind, &failure.cause)
+                        .with_symptom(failure.symptom),
+                )
+            }
+            _ => None,
         }
     }
 }
 
+impl Verdict {
+    pub(crate) fn of(conditions: &[NodeCondition]) -> Self {
+        use ConditionKind::{
+            AppCannotStart, AppFailedHere, AppFailing, AppUnchecked, AppWaiting, Updating,
+            Withdrawn,
+        };
+        let find = |kinds: &[ConditionKind]| {
+            let found = conditions
+                .iter()
+                .find(|condition| kinds.contains(&condition.kind));
+            found.map(|condition| condition.reason.as_str())
+        };
+        let withdrawal = find(&[Updating, Withdrawn]);
+        let failure = find(&[AppFailing, AppFailedHere, AppCannotStart]);
+        let state = match failure {
+            Some(_) => AppState::Unhealthy,
+            None if withdrawal.or(find(&[AppUnchecked])).is_some() => AppState::Unknown,
+            None => AppState::Healthy,
+        };
+        let reason = match withdrawal.or(find(&[AppWaiting]).filter(|_| state != AppState::Unknown))
+        {
+            Some(delay) => Some(app_reason::waiting(failure.unwrap_or(delay))),
+            None => failure.map(str::to_owned),
+        };
+        Self { state, reason }
+    }
+}
+
 /// For an app on every node.
-pub(crate) fn of_any_node(parts: &[Part<'_>]) -> Verdict {
-    let cause = |part: &Part<'_>| Some(part.named(&part.life.cause()?));
-    let reason = parts.iter().find_map(cause);
+pub(crate) fn of_any_node(parts: &[Part<'_>]) -> Vec<NodeCondition> {
+    let failure =
+        |part: &Part<'_>| Some(part.condition(ConditionKind::AppFailing, &part.life.cause()?));
     let can_serve = |part: &Part<'_>| match part.life.phase() {
         Phase::Ready | Phase::Busy => true,
         Phase::Stopped => part.service.is_some(),
         _ => false,
     };
-    let state = match reason {
-        Some(_) => AppState::Unhealthy,
-        None if parts.iter().all(can_serve) => AppState::Healthy,
-        None => AppState::Unknown,
-    };
-    Verdict { state, reason }
+    let unchecked = || (!parts.iter().all(can_serve)).then(NodeCondition::unchecked);
+    Vec::from_iter(parts.iter().find_map(failure).or_else(unchecked))
 }
 
 /// For an app that serves only on the writer. With `is_restarting`, its requests wait in any case.
-pub(crate) fn of_writer(parts: &[Part<'_>], is_restarting: bool, now: Instant) -> Verdict {
-    let failure = |part: &Part<'_>| {
-        let cause = match part.life.phase() {
-            Phase::Failing => part.life.cause(),
-            Phase::Stopped => {
-                (part.missing.clone()).or_else(|| part.life.recent_failure(now).map(str::to_owned))
-            }
-            _ => None,
-        };
-        Some(part.named(&cause?))
-    };
-    let failure = parts.iter().find_map(failure);
+pub(crate) fn of_writer(
+    parts: &[Part<'_>],
+    is_restarting: bool,
+    blame: Blame,
+    now: Instant,
+) -> Vec<NodeCondition> {
+    let failure = parts.iter().find_map(|part| part.failure(now));
+    // A start that fails as the previous writer's app did is over, and waiting for it would only withhold visitors.
+    let is_shared = |part: &Part<'_>| blame == Blame::Everywhere && part.life.trouble().is_some();
     let delay = |part: &Part<'_>| match part.life.phase() {
         Phase::Stopped if part.service.is_none() => Some("standing by"),
-        Phase::Starting if failure.is_none() && !part.life.checks.has_responded => Some("starting"),
+        Phase::Starting
+            if failure.is_none() && !part.life.checks.has_responded && !is_shared(part) =>
+        {
+            Some("starting")
+        }
+        // Anybody could use an installer, so visitors wait for the decision about another host.
+        Phase::Failing
+            if part.life.trouble() == Some(Symptom::Diverted) && blame == Blame::Undecided =>
+        {
+            Some("starting")
+        }
         _ => None,
     };
-    let delay = (parts.iter().find_map(delay)).or(is_restarting.then_some("restarting"));
-    let is_unknown = parts.iter().any(|part| part.life.phase() == Phase::Unknown);
-    let state = match failure {
-        Some(_) => AppState::Unhealthy,
-        None if is_unknown => AppState::Unknown,
-        None => AppState::Healthy,
-    };
-    let reason = match delay.filter(|_| state != AppState::Unknown) {
-        Some(delay) => Some(app_reason::waiting(failure.as_deref().unwrap_or(delay))),
-        None => failure,
-    };
-    Verdict { state, reason }
+    let delay = parts
+        .iter()
+        .find_map(delay)
+        .or(is_restarting.then_some("restarting"));
+    let mut conditions =
+        Vec::from_iter(delay.map(|delay| NodeCondition::new(ConditionKind::AppWaiting, delay)));
+    if parts.iter().any(|part| part.life.phase() == Phase::Unknown) {
+        conditions.push(NodeCondition::unchecked());
+    }
+    if let Some(failure) = failure {
+        let excuse = blame
+            .excuse()
+            .filter(|_| failure.kind == ConditionKind::AppFailing);
+        conditions.extend(excuse.map(|excuse| excuse.with_symptom(failure.symptom)));
+        conditions.push(failure);
+    }
+    conditions
 }
 
 #[cfg(test)]
@@ -95,6 +159,28 @@ mod tests {
             life,
             missing: None,
         })
+    }
+
+    fn of_writer(parts: &[Part<'_>], is_restarting: bool, now: Instant) -> Verdict {
+        Verdict::of(&super::of_writer(parts, is_restarting, Blame::Host, now))
+    }
+
+    fn of_any_node(parts: &[Part<'_>]) -> Verdict {
+        Verdict::of(&super::of_any_node(parts))
+    }
+
+    #[test]
+    fn requests_do_not_wait_for_a_health_check_that_has_failed_on_the_previous_writer_too() {
+        let now = Instant::now();
+        let mut service = launched(true, now);
+        service.fail(status(503), 1);
+        let parts = parts(ready(now), service);
+        let judge = |blame| Verdict::of(&super::of_writer(&parts, false, blame, now));
+        assert_eq!(
+            judge(Blame::Host),
+            verdict(AppState::Healthy, "not serving: starting")
+        );
+        assert_eq!(judge(Blame::Everywhere), verdict(AppState::Healthy, ""));
     }
 
     fn verdict(state: AppState, reason: &str) -> Verdict {

@@ -2,6 +2,7 @@
 //!
 //! [`process`] knows nothing of the cluster. A `service` uses it to run the app, a service or a job, and its
 //! `life_cycle` decides what state that is in. The [`supervisor`] has all of one node, and derives its `health`.
+//! `probing` has the requests behind that, and decides whether a failure is the host's.
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
 //! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
 //! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
@@ -28,6 +29,7 @@ mod life_cycle;
 pub mod placement;
 #[doc(hidden)]
 pub mod ports;
+mod probing;
 #[doc(hidden)]
 pub mod proof;
 mod proxies;

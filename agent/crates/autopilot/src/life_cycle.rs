@@ -12,14 +12,18 @@
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::Phase;
-use basic_balancer::probe::FailedCheck;
+use basic_agent_api_types::candidacy::Symptom;
+
+use crate::probing::Fault;
 
 /// A process that has been ready for this long is not in a crash loop.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// The exits in a row that count as failing.
 const EXITS_MAX: u32 = 3;
 /// How long a failure counts after the stop, so that other nodes are tried first.
-const FAILURE_MEMORY: Duration = Duration::from_secs(600);
+pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(600);
+/// A starting app whose front page is diverted in this many checks in a row has started, and is not the site.
+const DIVERSIONS_MAX: u32 = 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LifeCycle {
@@ -39,6 +43,15 @@ pub(crate) struct LifeCycle {
     exit: Option<String>,
     pub(crate) checks: Checks,
     stopped_failing: Option<Failure>,
+    /// The best that it has done since it was last stopped on this node. A restart does not reset it.
+    record: Record,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Record {
+    NeverReady,
+    Ready,
+    Stable,
 }
 
 /// The health checks of the current process.
@@ -49,7 +62,10 @@ pub(crate) struct Checks {
     pub(crate) failed: u32,
     /// Why the last one failed.
     pub(crate) error: Option<String>,
-    /// The last one failed with a response of the process itself, and not of a web server in front.
+    symptom: Option<Symptom>,
+    /// How many in a row have found the front page diverted.
+    diversions: u32,
+    /// The process itself responds, and not only a web server in front, although the last check has not passed.
     pub(crate) has_responded: bool,
     pub(crate) latency: Option<Duration>,
 }
@@ -65,10 +81,14 @@ enum Stage {
     Failing,
 }
 
+/// How it was failing when it was stopped.
 #[derive(Clone, Debug)]
-struct Failure {
+pub(crate) struct Failure {
     at: Instant,
-    cause: String,
+    pub(crate) cause: String,
+    pub(crate) symptom: Option<Symptom>,
+    /// It had been ready on this node before.
+    pub(crate) had_served: bool,
 }
 
 impl LifeCycle {
@@ -86,6 +106,7 @@ impl LifeCycle {
             exit: None,
             checks: Checks::default(),
             stopped_failing: None,
+            record: Record::NeverReady,
         }
     }
 
@@ -160,9 +181,30 @@ impl LifeCycle {
     }
 
     /// Why it was failing when it was stopped, if that was recently.
-    pub(crate) fn recent_failure(&self, now: Instant) -> Option<&str> {
-        let failure = self.stopped_failing.as_ref()?;
-        (now < failure.at + FAILURE_MEMORY).then_some(failure.cause.as_str())
+    pub(crate) fn recent_failure(&self, now: Instant) -> Option<&Failure> {
+        self.stopped_failing
+            .as_ref()
+            .filter(|failure| now < failure.at + FAILURE_MEMORY)
+    }
+
+    /// How it is failing. A starting process has a symptom only if that may be more than a slow start.
+    pub(crate) fn trouble(&self) -> Option<Symptom> {
+        let symptom = self.checks.symptom.filter(|_| self.exit.is_none());
+        match self.stage {
+            Stage::Failing => symptom.or(Some(Symptom::Down)),
+            Stage::Starting(_) => symptom.filter(|symptom| *symptom != Symptom::Down),
+            _ => None,
+        }
+    }
+
+    /// Whether it has passed its checks for some time since it was last stopped on this node.
+    pub(crate) fn was_stable(&self) -> bool {
+        self.record == Record::Stable
+    }
+
+    /// Whether the agent has started or restarted it, and it has not been ready since.
+    pub(crate) fn is_on_trial(&self) -> bool {
+        self.begun.is_some()
     }
 
     pub(crate) fn forget_failure(&mut self) {
@@ -174,6 +216,7 @@ impl LifeCycle {
         *self = Self {
             stage: Stage::Starting(now),
             begun: Some(now),
+            record: self.record,
             epoch: self.epoch + 1,
             ..Self::stopped(self.is_checked)
         };
@@ -182,7 +225,12 @@ impl LifeCycle {
     /// It is no longer to run.
     pub(crate) fn stop(&mut self, now: Instant) {
         let cause = self.cause().filter(|_| self.stage == Stage::Failing);
-        let failure = cause.map(|cause| Failure { at: now, cause });
+        let failure = cause.map(|cause| Failure {
+            at: now,
+            cause,
+            symptom: self.trouble(),
+            had_served: self.record > Record::NeverReady,
+        });
         *self = Self {
             epoch: self.epoch + 1,
             stopped_failing: failure.or(self.stopped_failing.take()),
@@ -270,22 +318,31 @@ impl LifeCycle {
         if self.checks.passed >= threshold || self.stage == Stage::Busy {
             self.become_ready(now);
         }
+        if self.is_stable(now) {
+            self.record = Record::Stable;
+        }
     }
 
     /// A check has failed. `threshold` of them in a row make it fail, unless it is starting.
-    pub(crate) fn fail(&mut self, check: FailedCheck, threshold: u32) {
+    pub(crate) fn fail(&mut self, check: Fault, threshold: u32) {
+        let is_diverted = check.symptom == Symptom::Diverted;
         self.checks = Checks {
             passed: 0,
             failed: self.checks.failed.saturating_add(1),
             error: Some(check.message),
-            has_responded: check
-                .status
-                .is_some_and(|status| !matches!(status, 502..=504)),
+            symptom: Some(check.symptom),
+            diversions: if is_diverted {
+                self.checks.diversions.saturating_add(1)
+            } else {
+                0
+            },
+            has_responded: check.is_own,
             latency: self.checks.latency,
         };
         self.stage = match self.stage {
             Stage::Ready | Stage::Busy if self.checks.failed < threshold => Stage::Ready,
             Stage::Unknown | Stage::Ready | Stage::Busy => Stage::Failing,
+            Stage::Starting(_) if self.checks.diversions >= DIVERSIONS_MAX => Stage::Failing,
             unchanged => unchanged,
         };
     }
@@ -305,6 +362,7 @@ impl LifeCycle {
         }
         self.stage = Stage::Ready;
         self.ready_since.get_or_insert(now);
+        self.record = self.record.max(Record::Ready);
         self.exit = None;
     }
 
@@ -319,10 +377,10 @@ pub(crate) mod tests {
 
     const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-    pub(crate) fn status(status: u16) -> FailedCheck {
-        FailedCheck {
+    pub(crate) fn status(status: u16) -> Fault {
+        Fault {
             message: format!("status {status}"),
-            status: Some(status),
+            ..Fault::rejected(&crate::probing::tests::head(status, &[]))
         }
     }
 
@@ -406,10 +464,10 @@ pub(crate) mod tests {
         life.lose(now);
         life.stop(now);
         life.stop(now);
-        assert_eq!(life.recent_failure(now), Some("status 500"));
-        assert_eq!(life.recent_failure(now + FAILURE_MEMORY), None);
+        assert_eq!(life.recent_failure(now).unwrap().cause, "status 500");
+        assert!(life.recent_failure(now + FAILURE_MEMORY).is_none());
         life.begin(now);
-        assert_eq!(life.recent_failure(now), None);
+        assert!(life.recent_failure(now).is_none());
     }
 
     #[test]

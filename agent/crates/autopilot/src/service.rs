@@ -1,11 +1,12 @@
 //! One thing that the agent launches: the app, a service or a job. They differ only in their settings.
 //!
-//! This file launches, restarts and stops it. `checks` probes it, `units` keeps its systemd units in order,
+//! This file launches, restarts and stops it. `checks` and `page` probe it, `units` keeps its systemd units in order,
 //! `boot` finds what else starts those, `container` prepares its containers, and `report` describes it.
 
 mod boot;
 mod checks;
 mod container;
+mod page;
 mod report;
 mod units;
 
@@ -57,6 +58,8 @@ pub(crate) struct Service {
     overrides: ProcessOverrides,
     state: watch::Sender<State>,
     last_lines: watch::Sender<VecDeque<String>>,
+    /// Only the app's is requested.
+    page: page::FrontPage,
     /// Held for as long as it is meant to run on this node, or while a stray copy is stopped.
     turn: Mutex<()>,
     /// The agent holds this for reading while it listens on one of the service's ports.
@@ -184,6 +187,7 @@ impl Service {
                 problem: None,
             }),
             last_lines: watch::Sender::new(VecDeque::new()),
+            page: page::FrontPage::default(),
             turn: Mutex::default(),
             ports: RwLock::default(),
         }
@@ -267,7 +271,12 @@ impl Service {
 
     /// Checks it, guards its units and follows their journal. Returns only if it has nothing to watch.
     pub(crate) async fn watch(&self) {
-        tokio::join!(self.keep_checking(), self.guard(), self.follow_journal());
+        tokio::join!(
+            self.keep_checking(),
+            self.watch_page(),
+            self.guard(),
+            self.follow_journal()
+        );
     }
 
     /// Launches it again after each exit, until `over`. Returns once it is gone.
@@ -410,11 +419,14 @@ impl Service {
 
     pub(crate) fn tick(&self, now: Instant) {
         let limit = self.context.start_timeout();
-        self.state.send_if_modified(|state| {
+        let has_changed = self.state.send_if_modified(|state| {
             let before = state.life.phase();
             state.life.tick(now, limit);
             state.life.phase() != before
         });
+        if has_changed {
+            self.context.changed.send_replace(());
+        }
     }
 
     async fn prepare(&self) -> io::Result<Launch> {

@@ -9,14 +9,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fmt, io};
 
-use basic_agent_api_types::app_reason::{self, AppReason};
+use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceProcess};
+use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
+use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_control::records::Records;
 use basic_balancer::Target;
 use basic_balancer::probe::{AppHealth, AppState};
 use basic_os::unit::{self, Unit};
+use basic_primary::Primary;
 use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
@@ -25,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
+use crate::context::ClusterParts;
 #[doc(hidden)]
 pub use crate::context::Surroundings;
 use crate::context::{Context, Variables};
@@ -32,6 +37,8 @@ use crate::health::{self, Verdict};
 use crate::process::User;
 use crate::proxies::DRAIN_MAX;
 use crate::service::Service;
+
+mod examination;
 
 /// How long a starting app delays the node's readiness.
 const STARTUP_WAIT: Duration = Duration::from_secs(30);
@@ -96,6 +103,8 @@ impl Supervisor {
             is_app_on_writer: AtomicBool::new(is_on_writer),
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),
+            cluster: OnceLock::new(),
+            blame: watch::Sender::default(),
             is_migrating: watch::Sender::new(false),
             is_updating: watch::Sender::new(false),
             are_relays_reachable: watch::Sender::new(false),
@@ -137,11 +146,23 @@ impl Supervisor {
             tokio::join!(
                 join_all(this.services.iter().map(|service| service.watch())),
                 this.frozen.run_until_cancelled(this.publish_health()),
+                this.frozen.run_until_cancelled(this.examine_failures()),
                 this.list_leased_units(),
                 this.run_on_every_node(),
             );
             pending::<()>().await;
         })
+    }
+
+    /// Reports the app's conditions to `conditions` from now on. `primary` is asked about locks. Call it before the start.
+    #[doc(hidden)]
+    pub fn observe_with(&self, conditions: Conditions, records: Records, primary: Option<Primary>) {
+        let _ = self.context.cluster.set(ClusterParts {
+            conditions,
+            records,
+            primary,
+        });
+        self.context.changed.send_replace(());
     }
 
     /// Sets the account of the app and the jobs. Call it before the start.
@@ -205,7 +226,7 @@ impl Supervisor {
     }
 
     /// Takes the app out of rotation for a reason, or puts it back. The node then is not preferred as the writer.
-    pub(crate) fn withdraw(&self, reason: Option<String>) {
+    pub(crate) fn withdraw(&self, reason: Option<NodeCondition>) {
         self.context.withdrawal.send_replace(reason);
         self.context.changed.send_replace(());
     }
@@ -340,21 +361,25 @@ impl Supervisor {
     fn update_health(&self) {
         let now = Instant::now();
         self.all().for_each(|service| service.tick(now));
+        self.forget_shared_failures(now);
         // Read before the life cycles, which take over from it.
         let is_restarting = self.restarts.load(SeqCst) > 0;
         let checked = self.services.iter().filter(|service| service.is_checked());
         let parts = Vec::from_iter(checked.map(|service| service.part()));
         let withdrawal = self.context.withdrawal.borrow().clone();
-        let Verdict { state, reason } = if let Some(reason) = withdrawal {
-            Verdict {
-                state: AppState::Unknown,
-                reason: Some(app_reason::waiting(&reason)),
+        let blame = *self.context.blame.borrow();
+        let mut conditions = match withdrawal {
+            Some(withdrawal) => vec![withdrawal],
+            None if self.context.is_app_on_writer() => {
+                health::of_writer(&parts, is_restarting, blame, now)
             }
-        } else if self.context.is_app_on_writer() {
-            health::of_writer(&parts, is_restarting, now)
-        } else {
-            health::of_any_node(&parts)
+            None => health::of_any_node(&parts),
         };
+        conditions.extend(self.app().page_condition());
+        let Verdict { state, reason } = Verdict::of(&conditions);
+        if let Some(parts) = self.context.cluster.get() {
+            parts.conditions.report(Observer::App, conditions);
+        }
         let checks = &parts[0].life.checks;
         self.health.send_if_modified(|health| {
             let awaited = AppReason::waiting(health.last_error.as_deref());

@@ -47,6 +47,7 @@ impl Run {
             return launch::init();
         }
         basic_os::listeners::inherit();
+        let mut ports = PortsAtExit { stay_open: false };
         let mut sources = self.settings.sources(environment);
         if !self.command.is_empty() {
             sources.flags.push(command_flag(&self.command));
@@ -80,6 +81,7 @@ impl Run {
             .build()
             .map_err(CliError::Runtime)?;
         let outcome = runtime.block_on(agent(reduced.unwrap_or(loaded), secret));
+        ports.stay_open = outcome.is_ok();
         // A pending DNS lookup must not delay the exit.
         runtime.shutdown_timeout(RUNTIME_CLOSE_MAX);
         if is_standby_site && StandbyFiles::in_data_dir(&settings.node.data_dir).is_promoted() {
@@ -96,6 +98,20 @@ impl Run {
             ));
         }
         outcome.map_err(|error| CliError::Agent(Box::new(error)))
+    }
+}
+
+/// Closes the ports that systemd keeps between two agents, if this one fails. The next may fail too, and visitors who
+/// are refused try another address, while those in the kernel's queue only time out.
+struct PortsAtExit {
+    stay_open: bool,
+}
+
+impl Drop for PortsAtExit {
+    fn drop(&mut self) {
+        if !self.stay_open {
+            basic_os::listeners::release_all();
+        }
     }
 }
 

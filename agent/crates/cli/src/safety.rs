@@ -1,8 +1,9 @@
-//! The first line of `status`: whether the data is safe.
+//! The first lines of `status`: what visitors get, whether the data is safe, and which nodes are unfit as the writer.
 
 use std::time::SystemTime;
 
 use basic_agent_api_types::database::DatabaseStatus;
+use basic_agent_api_types::safety::SiteState;
 use basic_agent_api_types::safety::{BackupState, Redundancy, Safety};
 
 use crate::output::{Colour, Output, counted, shown};
@@ -35,7 +36,34 @@ pub(super) fn line(
         .map(|(colour, text)| output.paint(colour, &text))
         .collect();
     let redis = safety.redis.as_ref().map(redis).unwrap_or_default();
-    format!("data: {}\n{redis}", parts.join("; "))
+    let data = format!("data: {}\n{redis}", parts.join("; "));
+    // Scripts expect the line about the data first on a healthy cluster.
+    let lines = match safety.site {
+        SiteState::Down => {
+            let outage = output.paint(
+                Some(Colour::Bad),
+                "OUTAGE: visitors get none of the app's pages",
+            );
+            format!("site: {outage}\n{data}")
+        }
+        SiteState::Serving => format!(
+            "{data}site: {}\n",
+            output.paint(Some(Colour::Good), "visitors get their pages")
+        ),
+        _ => data,
+    };
+    lines + &unfit(safety)
+}
+
+fn unfit(safety: &Safety) -> String {
+    let lines = safety.candidates.iter().filter_map(|candidate| {
+        let reason = shown(candidate.reason.as_ref()?);
+        Some(format!(
+            "failover: {} is not preferred as the writer: {reason}\n",
+            shown(&candidate.node)
+        ))
+    });
+    lines.collect()
 }
 
 fn redis(status: &DatabaseStatus) -> String {

@@ -252,7 +252,10 @@ impl Server {
             return Err(io::Error::other(message));
         }
         for name in names {
-            if name == "basic-agent.json" || name == "basic-agent-settings.json" {
+            if name == "basic-agent.json"
+                || name == "basic-agent-settings.json"
+                || name == "basic-agent-offset.json"
+            {
                 fs::remove_file(source.join(name))?;
             } else {
                 fs::rename(source.join(&name), target.join(&name))?;

@@ -4,6 +4,7 @@
 //! - `records`: typed records in reserved collections of the document store.
 //! - `owner`: rendezvous hashing, which picks the node that runs a cluster-wide job.
 //! - `rpc`: calls between agents, for state that is not replicated.
+//! - `conditions`: what each part of each node's agent has observed, from which the node's candidacy follows.
 //!
 //! Features built on it:
 //! - `operations`: operator decisions about nodes, and the audit log.
@@ -22,6 +23,8 @@
 
 pub mod access;
 pub mod clock;
+#[doc(hidden)]
+pub mod conditions;
 #[doc(hidden)]
 pub mod generation;
 pub mod instrumentation;

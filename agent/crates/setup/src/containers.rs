@@ -321,7 +321,11 @@ async fn save_redis(
 /// Moves what an earlier cluster has left in the directory of a stopped Redis out of the way. The agent would load that
 /// append-only file instead of the snapshot that has just been saved.
 fn set_outdated_aside(directory: &Path, info: &str) -> io::Result<()> {
-    let mut names = vec!["basic-agent.json", "basic-agent-settings.json"];
+    let mut names = vec![
+        "basic-agent.json",
+        "basic-agent-settings.json",
+        "basic-agent-offset.json",
+    ];
     if info.contains("aof_enabled:0") {
         names.extend(["appendonlydir", "appendonly.aof"]);
     }

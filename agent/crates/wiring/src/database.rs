@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::Duty;
+use basic_agent_control::conditions::Conditions;
 use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
 use basic_primary::Primary;
@@ -56,7 +58,13 @@ pub fn open(
     records: Records,
 ) -> (Database, impl Future<Output = ()> + Send) {
     open_with(
-        settings, None, connector, incoming, cluster, replica, records,
+        settings,
+        None,
+        connector,
+        incoming,
+        Conditions::new(cluster),
+        replica,
+        records,
     )
 }
 
@@ -67,7 +75,7 @@ pub fn open_with(
     primary: Option<Primary>,
     connector: Connector,
     incoming: mpsc::Receiver<Incoming>,
-    cluster: Cluster,
+    conditions: Conditions,
     replica: Handle,
     records: Records,
 ) -> (Database, impl Future<Output = ()> + Send) {
@@ -85,8 +93,8 @@ pub fn open_with(
     let task = async move {
         let apply = || {
             database.set_membership(match is_shared {
-                true => members(&cluster, &records),
-                false => membership(&database, &cluster, &records),
+                true => members(&database, &conditions, &records),
+                false => membership(&database, &conditions, &records),
             });
         };
         let following_records = async {
@@ -99,9 +107,9 @@ pub fn open_with(
         tokio::select! {
             // The members must be known before the database decides whether it is alone.
             biased;
-            () = stores::follow_members(&cluster, apply) => {}
+            () = stores::follow_conditions(&conditions, apply) => {}
             () = following_records => {}
-            () = keep_records(&database, &cluster, &replica, &records), if !is_shared => {}
+            () = keep_records(&database, &conditions, &replica, &records), if !is_shared => {}
             () = stores::serve(incoming, |_, stream| Some(database.clone().serve(stream))) => {}
             () = replicating => {}
         }
@@ -136,14 +144,20 @@ pub async fn per_node_gate(database: &Database) -> Arc<dyn WriteGate> {
 }
 
 /// Stores this node's id offset and, on the writer, what the cluster must remember. Only `per-node` has either.
-async fn keep_records(database: &Database, cluster: &Cluster, replica: &Handle, records: &Records) {
+async fn keep_records(
+    database: &Database,
+    conditions: &Conditions,
+    replica: &Handle,
+    records: &Records,
+) {
+    let cluster = conditions.cluster();
     readiness::caught_up(cluster, replica).await;
     let own = cluster.identity().id.to_string();
     loop {
         let stored = async {
             if let Some(offset) = database.id_offset()
                 && holder(records, offset).as_ref() != Some(&own)
-                && membership(database, cluster, records).id_offset == Some(offset)
+                && membership(database, conditions, records).id_offset == Some(offset)
             {
                 records
                     .put(System::Database, &offset_key(offset), &own)
@@ -220,20 +234,23 @@ pub(super) fn others(cluster: &Cluster, records: &Records) -> BTreeMap<String, M
         .collect()
 }
 
-fn members(cluster: &Cluster, records: &Records) -> Membership {
-    let members = cluster.members();
-    let this = members.iter().find(|member| member.is_self);
+fn members(database: &Database, conditions: &Conditions, records: &Records) -> Membership {
+    let cluster = conditions.cluster();
+    let is_writer = || database.report().writer.as_deref() == Some(cluster.identity().id.as_str());
+    let is_preferred = conditions.candidacy(Duty::Rows).is_preferred(is_writer);
     Membership {
-        healthy: this.is_some_and(|this| this.metadata.app.healthy),
-        accepting: this.is_some_and(|this| this.state == MemberState::Active && this.weight() > 0),
+        // A handover waits for the requests at an app that works, even if its node is drained.
+        healthy: is_preferred || cluster.metadata().app.healthy,
+        accepting: is_preferred,
         others: others(cluster, records),
         ..Membership::default()
     }
 }
 
 /// The members, and what only `per-node` needs.
-fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
-    let (members, own) = (members(cluster, records), cluster.identity().id.as_str());
+fn membership(database: &Database, conditions: &Conditions, records: &Records) -> Membership {
+    let members = members(database, conditions, records);
+    let own = conditions.cluster().identity().id.as_str();
     let others = &members.others;
     // Nodes that start together begin their search at different offsets. If two still take the
     // same one, the store keeps one record and the other node moves on.

@@ -2,13 +2,16 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_config::{ApplicationConfig, Config, Settings};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::ResponseGate;
 use basic_directories::{Connect, Directories, Member, SqliteAccess, Stream};
 use basic_membership::{AnnouncedState, Cluster};
+use basic_writer::Quorum;
 use basic_writer::Voter;
 use tracing::error;
 
@@ -20,6 +23,10 @@ pub mod operate;
 pub mod sqlite;
 
 const METHOD: &str = "directories.1";
+/// How long a file that is durable waits for the other standbys, if they run nothing that could ask for it, ...
+const IDLE_LAG_MAX: Duration = Duration::from_millis(500);
+/// ... and if they do. The database then takes a lagging node out of rotation.
+const SERVING_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The settings; `None` on a node without directories.
 pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_directories::Config> {
@@ -37,6 +44,11 @@ pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
     let mut own = basic_directories::Config::new(directories.paths.clone(), state_dir);
     own.ignore.clone_from(&directories.ignore);
     own.replicates_wipes = directories.replicates_wipes;
+    if !crate::primary::runs_on_all_nodes(settings) {
+        own.lag_max = IDLE_LAG_MAX;
+    } else if settings.database.is_primary() {
+        own.lag_max = SERVING_LAG_MAX;
+    }
     own.warns_of_databases = !settings.replicates_sqlite_files();
     own.database = settings.database.sqlite_file().map(Into::into);
     // No rollback changes the web server's files, which would then name missing or expired certificates.
@@ -54,14 +66,16 @@ pub fn open(
     rpc: &Rpc,
     records: Records,
 ) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
-    open_with(settings, None, cluster, rpc, records)
+    open_with(settings, None, None, cluster, rpc, records)
 }
 
-/// Like [`open`]. With `sqlite`, backups include the SQLite files in the directories.
+/// Like [`open`]. With `sqlite`, backups include the SQLite files in the directories. With `voter`, the writer
+/// record decides whose copy makes a file durable.
 #[doc(hidden)]
 pub fn open_with(
     settings: &basic_directories::Config,
     sqlite: Option<Box<dyn SqliteAccess>>,
+    voter: Option<Voter>,
     cluster: &Cluster,
     rpc: &Rpc,
     records: Records,
@@ -82,9 +96,23 @@ pub fn open_with(
             stream.allow_unread_data().ok()?;
             Some(directories.clone().serve(peer, stream))
         });
+        let apply = || {
+            let quorum = voter.as_ref().map(|voter| voter.quorum().borrow().clone());
+            set_members(&directories, &cluster, &records, quorum.as_ref());
+        };
+        let following_votes = async {
+            let mut quorum = voter.as_ref().map(Voter::quorum);
+            while let Some(quorum) = &mut quorum
+                && quorum.changed().await.is_ok()
+            {
+                apply();
+            }
+            std::future::pending::<()>().await;
+        };
         tokio::select! {
             biased;
-            () = stores::follow_members(&cluster, || set_members(&directories, &cluster, &records)) => {}
+            () = stores::follow_members(&cluster, apply) => {}
+            () = following_votes => {}
             () = serving => {}
             Err(error) = directories.run() => error!(%error, "cannot replicate the directories"),
         }
@@ -102,13 +130,51 @@ pub fn gate(
     Holds::new(cluster, voter, Some(directories), None)
 }
 
-fn set_members(directories: &Directories, cluster: &Cluster, records: &Records) {
+/// What is the matter with this node's files. With `lags`, the writer has stopped waiting for this node.
+pub(crate) fn conditions(directories: &Directories, lags: bool) -> Vec<NodeCondition> {
+    let mut conditions = Vec::new();
+    let mut add = |kind, reason: &str| conditions.push(NodeCondition::new(kind, reason));
+    if let Some(reason) = directories.unwritable() {
+        add(ConditionKind::FilesUnwritable, &reason);
+    }
+    if directories.lacks_storage() {
+        add(
+            ConditionKind::FilesNotStored,
+            "it cannot store the other nodes' files",
+        );
+    } else if directories.lacks_files() {
+        add(
+            ConditionKind::FilesMissing,
+            "it lacks the files of a replicated directory",
+        );
+    } else if lags {
+        add(
+            ConditionKind::FilesLagging,
+            "it is still receiving the writer's latest files",
+        );
+    }
+    conditions
+}
+
+fn set_members(
+    directories: &Directories,
+    cluster: &Cluster,
+    records: &Records,
+    quorum: Option<&Quorum>,
+) {
+    let record = quorum.and_then(Quorum::record_in_use);
     let current = cluster.members();
     let members = database::others(cluster, records)
         .into_iter()
         .map(|(node, known)| {
             let mut member = Member::new(known.address);
-            (member.is_live, member.has_left) = (known.live, known.left);
+            // Votes travel by TCP, as files do. So they count even if gossip's datagrams are lost.
+            let votes =
+                quorum.is_some_and(|quorum| quorum.connected.iter().any(|peer| peer.name == node));
+            member.is_live = known.live || votes && !known.left;
+            member.has_left = known.left;
+            member.is_in_sync =
+                record.is_none_or(|record| record.holders().any(|holder| holder.name == node));
             member.is_serving = current.iter().any(|current| {
                 current.id.as_str() == node && current.metadata.announced == AnnouncedState::Active
             });

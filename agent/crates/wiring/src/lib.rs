@@ -16,6 +16,8 @@
 //! - [`hold`]: holds responses until their files and SQLite commits are replicated.
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
+//! - `static_files`: what the proxy still serves without a writer.
+//! - `attendance`: reports another node's agent that does not come back.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
 //! - [`adoption`]: replaces a new node's own data with the cluster's.
 //! - [`witnesses`]: remembers which absent members have no database.
@@ -31,6 +33,8 @@
 //! - [`settings`]: converts the settings to each crate's configuration.
 
 pub mod adoption;
+#[doc(hidden)]
+pub mod attendance;
 #[doc(hidden)]
 pub mod budget;
 pub mod choices;
@@ -61,6 +65,8 @@ pub mod restores;
 pub mod routing;
 mod servers;
 pub mod settings;
+#[doc(hidden)]
+pub mod static_files;
 mod stores;
 pub mod targets;
 pub mod tasks;

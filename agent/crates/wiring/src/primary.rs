@@ -2,16 +2,17 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use basic_agent_api_types::app_reason::{AppReason, Cause};
+use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
+use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
-use basic_membership::{AnnouncedState, Cluster, Member};
+use basic_membership::Cluster;
+use basic_primary::HostReport;
 use basic_primary::{Launcher, Primary};
 use basic_sql::Membership;
 use basic_writer::Voter;
@@ -58,6 +59,7 @@ fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config
         _ => return None,
     };
     own.has_app_on_all_nodes = runs_on_all_nodes(settings);
+    own.serves_only_on_writer = settings.run_on == RunOn::Writer;
     if settings.replicates_sqlite_files() {
         own.directories.clone_from(&settings.directories.paths);
     }
@@ -90,7 +92,8 @@ pub fn open(
     launcher: Launcher,
 ) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
     let settings = Settings::new(config, application);
-    let opened = OpenedPrimary::new(&settings, cluster, rpc, voter, launcher)?;
+    let conditions = Conditions::new(cluster.clone());
+    let opened = OpenedPrimary::new(&settings, &conditions, rpc, voter, launcher)?;
     let handle = opened.primary.clone();
     Some((handle, opened.run(own, records, directories)))
 }
@@ -100,25 +103,24 @@ pub fn open(
 #[doc(hidden)]
 pub struct OpenedPrimary {
     pub primary: Primary,
-    /// While this is set, another standby is preferred as the next writer.
-    pub is_worse_successor: Arc<AtomicBool>,
-    cluster: Cluster,
+    conditions: Conditions,
     incoming: mpsc::Receiver<Incoming>,
     incoming_clients: mpsc::Receiver<Incoming>,
     /// A seed that must respond before this node may found a cluster.
     seed: Option<HostPort>,
-    needs_app: bool,
+    duty: Duty,
 }
 
 impl OpenedPrimary {
     /// `None` unless the topology is `primary`, or the app needs a writer that no database chooses.
     pub fn new(
         settings: &Settings,
-        cluster: &Cluster,
+        conditions: &Conditions,
         rpc: &Rpc,
         voter: Voter,
         launcher: Launcher,
     ) -> Option<Self> {
+        let cluster = conditions.cluster();
         let own = settings_for(settings, cluster.identity().id.as_str())?;
         let primary = Primary::new(own, voter, stores::connect(rpc.clone(), METHOD), launcher);
         primary.set_client_connector(stores::connect_clients(rpc.clone(), CLIENTS_METHOD, METHOD));
@@ -126,12 +128,11 @@ impl OpenedPrimary {
         primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
         Some(Self {
             primary,
-            cluster: cluster.clone(),
-            is_worse_successor: Arc::default(),
+            conditions: conditions.clone(),
             incoming: rpc.accept(METHOD),
             incoming_clients: rpc.accept(CLIENTS_METHOD),
             seed,
-            needs_app: settings.run_on == RunOn::Writer,
+            duty: crate::writer::duty(settings),
         })
     }
 
@@ -139,22 +140,20 @@ impl OpenedPrimary {
     pub async fn run(self, own: SocketAddr, records: Records, directories: Option<Directories>) {
         let Self {
             primary,
-            is_worse_successor,
-            cluster,
+            conditions,
             incoming,
             incoming_clients,
             seed,
-            needs_app,
+            duty,
         } = self;
-        let current = || {
-            let mut membership = membership(&cluster, &records, needs_app, directories.as_ref());
-            let is_worse = needs_app && is_worse_successor.load(Relaxed);
-            if is_worse || is_being_updated(&cluster) || is_withdrawing(&cluster) {
-                // A node that is the writer all the same keeps the role, and its code is the one that counts.
-                let writer = basic_sql::Primary::report(&primary).writer;
-                membership.accepting &= writer.as_deref() == Some(cluster.identity().id.as_str());
+        let cluster = conditions.cluster();
+        let apply = || inform(&primary, &conditions, duty, &records, directories.as_ref());
+        let following_lag = async {
+            while let Some(directories) = &directories {
+                directories.lag_begins().await;
+                apply();
             }
-            membership
+            std::future::pending::<()>().await;
         };
         let next_runtime = || primary.next_runtime();
         let serving = stores::serve_on(next_runtime, incoming, |peer, stream| {
@@ -169,8 +168,8 @@ impl OpenedPrimary {
         });
         let releasing = async {
             if let Some(seed) = seed {
-                isolation::await_seed(&seed, &cluster, own).await;
-                primary.set_membership(current());
+                isolation::await_seed(&seed, cluster, own).await;
+                apply();
                 primary.set_isolation(None);
             }
             std::future::pending::<()>().await;
@@ -178,7 +177,8 @@ impl OpenedPrimary {
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
             biased;
-            () = stores::follow_members(&cluster, || primary.set_membership(current())) => {}
+            () = stores::follow_conditions(&conditions, apply) => {}
+            () = following_lag => {}
             () = releasing => {}
             () = serving => {}
             () = serving_clients => {}
@@ -220,43 +220,48 @@ async fn reload_on_hangup(primary: &Primary) {
     std::future::pending::<()>().await;
 }
 
-/// Such a node would start no worker and no job as the writer.
-fn is_being_updated(cluster: &Cluster) -> bool {
-    let app = cluster.metadata().app;
-    AppReason::waiting(app.reason.as_deref()).is_some_and(|it| it.cause == Cause::Update)
-}
-
-/// Such a node is about to stop or to restart its app, so its election would cost a second interruption.
-fn is_withdrawing(cluster: &Cluster) -> bool {
-    matches!(
-        cluster.metadata().announced,
-        AnnouncedState::Draining | AnnouncedState::Leaving
-    )
-}
-
-/// The health of the writer's app, and its files, matter only if no other serves.
-fn membership(
-    cluster: &Cluster,
+/// Gives the election the members, and this node's candidacy.
+fn inform(
+    primary: &Primary,
+    conditions: &Conditions,
+    duty: Duty,
     records: &Records,
-    needs_app: bool,
     directories: Option<&Directories>,
-) -> Membership {
-    let members = cluster.members();
-    // An app that has not been checked yet has no reason.
-    let has_failed = |own: &Member| {
-        let app = &own.metadata.app;
-        // An app fails on every node while its tables are replaced, and a change of writer would end the restore halfway.
-        !app.healthy && app.reason.is_some() && !crate::restores::is_unfinished(records)
-            || directories.is_some_and(Directories::lacks_files)
-    };
-    let own = members.iter().find(|member| member.is_self);
-    Membership {
-        others: database::others(cluster, records),
-        accepting: own.is_some_and(|own| {
-            !(own.directive.drain || own.directive.failed || needs_app && has_failed(own))
-        }),
-        ..Membership::default()
+) {
+    let cluster = conditions.cluster();
+    if let Some(directories) = directories {
+        conditions.report(
+            Observer::Files,
+            crate::directories::conditions(directories, primary.lags()),
+        );
     }
+    let mut own = conditions.own();
+    let has = |own: &[NodeCondition], kind| own.iter().any(|condition| condition.kind == kind);
+    // An app fails on every node while its tables are replaced, and a change of writer would end the restore halfway.
+    if has(&own, ConditionKind::AppFailing) && crate::restores::is_unfinished(records) {
+        own.push(NodeCondition::new(
+            ConditionKind::Restoring,
+            "a restore has not finished",
+        ));
+    }
+    let verdict = candidacy(&own, duty);
+    let host = HostReport {
+        is_second_choice: verdict.rank == Rank::SecondChoice,
+        is_out_of_rotation: candidacy(&own, Duty::Rows).rank < Rank::Fit,
+        lacks_storage: has(&own, ConditionKind::FilesNotStored),
+        is_unwritable: has(&own, ConditionKind::FilesUnwritable),
+        lagging: directories
+            .into_iter()
+            .flat_map(Directories::lagging)
+            .collect(),
+        keeps_role: verdict.keeps_duty && verdict.rank < Rank::Fit,
+    };
+    let membership = Membership {
+        others: database::others(cluster, records),
+        accepting: verdict.rank == Rank::Fit,
+        ..Membership::default()
+    };
+    primary.set_candidacy(membership, host);
 }
 
 #[derive(Debug)]

@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
+use basic_agent_api_types::candidacy::{Duty, Rank};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Severity;
 use basic_agent_config::{ApplicationConfig, Config, RedisConfig, Settings};
+use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -50,7 +52,7 @@ impl RedisNode {
         let settings = Settings::new(config, application);
         Self::new(
             &settings,
-            cluster.clone(),
+            Conditions::new(cluster.clone()),
             address,
             rpc.clone(),
             records.clone(),
@@ -63,13 +65,14 @@ impl RedisNode {
     #[doc(hidden)]
     pub fn new(
         settings: &Settings,
-        cluster: Cluster,
+        conditions: Conditions,
         address: SocketAddr,
         rpc: Rpc,
         records: Records,
         cluster_voter: Option<Voter>,
         launcher: Launcher,
     ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
+        let cluster = conditions.cluster().clone();
         let mut node = Self::default();
         let mut ballot = Ballot {
             path: settings.node.data_dir.join(FILE_NAME),
@@ -109,9 +112,7 @@ impl RedisNode {
         node.voter = Arc::new(voter.clone().into());
         let task = async move {
             let set_members = || {
-                let members = cluster.members();
-                let is_drained = (members.iter())
-                    .any(|it| it.is_self && (it.directive.drain || it.directive.failed));
+                let is_drained = conditions.candidacy(Duty::Redis).rank < Rank::Fit;
                 redis.set_members(database::others(&cluster, &records), is_drained);
             };
             let serving = stores::serve(incoming, |peer, stream| {

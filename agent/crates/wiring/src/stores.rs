@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use basic_agent_control::conditions::Conditions;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::{Incoming, PeerStream};
 use basic_membership::Cluster;
@@ -25,6 +26,17 @@ pub(crate) async fn follow_members(cluster: &Cluster, mut apply: impl FnMut()) {
             return std::future::pending().await;
         }
     }
+}
+
+/// Like [`follow_members`], and also whenever this node's conditions change.
+pub(crate) async fn follow_conditions(conditions: &Conditions, apply: impl Fn()) {
+    let mut changes = conditions.changes();
+    let following = async {
+        while changes.changed().await.is_ok() {
+            apply();
+        }
+    };
+    tokio::join!(follow_members(conditions.cluster(), &apply), following);
 }
 
 /// Opens connections whose reader may pause for long, as that of a relayed client does.

@@ -4,17 +4,25 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::Duty;
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Severity;
 use basic_agent_api_types::jobs::WriterStatus;
+use basic_agent_config::Settings;
+use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_membership::Cluster;
 use basic_primary::{Permit, Primary};
 use basic_sql::{Code, Consent, Database, Error, Override, Primary as _, Topology};
 
+use self::candidates::choose_successor;
 use crate::redis::RedisNode;
+
+mod candidates;
+
+pub(crate) use self::candidates::duty;
 
 /// A new writer's app starts only once the old one has stopped, and may take long.
 const APP_START_MAX: Duration = Duration::from_secs(60);
@@ -28,6 +36,8 @@ pub struct Writer {
     bare: Option<Primary>,
     app_on_writer: bool,
     redis: RedisNode,
+    conditions: Option<Conditions>,
+    duty: Duty,
 }
 
 impl Writer {
@@ -45,12 +55,24 @@ impl Writer {
             bare,
             app_on_writer,
             redis: RedisNode::default(),
+            conditions: None,
+            duty: Duty::Database,
         }
     }
 
     /// Adds the Redis that follows this writer.
     pub fn with_redis(self, redis: RedisNode) -> Self {
         Self { redis, ..self }
+    }
+
+    /// Adds the nodes' conditions, from which the reason for a refusal follows.
+    #[doc(hidden)]
+    pub fn with_conditions(self, conditions: Conditions, settings: &Settings) -> Self {
+        Self {
+            conditions: Some(conditions),
+            duty: duty(settings),
+            ..self
+        }
     }
 
     /// The Redis that follows this writer.
@@ -106,7 +128,8 @@ impl Writer {
             (None, Some(database)) => database.successors(),
             (None, None) => return Err(no_writer()),
         };
-        choose_successor(wanted, &able, &self.status().status)
+        let status = self.status().status;
+        choose_successor(wanted, &able, &status, &self.candidates(&status))
     }
 
     async fn change(&self, node: &str, consent: Consent) -> Result<(), Error> {
@@ -314,74 +337,4 @@ fn no_writer() -> Error {
     Error::new(Code::Invalid, "this cluster has no writer").next(
         "it has one with a replicated database, with [jobs], or with [app] run_on = \"writer\". A witness does not know the writer, so on one, use another node",
     )
-}
-
-/// `able` has the nodes that would keep the role, the best first. Any other would hand it straight back.
-fn choose_successor(
-    wanted: Option<&str>,
-    able: &[String],
-    status: &DatabaseStatus,
-) -> Result<String, Error> {
-    let refuse = |code, message: String| {
-        Err(Error::new(code, message)
-            .next("see `basic-agent status`, and repeat the command once the cause is gone"))
-    };
-    let missing = &status.failover.waiting_for;
-    let is_able = |node: &str| {
-        able.iter().any(|it| it == node) || status.report.writer.as_deref() == Some(node)
-    };
-    let unfit = "is unreachable, drained, unhealthy or not in sync";
-    match wanted {
-        Some(node) if is_able(node) => Ok(node.to_owned()),
-        None if !able.is_empty() => Ok(able[0].clone()),
-        Some(node) if !status.report.nodes.iter().any(|it| it.node == node) => {
-            let message = format!("no running node named {node} has a copy of the data");
-            Err(Error::new(Code::NotFound, message).next("`basic-agent members` lists the nodes"))
-        }
-        _ if !missing.is_empty() => refuse(
-            Code::NoWriter,
-            format!(
-                "the writer cannot be changed by a vote while this node cannot reach {}",
-                missing.join(", ")
-            ),
-        ),
-        Some(node) => refuse(
-            Code::Redundancy,
-            format!("{node} cannot become the writer: it {unfit}"),
-        ),
-        None => refuse(
-            Code::Redundancy,
-            format!("no other node can become the writer: each {unfit}"),
-        ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use basic_sql::{Failover, NodeReport, Report};
-
-    use super::*;
-
-    #[test]
-    fn a_handover_goes_only_to_a_node_that_would_keep_the_role() {
-        let node = |name: &str| NodeReport {
-            node: name.to_owned(),
-            ..NodeReport::default()
-        };
-        let report = Report {
-            writer: Some("n1".to_owned()),
-            nodes: ["n1", "n2", "n3"].map(node).into(),
-            ..Report::default()
-        };
-        let status = DatabaseStatus::new(report, Failover::default());
-        let able = ["n3".to_owned()];
-        let choose =
-            |wanted, able: &[String]| choose_successor(wanted, able, &status).map_err(|it| it.code);
-        assert_eq!(choose(None, &able).as_deref(), Ok("n3"));
-        assert_eq!(choose(Some("n3"), &able).as_deref(), Ok("n3"));
-        assert_eq!(choose(Some("n1"), &able).as_deref(), Ok("n1"));
-        assert_eq!(choose(Some("n2"), &able), Err(Code::Redundancy));
-        assert_eq!(choose(Some("n9"), &able), Err(Code::NotFound));
-        assert_eq!(choose(None, &[]), Err(Code::Redundancy));
-    }
 }

@@ -14,6 +14,8 @@ pub(super) struct Candidate {
     pub(super) node: String,
     pub(super) is_witness: bool,
     pub(super) is_serving: bool,
+    /// Something that no new version cures would make it give the writer's role back.
+    pub(super) is_last_resort: bool,
     pub(super) response: Response,
 }
 
@@ -84,6 +86,7 @@ pub(super) fn admit(
         }
         let rank = [
             fitness.is_writer,
+            candidate.is_last_resort,
             !fitness.is_withdrawn,
             candidate.is_serving,
         ];
@@ -144,6 +147,7 @@ mod tests {
             node: node.to_owned(),
             is_witness: node == "witness",
             is_serving: false,
+            is_last_resort: node == "drained",
             response,
         }
     }
@@ -168,6 +172,19 @@ mod tests {
         assert_eq!(admission.nodes, ["n2", "n1"]);
         let skipped = Vec::from_iter(admission.skipped.iter().map(|it| &it.node));
         assert_eq!(skipped, ["n3", "n4", "n5"]);
+    }
+
+    #[test]
+    fn the_new_version_is_tried_on_a_node_that_would_keep_the_role() {
+        let candidates = vec![
+            reporting("drained", |_| {}),
+            reporting("n1", |it| it.is_writer = true),
+            reporting("n2", |_| {}),
+        ];
+        assert_eq!(
+            admit(candidates, false).unwrap().nodes,
+            ["n2", "drained", "n1"]
+        );
     }
 
     #[test]

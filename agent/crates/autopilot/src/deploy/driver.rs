@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 
+use basic_agent_api_types::candidacy::{NodeCondition, Rank, candidacy};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep, NewDeployment};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::WITNESS_LABEL;
@@ -264,9 +265,24 @@ impl Deployments {
         Candidate {
             is_witness: member.metadata.labels.contains_key(WITNESS_LABEL),
             is_serving: self.parts.apps.is_serving(&node),
+            is_last_resort: self.rank(&node, |condition| !condition.kind.makes_unhealthy())
+                == Rank::LastResort,
             node,
             response,
         }
+    }
+
+    /// The rank of `node` as the writer, by those of its conditions that count.
+    fn rank(&self, node: &str, counts: fn(&NodeCondition) -> bool) -> Rank {
+        let writer = &self.parts.writer;
+        let mut candidates = writer.candidates(&writer.status().status).into_iter();
+        candidates.find(|candidate| candidate.node == node).map_or(
+            Rank::LastResort,
+            |mut candidate| {
+                candidate.conditions.retain(counts);
+                candidacy(&candidate.conditions, writer.duty()).rank
+            },
+        )
     }
 
     async fn coordinate(self: Arc<Self>, plan: Plan, record: Deployment) {
@@ -415,7 +431,7 @@ impl Deployments {
         Seen::Up(Box::new(Report {
             fitness,
             services,
-            is_eligible: member.metadata.app.healthy,
+            is_eligible: self.rank(node, |_| true) > Rank::LastResort,
             is_in_rotation: apps.is_serving(node) || !is_used,
         }))
     }

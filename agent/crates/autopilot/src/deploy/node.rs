@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::app_reason::{self, AppReason};
 use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use basic_agent_api_types::rfc3339;
 use basic_agent_compose::Compose;
@@ -362,8 +363,12 @@ impl Deployments {
     }
 
     async fn leave_rotation(&self, deployment: &Deployment) {
-        self.withdraw(Some(app_reason::update(&deployment.version)));
         let apps = &self.parts.apps;
+        let updating = NodeCondition::new(
+            ConditionKind::Updating,
+            app_reason::update(&deployment.version),
+        );
+        apps.supervisor().withdraw(Some(updating));
         if self.is_app_on_writer() {
             // The writer hands over by itself now. A standby must not be chosen before the others know.
             let is_relieved = async {
@@ -546,7 +551,8 @@ impl Deployments {
     }
 
     fn withdraw(&self, reason: Option<String>) {
-        self.parts.apps.supervisor().withdraw(reason);
+        let condition = reason.map(|reason| NodeCondition::new(ConditionKind::Withdrawn, reason));
+        self.parts.apps.supervisor().withdraw(condition);
     }
 
     /// The request may be faster than the replication of its deployment's record.

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Loaded;
+use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::writer::Writer;
@@ -24,7 +25,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tracing::info;
 
 use self::files::Hashes;
 use self::scans::Scan;
@@ -59,10 +59,8 @@ pub struct Parts {
     pub deployments: Arc<Deployments>,
     /// Knows the web server's files, which are part of the app.
     pub site: Arc<crate::site::SiteWatch>,
-    /// Knows which standbys have failed their test as the writer.
-    pub proofs: Arc<crate::proof::Proofs>,
-    /// Set while another standby is more likely to serve the site as the writer does.
-    pub is_worse_successor: Arc<AtomicBool>,
+    /// Learns whether this node's code differs.
+    pub conditions: Conditions,
 }
 
 /// This node's fingerprint, and the differences that it has found.
@@ -140,15 +138,22 @@ impl Fingerprints {
                 |now: &&Difference| before.iter().any(|it: &Difference| it.node == now.node);
             let lasting = Vec::from_iter(found.iter().filter(has_lasted).cloned());
             let own = self.parts.cluster.identity().id.as_str();
-            let differs = lasting.iter().any(|it| it.node == own);
-            let is_worse = differs && has_match
-                || self.parts.site.is_server_down()
-                || self.parts.proofs.favours_another();
-            if !self.parts.is_worse_successor.swap(is_worse, Relaxed) && is_worse {
-                info!(
-                    "another standby is preferred as the next writer, if the app runs only there"
-                );
-            }
+            // If no standby has the writer's code, none would be a better successor.
+            let differs = lasting
+                .iter()
+                .find(|difference| difference.node == own && has_match);
+            let condition = differs.map(
+                |Difference {
+                     reference, files, ..
+                 }| {
+                    let reason = format!(
+                        "its {} differs from that on {reference}",
+                        files[0].display()
+                    );
+                    NodeCondition::new(ConditionKind::CodeDiffers, reason)
+                },
+            );
+            self.parts.conditions.report(Observer::Code, condition);
             *self.differences.lock() = lasting;
             before = found;
         }

@@ -14,10 +14,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::public::{Proof, ProofList};
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
+use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_control::rpc::Rpc;
@@ -131,9 +133,31 @@ impl Proofs {
         Ok(list)
     }
 
+    /// Reports a failed test of this node as its condition. Never returns.
+    pub async fn report_failure(self: Arc<Self>, conditions: Conditions) {
+        let mut changes = self.parts.records.changes(TABLE);
+        loop {
+            let failed = || {
+                NodeCondition::new(
+                    ConditionKind::TestFailed,
+                    "it has failed `basic-agent handover --test`",
+                )
+            };
+            conditions.report(Observer::Test, self.favours_another().then(failed));
+            if self
+                .own_proof()
+                .is_some_and(|proof| !proof.causes.is_empty())
+            {
+                sleep(10 * POLL_INTERVAL).await;
+            } else {
+                changes.changed().await;
+            }
+        }
+    }
+
     /// Whether this node has failed its last test, and another running standby has not. A new test and a deployment
     /// must be able to give it the role.
-    pub(crate) fn favours_another(&self) -> bool {
+    fn favours_another(&self) -> bool {
         let has_failed = |node: &str| {
             let proof = self.parts.records.get::<Proof>(TABLE, node);
             proof.map(|proof| proof.is_some_and(|it| !it.causes.is_empty()))

@@ -2,23 +2,44 @@
 //!
 //! An app with few workers answers a probe only after the requests ahead of it. Where a failure would move the writer,
 //! a probe that has timed out therefore goes on waiting, for as long as those requests make progress.
+//! It also goes on waiting while the app serves its front page, because then only the health check is slow.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::Phase;
+use basic_agent_api_types::candidacy::Symptom;
 use basic_agent_config::Config;
+use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
-use basic_balancer::probe::{FailedCheck, ProbeConfig, ProbeOptions, check_once};
+use basic_balancer::probe::{ProbeConfig, ProbeOptions};
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::Service;
 use crate::life_cycle::LifeCycle;
+use crate::probing::{Fault, Head, Prober, may_be_cached, uncached};
 
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a passing check is repeated past a web server's cache. Each repetition may add an entry to that cache.
+const UNCACHED_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the checks of one service keep between them.
+#[derive(Default)]
+struct Checker {
+    /// It is resolved once.
+    target: Option<Target>,
+    prober: Prober,
+    /// When the last request past the cache was sent, unless it has failed.
+    uncached: Option<Instant>,
+    /// The app has accepted such a request, so an error is not due to its unusual URL.
+    accepts_query: bool,
+    /// The response to the last check was a redirect.
+    is_redirected: bool,
+}
 
 impl Service {
     /// Returns only if it has no health check.
@@ -28,33 +49,46 @@ impl Service {
         if !self.is_checked() || node.is_witness() || node.is_dormant() {
             return;
         }
-        let mut target = self.is_app().then(|| self.context.app.clone());
+        let mut checker = Checker::default();
         loop {
             self.until(|state| state.life.is_up()).await;
             let life = self.state.borrow().life.clone();
             let config = settings.borrow_and_update().clone();
             tokio::select! {
-                () = self.check(&life, &config, &mut target) => {}
+                () = self.check(&life, &config, &mut checker) => {}
                 () = self.until(|state| state.life.epoch() != life.epoch()) => {}
                 Ok(()) = settings.changed() => {}
             }
         }
     }
 
-    /// Makes one check, and waits until the next is due. `target` is resolved once.
-    async fn check(&self, life: &LifeCycle, config: &Config, target: &mut Option<Target>) {
+    /// Makes one check, and waits until the next is due.
+    async fn check(&self, life: &LifeCycle, config: &Config, checker: &mut Checker) {
         let began = Instant::now();
-        let result = match self.probe(config, target).await {
-            Ok(probe) if self.is_app() => self.send(life, &probe, config.app.probe_options()).await,
-            Ok(probe) => self.send(life, &probe, ProbeOptions::default()).await,
-            Err(failed) => Err(failed),
-        };
-        let result = result.map_err(|mut failed| {
-            // Traefik responds so until it has found the container behind it, and visitors must wait for that.
-            (failed.status).take_if(|status| *status == 404 && self.is_front());
-            failed
-        });
-        let latency = began.elapsed();
+        let was_redirected = checker.is_redirected;
+        let mut result = self.check_health(life, config, checker).await;
+        self.page.is_needed.store(result.is_err(), Relaxed);
+        // If only the front page of a running writer changes, the operator may have changed or be updating the site. A
+        // failover would undo that.
+        let is_page_binding = life.is_on_trial()
+            || !self.is_on_writer()
+            || checker.is_redirected && config.app.health.as_str() != "/";
+        match &mut result {
+            Ok(_) if self.is_app() && self.is_supervised() && is_page_binding => {
+                let is_fresh = !life.has_been_ready()
+                    || life.checks.failed > 0
+                    || checker.is_redirected != was_redirected;
+                result = self.check_page(is_fresh).await.and(result);
+            }
+            Err(fault)
+                if fault.symptom == Symptom::Unavailable
+                    && life.phase() == Phase::Starting
+                    && self.is_on_writer() =>
+            {
+                fault.is_own = fault.is_own || self.serves_page().await == Some(true);
+            }
+            _ => {}
+        }
         if result.is_err() && life.has_been_ready() {
             // If systemd or an operator is restarting it, it is starting and not failing.
             self.look_at_unit().await;
@@ -63,9 +97,11 @@ impl Service {
         let is_starting = self.update(|state| {
             if state.life.epoch() == life.epoch() && life.is_up() {
                 match result {
-                    Ok(()) => state
-                        .life
-                        .pass(Instant::now(), latency, config.app.probes_up.into()),
+                    Ok(latency) => {
+                        state
+                            .life
+                            .pass(Instant::now(), latency, config.app.probes_up.into());
+                    }
                     Err(failed) => state.life.fail(failed, config.app.probes_down.into()),
                 }
             }
@@ -78,19 +114,72 @@ impl Service {
         sleep(interval.saturating_sub(began.elapsed())).await;
     }
 
+    /// Returns how long the health check has taken.
+    async fn check_health(
+        &self,
+        life: &LifeCycle,
+        config: &Config,
+        checker: &mut Checker,
+    ) -> Result<Duration, Fault> {
+        let began = Instant::now();
+        let probe = self.probe(config, &mut checker.target).await?;
+        logs::omit_checks(self.source(), probe.path.as_str());
+        let options = if self.is_app() {
+            config.app.probe_options()
+        } else {
+            ProbeOptions::default()
+        };
+        let head = self
+            .send(life, &probe, &options, &mut checker.prober)
+            .await?;
+        let latency = began.elapsed();
+        checker.is_redirected = head
+            .as_ref()
+            .is_some_and(|head| head.status().is_redirection());
+        if let Some(head) = head.as_ref().filter(|head| !options.accepts(head.status())) {
+            let mut fault = Fault::rejected(head);
+            // Traefik responds so until it has found the container behind it, and visitors must wait for that.
+            if head.status() == 404 && self.is_front() {
+                fault = Fault::new(Symptom::Down, fault.message);
+            }
+            return Err(fault);
+        }
+        if !life.has_been_ready() && self.unit().or(self.container()).is_some() {
+            check_gateway(&probe, &options, &mut checker.prober).await?;
+        }
+        let is_due = !life.has_been_ready()
+            || checker
+                .uncached
+                .is_none_or(|last| last.elapsed() >= UNCACHED_INTERVAL);
+        if is_due && self.is_supervised() && head.as_ref().is_some_and(may_be_cached) {
+            checker.uncached = None;
+            let head = self
+                .send(life, &uncached(&probe), &options, &mut checker.prober)
+                .await?;
+            // An app that routes by the whole URL responds with 404, which also shows that it runs.
+            let error = head
+                .filter(|head| head.status().is_server_error() && !options.accepts(head.status()));
+            match error.as_ref().map(Fault::rejected) {
+                Some(fault) if checker.accepts_query || !fault.is_own => return Err(fault),
+                fault => checker.accepts_query = fault.is_none(),
+            }
+            checker.uncached = Some(began);
+        }
+        Ok(latency)
+    }
+
     async fn probe(
         &self,
         config: &Config,
         target: &mut Option<Target>,
-    ) -> Result<ProbeConfig, FailedCheck> {
+    ) -> Result<ProbeConfig, Fault> {
         let Some(url) = &self.health else {
             return Ok(settings::probe(config, self.context.app.clone()));
         };
         if target.is_none() {
-            let found = settings::service(url).await.map_err(|error| FailedCheck {
-                message: error.to_string(),
-                status: None,
-            })?;
+            let found = settings::service(url)
+                .await
+                .map_err(|error| Fault::new(Symptom::Down, error))?;
             *target = Some(found);
         }
         let target = target.clone().expect("it was resolved above");
@@ -101,27 +190,59 @@ impl Service {
         &self,
         life: &LifeCycle,
         probe: &ProbeConfig,
-        options: ProbeOptions,
-    ) -> Result<(), FailedCheck> {
+        options: &ProbeOptions,
+        prober: &mut Prober,
+    ) -> Result<Option<Head>, Fault> {
         let began = Instant::now();
-        let mut checking = pin!(check_once(probe, &options));
+        let mut checking = pin!(prober.request(probe, options));
         if let Ok(result) = timeout(probe.timeout, &mut checking).await {
-            result?;
-            let is_behind_gateway =
-                !life.has_been_ready() && self.unit().or(self.container()).is_some();
-            if is_behind_gateway {
-                return check_gateway(probe, &options).await;
+            return result;
+        }
+        let waiting = async {
+            if self.yield_to_page(began).await {
+                sleep(probe.timeout).await;
             }
-            return Ok(());
-        }
-        let may_be_busy = matches!(life.phase(), Phase::Ready | Phase::Busy);
-        if !may_be_busy || !self.context.is_app_on_writer() {
-            return Err(FailedCheck::timed_out(probe.timeout));
-        }
+            self.page.is_needed.store(true, Relaxed);
+            // An app on every node has others to take its requests, so its first timeout counts at once.
+            let is_urgent = !self.context.is_app_on_writer()
+                && life.phase() == Phase::Ready
+                && life.checks.failed == 0;
+            if is_urgent {
+                self.want_page();
+            } else if self.outlast_slow_check(life, began, probe.timeout).await {
+                return Fault {
+                    is_own: true,
+                    ..Fault::timed_out(self.context.busy_timeout())
+                };
+            }
+            let may_be_busy = matches!(life.phase(), Phase::Ready | Phase::Busy)
+                && self.context.is_app_on_writer();
+            let limit = if may_be_busy {
+                self.stay_busy(began).await
+            } else {
+                None
+            };
+            Fault::timed_out(limit.unwrap_or(probe.timeout))
+        };
         tokio::select! {
             result = checking => result,
-            limit = self.stay_busy(began) => Err(FailedCheck::timed_out(limit.unwrap_or(probe.timeout))),
+            fault = waiting => Err(fault),
         }
+    }
+
+    /// Waits while the app serves its front page within `limit`, and returns whether it has for all of `busy_timeout`. A
+    /// new probe in each interval would occupy all workers of an app whose health check waits for another service.
+    async fn outlast_slow_check(&self, life: &LifeCycle, began: Instant, limit: Duration) -> bool {
+        while self.serves_page_within(limit).await == Some(true) {
+            self.update(|state| {
+                state.life.checks.has_responded |= state.life.epoch() == life.epoch();
+            });
+            if began.elapsed() >= self.context.busy_timeout() {
+                return true;
+            }
+            sleep(PROGRESS_INTERVAL).await;
+        }
+        false
     }
 
     /// Returns once no request can explain why the probe of `began` is waiting, with the timeout if it has used that.
@@ -154,15 +275,20 @@ impl Service {
 }
 
 /// A web server in front of a starting unit passes a check that only connects, or that accepts its 502.
-async fn check_gateway(probe: &ProbeConfig, options: &ProbeOptions) -> Result<(), FailedCheck> {
+async fn check_gateway(
+    probe: &ProbeConfig,
+    options: &ProbeOptions,
+    prober: &mut Prober,
+) -> Result<(), Fault> {
     if !options.connect_only && !options.statuses.iter().any(|range| range.contains(&502)) {
         return Ok(());
     }
     let mut options = options.clone();
     options.connect_only = false;
-    options.statuses = vec![100..=501, 505..=999];
-    match timeout(probe.timeout, check_once(probe, &options)).await {
-        Ok(Err(failed)) if failed.status.is_some() => Err(failed),
+    match timeout(probe.timeout, prober.request(probe, &options)).await {
+        Ok(Ok(Some(head))) if matches!(head.status().as_u16(), 502..=504) => {
+            Err(Fault::rejected(&head))
+        }
         _ => Ok(()),
     }
 }

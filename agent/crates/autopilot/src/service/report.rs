@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::autopilot::{
     AppProcess, Phase, ProcessState, ServiceKind, ServiceProcess,
 };
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_observe::logs;
 
 use super::units::Problem;
 use super::{Service, State};
 use crate::health::Part;
+use crate::probing::diagnosis::Blame;
 
 const LINE_CHARS_MAX: usize = 300;
 /// A start that takes longer is reported, ...
@@ -113,7 +115,24 @@ impl Service {
                 .about(&self.context.node)
                 .subject(format!("service {}", self.name)),
         };
+        let failure = failure.or_else(|| self.diversion());
         failure.into_iter().chain(problem).map(label).collect()
+    }
+
+    fn diversion(&self) -> Option<Finding> {
+        let diverted = self
+            .page_condition()
+            .filter(|condition| condition.kind == ConditionKind::PageDiverted)?;
+        let finding = Finding::warning(
+            Kind::FrontPageDiverted,
+            format!(
+                "visitors of the app on {} no longer get its usual front page",
+                self.context.node
+            ),
+        )
+        .cause(diverted.reason)
+        .evidence("the agent's own request for /");
+        Some(finding.next("open the site; an installer means that the app lacks its settings, or that its schema is outdated. This warning ends after ten minutes"))
     }
 
     fn error(&self, state: &State) -> Option<String> {
@@ -155,6 +174,7 @@ impl Service {
         };
         let not_running =
             |kind| Finding::warning(kind, format!("the app on {node} is not running"));
+        let blame = *self.context.blame.borrow();
         let finding = match (state.process, life.phase()) {
             (ProcessState::CrashLoop, _) => Finding::error(
                 Kind::AppCrashLoop,
@@ -165,6 +185,27 @@ impl Service {
             )),
             (ProcessState::Waiting, _) if self.is_app() => not_running(Kind::AppAwaitsFile)
                 .next("store the file with `basic-agent config set`"),
+            (_, Phase::Failing) if self.is_app() && blame == Blame::Check => {
+                let fact = format!(
+                    "the health check of the app on {node} fails, but visitors get their pages"
+                );
+                Finding::warning(Kind::HealthCheckFailing, fact)
+                    .next(format!("{logs}; repair what the health check depends on"))
+            }
+            (_, Phase::Failing) if life.is_checked() && blame == Blame::Lock => {
+                let fact = format!(
+                    "{title} on {node} is failing while its queries wait for a lock, so the writer stays"
+                );
+                Finding::error(unhealthy, fact).next("wait for the transaction that holds the lock, or end it in `basic-agent database shell`")
+            }
+            (_, Phase::Failing) if life.is_checked() && blame == Blame::Everywhere => {
+                let fact = format!(
+                    "{title} on {node} is failing as it did on the previous writer, so the writer stays"
+                );
+                Finding::error(unhealthy, fact).next(format!(
+                    "{logs}; fix the cause, or try another host with `basic-agent handover`"
+                ))
+            }
             (_, Phase::Failing) => {
                 let kind = if life.is_checked() {
                     unhealthy
@@ -176,7 +217,7 @@ impl Service {
                 ))
             }
             (_, Phase::Stopped) if life.is_checked() && self.context.is_app_on_writer() => {
-                let cause = life.recent_failure(Instant::now())?;
+                let cause = &life.recent_failure(Instant::now())?.cause;
                 let fact = format!(
                     "{title} was failing on {node}, so other nodes are preferred as the writer"
                 );

@@ -4,12 +4,16 @@
 
 mod redundancy;
 mod schedules;
+mod site;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::exact::Kind;
+use basic_agent_api_types::safety::SiteState;
 use basic_agent_api_types::safety::{BackupState, Safety};
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -22,6 +26,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
+use self::site::Visitors;
 use crate::drill::Drills;
 use crate::schedule::Backups;
 use crate::service::CurrentBackups;
@@ -92,10 +97,11 @@ impl SafetyMonitor {
     pub fn report(&self) -> Safety {
         let status = self.writer.status().status;
         let live = self.live();
-        let mut safety = Safety::default();
-        safety.is_witness = self.cluster.metadata().labels.contains_key(WITNESS_LABEL);
+        let mut safety = self.site();
+        if status.report.writer.is_none() {
+            safety.candidates.clear();
+        }
         if !safety.is_witness {
-            safety.outage = redundancy::outage(&status, &live);
             (safety.redundancy, safety.hosts_may_fail) = redundancy::judge(&status, &live);
             if let Some(redis) = self.writer.redis().status() {
                 redundancy::include_redis(&mut safety, redis, &live);
@@ -120,6 +126,35 @@ impl SafetyMonitor {
         if let Some(drills) = self.drills.get() {
             (safety.drill, safety.drill_is_overdue) = drills.report();
         }
+        safety
+    }
+
+    /// The part of the report that says what visitors get.
+    fn site(&self) -> Safety {
+        let mut safety = Safety::default();
+        safety.is_witness = self.cluster.metadata().labels.contains_key(WITNESS_LABEL);
+        if safety.is_witness {
+            return safety;
+        }
+        let writer = self.writer.status();
+        let report = &writer.status.report;
+        safety.outage = redundancy::outage(&writer.status, &self.live());
+        safety.candidates = self.writer.candidates(&writer.status);
+        let needs_writer = writer.app_on_writer || report.mode == basic_sql::Topology::Primary;
+        let only = report.writer.as_deref().filter(|_| writer.app_on_writer);
+        let is_waiting = writer.app_on_writer
+            && only.is_none_or(|node| {
+                basic_agent_wiring::health::delay(&self.cluster, node).is_some()
+            });
+        safety.site = match site::judge(&safety.candidates, only) {
+            _ if needs_writer && safety.outage.is_some() => SiteState::Down,
+            Visitors::Refused(cause) => {
+                safety.outage.get_or_insert(cause);
+                SiteState::Down
+            }
+            Visitors::Served if !is_waiting => SiteState::Serving,
+            _ => SiteState::Unknown,
+        };
         safety
     }
 
@@ -266,10 +301,44 @@ pub(crate) fn all_share_chunks(records: &Records, own: &str) -> bool {
 
 impl Monitored for SafetyMonitor {
     fn exact_findings(&self) -> Vec<Finding> {
-        self.judge().1.into_iter().collect()
+        let safety = self.site();
+        let node = self.node();
+        let mut findings = Vec::from_iter(self.judge().1);
+        // A starting node has findings that say what it waits for.
+        let is_active = self.cluster.metadata().announced == AnnouncedState::Active;
+        if let Some(cause) = safety
+            .outage
+            .filter(|_| safety.site == SiteState::Down && is_active)
+        {
+            let finding = Finding::error(Kind::SiteDown, "visitors get none of the app's pages")
+                .subject("site")
+                .cause(cause)
+                .evidence(format!("`site` in GET /v1/safety on {node}"));
+            findings.push(finding.next("the other findings of `basic-agent status` name the remedy, and `basic-agent logs` shows the app's output"));
+        }
+        let own = safety
+            .candidates
+            .iter()
+            .find(|candidate| candidate.node == node);
+        if let Some(unwritable) = own.and_then(|own| own.condition(ConditionKind::FilesUnwritable))
+        {
+            let finding = Finding::warning(
+                Kind::DirectoryUnwritable,
+                format!("the app on {node} cannot save files"),
+            )
+            .about(&node)
+            .cause(&unwritable.reason)
+            .evidence("`df`, `df -i` and `findmnt` on that host");
+            findings.push(finding.next("delete files there, or mount the file system writable"));
+        }
+        findings
     }
 
-    fn metrics(&self, _: &mut Encoder<'_>) -> fmt::Result {
-        Ok(())
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        encoder.flag(
+            "site_down",
+            "Whether visitors of this node get none of the app's pages.",
+            self.site().site == SiteState::Down,
+        )
     }
 }

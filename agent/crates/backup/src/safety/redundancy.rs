@@ -74,11 +74,17 @@ pub(super) fn include_redis(safety: &mut Safety, redis: DatabaseStatus, live: &L
 pub(super) fn outage(status: &DatabaseStatus, live: &Live) -> Option<String> {
     let refusal =
         own_problems(status, live).find(|it| matches!(it.code, Code::NoWriter | Code::Isolated));
-    let lost = status
-        .report
-        .writer
-        .as_ref()
-        .filter(|writer| status.failover.fenced && !live.nodes.contains(*writer));
+    // The store's reports travel by TCP, so they may arrive while gossip's datagrams do not.
+    let reports = |node: &String| {
+        status
+            .report
+            .nodes
+            .iter()
+            .any(|report| report.node == *node && report.state == State::Ready)
+    };
+    let lost = status.report.writer.as_ref().filter(|writer| {
+        status.failover.fenced && !live.nodes.contains(*writer) && !reports(writer)
+    });
     (refusal.map(|it| it.message.clone()))
         .or_else(|| lost.map(|writer| format!("the writer {writer} does not respond")))
 }

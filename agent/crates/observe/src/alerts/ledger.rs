@@ -145,7 +145,14 @@ impl Ledger {
                 !entry.notified || entry.alert.state == AlertState::Resolved || is_stale(entry)
             })
             .collect();
-        due.sort_by_key(|entry| (entry.rejections, entry.notified, entry.alert.severity));
+        due.sort_by_key(|entry| {
+            (
+                entry.rejections,
+                entry.notified,
+                crate::findings::precedence(&entry.alert.kind),
+                entry.alert.severity,
+            )
+        });
         // Rejected alerts go last and alone, so that one bad text cannot block the others.
         due.truncate(due.partition_point(|entry| entry.rejections == 0).max(1));
         due.into_iter().map(|entry| entry.alert.clone()).collect()

@@ -41,6 +41,7 @@ pub(super) fn alerts(
     alerts.sort_by_cached_key(|alert| {
         (
             alert.state,
+            crate::findings::precedence(&alert.kind),
             alert.severity,
             alert.name.clone(),
             alert.node.clone(),
@@ -58,6 +59,7 @@ pub(super) fn findings(
         for finding in findings {
             let finding = locate(finding, &node);
             let key = (
+                crate::findings::precedence(&finding.kind),
                 finding.severity,
                 finding.code,
                 finding.node.clone(),

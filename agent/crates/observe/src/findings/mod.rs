@@ -158,6 +158,12 @@ fn status_command(member: &Member) -> String {
     }
 }
 
+/// Sorts what visitors get before its causes, in lists of findings and of alerts.
+pub(crate) fn precedence(kind: &str) -> impl Ord + use<> {
+    use basic_agent_api_types::exact::Kind;
+    Kind::named(kind) != Some(Kind::SiteDown)
+}
+
 #[cfg(test)]
 mod tests {
     use super::fixture::Fixture;

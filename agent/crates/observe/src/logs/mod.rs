@@ -7,6 +7,7 @@
 mod clean;
 mod intake;
 mod merge;
+mod probes;
 mod search;
 mod store;
 mod tail;
@@ -34,6 +35,8 @@ pub use clean::redact;
 pub(crate) use intake::OwnLines;
 pub use intake::append;
 pub use merge::parse_cursor;
+#[doc(hidden)]
+pub use probes::omit_checks;
 pub use search::Search;
 
 /// The source of the agent's own lines.

@@ -85,6 +85,9 @@ impl Writer {
 
     fn add(&mut self, source: &str, line: &[u8]) {
         let decoded = String::from_utf8_lossy(line);
+        if source != AGENT && super::probes::is_probe(&decoded) {
+            return;
+        }
         let mut text = clean::redact(&decoded);
         if let Some(hidden) = &self.hidden {
             text = hidden.replace_all(&text, MASK).into_owned();

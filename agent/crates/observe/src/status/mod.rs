@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
 use basic_agent_api_types::app_reason::AppReason;
+use basic_agent_api_types::candidacy::{self, ConditionKind, Duty, NodeCondition};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
@@ -35,27 +36,36 @@ impl Monitor {
     /// The reason why not, for an operator.
     pub fn readiness(&self) -> Result<(), String> {
         let sources = self.sources();
-        if sources.config.node.is_replaced() {
-            return Err("a recovery has replaced this cluster; see `basic-agent status`".into());
-        }
-        if sources.config.node.is_standby_site() {
-            return Err(
-                "this node is a standby site, and serves only after `basic-agent backup promote`"
-                    .into(),
-            );
-        }
-        match sources.cluster.metadata().announced {
-            AnnouncedState::Active if sources.database.as_ref().is_none_or(Database::is_ready) => {
-                Ok(())
-            }
-            AnnouncedState::Active => {
-                Err("this node's database is not ready; see `basic-agent database status`".into())
-            }
-            state => Err(format!(
+        let state = sources.cluster.metadata().announced;
+        let mut conditions = Vec::from_iter(candidacy::of_state(state));
+        for condition in &mut conditions {
+            condition.reason = format!(
                 "this node is {}; `basic-agent status` shows what it is waiting for",
                 state.as_str()
-            )),
+            );
         }
+        let mut add = |kind, reason: &str| conditions.push(NodeCondition::new(kind, reason));
+        if sources.config.node.is_replaced() {
+            add(
+                ConditionKind::Dormant,
+                "a recovery has replaced this cluster; see `basic-agent status`",
+            );
+        } else if sources.config.node.is_standby_site() {
+            add(
+                ConditionKind::Dormant,
+                "this node is a standby site, and serves only after `basic-agent backup promote`",
+            );
+        }
+        if !sources.database.as_ref().is_none_or(Database::is_ready) {
+            add(
+                ConditionKind::NotInSync,
+                "this node's database is not ready; see `basic-agent database status`",
+            );
+        }
+        let verdict = candidacy::candidacy(&conditions, Duty::Traffic);
+        verdict
+            .reason
+            .map_or(Ok(()), |condition| Err(condition.reason))
     }
 
     /// The status of database replication.
@@ -153,7 +163,13 @@ impl Monitor {
         {
             findings = vec![lost.about(&sources.cluster.identity().id)];
         }
-        findings.sort_by_key(|finding| (finding.severity, finding.code));
+        findings.sort_by_key(|finding| {
+            (
+                findings::precedence(&finding.kind),
+                finding.severity,
+                finding.code,
+            )
+        });
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
             // In a cluster too large for a full mesh, most peers have no direct link and are
             // omitted.

@@ -33,7 +33,11 @@ const STOP_MAX: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// With these records, a later set-up would load the agent's outdated append-only file and settings.
-const REDIS_RECORDS: [&str; 2] = ["basic-agent.json", "basic-agent-settings.json"];
+const REDIS_RECORDS: [&str; 3] = [
+    "basic-agent.json",
+    "basic-agent-settings.json",
+    "basic-agent-offset.json",
+];
 
 /// What the tasks need besides their own data. None of it is written to the journal.
 pub(crate) struct Work<'a> {

@@ -35,7 +35,7 @@ pub(in crate::deploy) struct Report {
     pub(in crate::deploy) fitness: Fitness,
     /// Its app, services and jobs.
     pub(in crate::deploy) services: Vec<ServiceProcess>,
-    /// Gossip says that it is healthy, so the election would let it keep the writer's role.
+    /// By its candidacy, the election would let it keep the writer's role.
     pub(in crate::deploy) is_eligible: bool,
     /// The coordinator's proxy sends it requests, or an operator has taken it out of rotation.
     pub(in crate::deploy) is_in_rotation: bool,

@@ -477,6 +477,7 @@ impl World {
         Candidate {
             node: self.hosts[index].name.clone(),
             is_witness: false,
+            is_last_resort: false,
             is_serving: self.serving(index).is_some(),
             response,
         }

@@ -1,13 +1,17 @@
-//! Keeps nginx or Apache running. A standby gets no requests, so nothing else would notice that its server is down.
+//! Keeps nginx or Apache running. A standby gets no requests, so nothing else would notice that its server is down or
+//! hangs.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_control::conditions::{Conditions, Observer};
 use basic_os::program::Program;
 use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
@@ -18,17 +22,29 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const START_RETRY: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a new connection to the server meets.
+#[derive(Clone, Copy, PartialEq)]
+enum Reaction {
+    Refused,
+    /// The kernel has queued it, and no worker has taken it.
+    Ignored,
+    Served,
+}
+
 pub(super) struct Keeper {
+    conditions: Conditions,
     server: WebServer,
     /// One of the server's listeners.
     address: SocketAddr,
-    /// Why it is still down after a start.
+    /// Why it cannot serve.
     failure: Mutex<Option<String>>,
 }
 
 impl Keeper {
     /// `None` without such a server, and for one that is the app or a service, and so runs under supervision.
-    pub(super) fn of(settings: &Settings) -> Option<Self> {
+    pub(super) fn of(settings: &Settings, conditions: Conditions) -> Option<Self> {
         let ports = settings.public.server.as_ref()?;
         let server = WebServer::of(settings)?;
         let is_supervised =
@@ -38,6 +54,7 @@ impl Keeper {
             server,
             address: (Ipv4Addr::LOCALHOST, port).into(),
             failure: Mutex::default(),
+            conditions,
         })
     }
 
@@ -45,24 +62,50 @@ impl Keeper {
     pub(super) async fn run(&self) {
         loop {
             sleep(INTERVAL).await;
-            if self.ensure_running().await.is_err() {
+            if self.ensure_running().await.is_err() && self.probe().await == Reaction::Refused {
                 sleep(START_RETRY).await;
             }
         }
     }
 
-    /// Starts the server if it is down. The error says why it still is.
+    /// Starts the server if it is down or hangs. The error says why it still cannot serve.
     pub(super) async fn ensure_running(&self) -> Result<(), String> {
-        let outcome = match self.is_listening().await {
-            true => Ok(()),
-            false => self.start().await,
+        let outcome = match self.probe().await {
+            Reaction::Served => Ok(()),
+            Reaction::Refused => self.start().await,
+            Reaction::Ignored => self.replace().await,
         };
-        *self.failure.lock() = outcome.clone().err();
+        self.note(outcome.clone().err());
         outcome
     }
 
-    pub(super) fn is_down(&self) -> bool {
-        self.failure.lock().is_some()
+    fn note(&self, failure: Option<String>) {
+        let condition = failure
+            .as_ref()
+            .map(|cause| NodeCondition::new(ConditionKind::WebServerDown, cause));
+        self.conditions.report(Observer::WebServer, condition);
+        *self.failure.lock() = failure;
+    }
+
+    /// Replaces a server that goes on ignoring connections. One that has visitors may only be busy, and is left alone.
+    async fn replace(&self) -> Result<(), String> {
+        let unit = &self.server.unit;
+        let cause = format!("{unit} does not respond to connections at {}", self.address);
+        self.note(Some(cause.clone()));
+        match self.probe().await {
+            Reaction::Served => return Ok(()),
+            Reaction::Ignored if !self.conditions.has(ConditionKind::AppWaiting) => {
+                return Err(cause);
+            }
+            Reaction::Ignored => {
+                warn!(unit, "killing the web server, which hangs");
+                // The start shows whether these have worked.
+                self.systemctl(&["kill", "--signal=KILL"]).await;
+                self.systemctl(&["stop"]).await;
+            }
+            Reaction::Refused => {}
+        }
+        self.start().await
     }
 
     pub(super) fn finding(&self, node: &str) -> Option<Finding> {
@@ -78,31 +121,49 @@ impl Keeper {
         Some(finding.next(next).about(node).subject("web server"))
     }
 
-    async fn is_listening(&self) -> bool {
-        // A server with a full backlog does not refuse the connection.
-        let connecting = timeout(INTERVAL, TcpStream::connect(self.address)).await;
-        !matches!(connecting, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
+    /// Opens a connection and ends it, to which a worker responds by closing it. A request would also wait for the app,
+    /// and add a line to the access log.
+    async fn probe(&self) -> Reaction {
+        let probing = async {
+            let mut stream = TcpStream::connect(self.address).await?;
+            stream.shutdown().await?;
+            stream.read(&mut [0]).await
+        };
+        match timeout(RESPONSE_TIMEOUT, probing).await {
+            Err(_) => Reaction::Ignored,
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+                Reaction::Refused
+            }
+            Ok(_) => Reaction::Served,
+        }
+    }
+
+    /// Returns whether the command has succeeded in time.
+    async fn systemctl(&self, command: &[&str]) -> bool {
+        let mut systemctl = Program::new("systemctl");
+        systemctl
+            .arg("--no-ask-password")
+            .args(command)
+            .args(["--", &self.server.unit]);
+        let running = async {
+            systemctl
+                .spawn(Stdio::null(), Stdio::null())?
+                .finish()
+                .await
+        };
+        matches!(timeout(TIMEOUT, running).await, Ok(Ok(_)))
     }
 
     async fn start(&self) -> Result<(), String> {
         let unit = &self.server.unit;
         warn!(unit, "starting the web server, which does not listen");
         // This also waits for a restart that is in progress.
-        let mut systemctl = Program::new("systemctl");
-        systemctl.args(["--no-ask-password", "start", "--", unit]);
-        let starting = async {
-            systemctl
-                .spawn(Stdio::null(), Stdio::null())?
-                .finish()
-                .await
-        };
-        let has_started = matches!(timeout(TIMEOUT, starting).await, Ok(Ok(_)));
-        if !has_started {
+        if !self.systemctl(&["start"]).await {
             return Err(format!("{unit} fails to start"));
         }
         // A unit may count as started before its ports are open.
         for _ in 0..10 {
-            if self.is_listening().await {
+            if self.probe().await != Reaction::Refused {
                 return Ok(());
             }
             sleep(INTERVAL / 10).await;

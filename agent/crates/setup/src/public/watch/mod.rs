@@ -38,6 +38,8 @@ const DNS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the reports are made from.
 pub struct Parts {
+    /// Learns whether the web server works.
+    pub conditions: basic_agent_control::conditions::Conditions,
     /// `[app] dismiss` and `[public] names` can be reloaded.
     pub settings: watch::Receiver<Loaded>,
     /// The membership.
@@ -74,7 +76,10 @@ impl SiteWatch {
                 asked.retain(|it| Some(*it) == advertised || addresses::is_own(*it));
                 std::future::ready(Ok(asked))
             });
-        let keeper = Keeper::of(&parts.settings.borrow().settings());
+        let keeper = Keeper::of(
+            &parts.settings.borrow().settings(),
+            parts.conditions.clone(),
+        );
         Arc::new(Self {
             parts,
             keeper,
@@ -103,11 +108,6 @@ impl SiteWatch {
             Some(keeper) => keeper.ensure_running().await,
             None => Ok(()),
         }
-    }
-
-    /// Whether the web server is down, and its last start has failed.
-    pub fn is_server_down(&self) -> bool {
-        self.keeper.as_ref().is_some_and(Keeper::is_down)
     }
 
     /// Reads the web server's files again, if they have changed.

@@ -1,0 +1,200 @@
+//! The current conditions of every node. Each part of the agent reports its own here, and others wait for changes.
+//!
+//! A node sends its conditions to the others when they change, and repeats them while it has any. So a healthy cluster
+//! sends nothing. They are not records, because a node whose disk is full must be able to report that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use basic_agent_api_types::candidacy::{self, Candidacy, ConditionKind, Duty, NodeCondition};
+use basic_agent_api_types::rfc3339;
+use basic_membership::{Cluster, Member};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::rpc::Rpc;
+
+const METHOD: &str = "node.conditions.1";
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3);
+/// A peer's report is withdrawn unless it is repeated within this time.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+const SEND_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The parts of the agent that observe conditions. Each replaces only its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Observer {
+    App,
+    Files,
+    WebServer,
+    Code,
+    Test,
+}
+
+/// The conditions of this node, and the last reports of the others. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Conditions {
+    cluster: Cluster,
+    own: watch::Sender<BTreeMap<Observer, Vec<NodeCondition>>>,
+    peers: Arc<Mutex<BTreeMap<String, PeerReport>>>,
+}
+
+#[derive(Debug)]
+struct PeerReport {
+    received: Instant,
+    conditions: Vec<NodeCondition>,
+}
+
+impl Conditions {
+    /// Until a part reports, it knows only what gossip does.
+    pub fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            own: watch::Sender::default(),
+            peers: Arc::default(),
+        }
+    }
+
+    /// Replaces the conditions of one observer. Those that go on keep their time.
+    pub fn report(&self, observer: Observer, conditions: impl IntoIterator<Item = NodeCondition>) {
+        let mut conditions = Vec::from_iter(conditions);
+        self.own.send_if_modified(|own| {
+            let before = own.remove(&observer);
+            for condition in &mut conditions {
+                let same = before.iter().flatten().find(|old| old.kind == condition.kind);
+                if same.is_none() {
+                    tracing::debug!(kind = ?condition.kind, reason = condition.reason, "a condition of this node has begun");
+                }
+                condition.since = same.map_or_else(|| Some(rfc3339(SystemTime::now())), |old| old.since.clone());
+            }
+            let is_new = before.as_ref() != Some(&conditions);
+            own.insert(observer, conditions);
+            is_new
+        });
+    }
+
+    /// Notifies of each change that an observer of this node reports.
+    pub fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+        self.own.subscribe()
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// This node's conditions.
+    pub fn own(&self) -> Vec<NodeCondition> {
+        self.of_node(self.cluster.identity().id.as_str())
+    }
+
+    /// Whether this node has a condition of that kind.
+    pub fn has(&self, kind: ConditionKind) -> bool {
+        self.own().iter().any(|condition| condition.kind == kind)
+    }
+
+    /// The verdict on this node.
+    pub fn candidacy(&self, duty: Duty) -> Candidacy {
+        candidacy::candidacy(&self.own(), duty)
+    }
+
+    /// The conditions of the named node, which is unreachable if gossip does not know it.
+    pub fn of_node(&self, node: &str) -> Vec<NodeCondition> {
+        match self
+            .cluster
+            .members()
+            .iter()
+            .find(|member| member.id.as_str() == node)
+        {
+            Some(member) => self.of(member),
+            None => vec![NodeCondition::new(
+                ConditionKind::Unreachable,
+                "it is unreachable",
+            )],
+        }
+    }
+
+    /// The conditions of a member, as far as this node knows them.
+    pub fn of(&self, member: &Member) -> Vec<NodeCondition> {
+        let mut conditions = candidacy::of_member(member);
+        let knows_app = if member.is_self {
+            let own = self.own.borrow();
+            conditions.extend(own.values().flatten().cloned());
+            own.contains_key(&Observer::App)
+        } else {
+            let peers = self.peers.lock();
+            let report = peers
+                .get(member.id.as_str())
+                .filter(|report| report.is_fresh());
+            conditions.extend(
+                report
+                    .into_iter()
+                    .flat_map(|report| report.conditions.clone()),
+            );
+            conditions
+                .iter()
+                .any(|condition| condition.kind.makes_unhealthy())
+        };
+        if !knows_app {
+            conditions.extend(candidacy::of_released(&member.metadata.app));
+        }
+        conditions
+    }
+
+    /// Exchanges the conditions with the other nodes. Never returns.
+    pub async fn exchange(self, rpc: Rpc) {
+        let peers = self.peers.clone();
+        rpc.handle(
+            METHOD,
+            move |(node, conditions): (String, Vec<NodeCondition>)| {
+                let mut peers = peers.lock();
+                peers.retain(|_, report| report.is_fresh());
+                peers.insert(
+                    node,
+                    PeerReport {
+                        received: Instant::now(),
+                        conditions,
+                    },
+                );
+                std::future::ready(Ok(()))
+            },
+        );
+        let mut own = self.own.subscribe();
+        let mut sent = Vec::new();
+        loop {
+            let is_new = own.wait_for(|own| news(own) != sent);
+            let limit = if sent.is_empty() {
+                Duration::MAX
+            } else {
+                REPEAT_INTERVAL
+            };
+            drop(timeout(limit, is_new).await);
+            sent = news(&own.borrow());
+            // A node that misses this gets the next repetition, or lets the previous report expire.
+            let report = (self.cluster.identity().id.as_str(), &sent);
+            rpc.call_all::<()>(METHOD, &report, SEND_TIMEOUT).await;
+            sleep(SEND_INTERVAL_MIN).await;
+        }
+    }
+}
+
+impl PeerReport {
+    fn is_fresh(&self) -> bool {
+        self.received.elapsed() < REPORT_AGE_MAX
+    }
+}
+
+/// What the others cannot learn from gossip. That has the app's verdict, which may stay the same for months.
+fn news(own: &BTreeMap<Observer, Vec<NodeCondition>>) -> Vec<NodeCondition> {
+    use ConditionKind::{AppFailing, AppUnchecked, AppWaiting, Updating};
+    let all = own.values().flatten();
+    all.filter(|condition| {
+        !matches!(
+            condition.kind,
+            AppFailing | AppUnchecked | AppWaiting | Updating
+        )
+    })
+    .cloned()
+    .collect()
+}

@@ -1,0 +1,88 @@
+"""What the probes conclude about an app on the writer, and what `status` and `handover` say."""
+
+import sys
+import time
+
+import pytest
+
+from harness.support import APPS, cluster_findings, repeating, request, wait, wait_no_findings
+
+
+@pytest.fixture
+def site(agents):
+    for node in agents:
+        command = [sys.executable, str(APPS / "probed_app.py"), str(node.app_port)]
+        app = node.settings["app"]
+        app.update(command=command, working_dir=str(node.directory), run_on="writer")
+        app.update(probe_interval="200ms", probe_timeout="1s", probes_down=2, start_timeout="6s")
+        node.start()
+        wait(lambda node=node: node.get("/readyz").expect(200))
+    wait(lambda: len(record(agents[0])["failover"]["standbys"]) == len(agents) - 1)
+    wait(lambda: request(agents[0].proxy, "/").expect(200).node == agents[0].name)
+    return agents
+
+
+def record(node):
+    return node.get("/v1/writer").json()
+
+
+def term(node):
+    return record(node)["failover"]["term"]
+
+
+def kinds(node):
+    return [finding["kind"] for finding in cluster_findings(node.api)]
+
+
+def conditions(node):
+    candidates = node.get("/v1/safety").json()["candidates"]
+    return {condition["kind"] for each in candidates for condition in each["conditions"]}
+
+
+def switch(nodes, fault, is_on):
+    for node in nodes:
+        flag = node.directory / fault
+        flag.touch() if is_on else flag.unlink()
+
+
+def test_the_writer_moves_only_if_another_host_may_do_better(site):
+    first, _, third = site
+    before = term(first)
+    with repeating(lambda: request(third.proxy, "/page").expect(200)):
+        switch(site, "check-fails", True)
+        wait(lambda: "health-check-failing" in kinds(first))
+        wait(lambda: "site: visitors get their pages" in third.cli("status", code=None))
+        switch(site, "check-fails", False)
+        wait_no_findings(first.api)
+    assert (first.directory / "sessions").read_text().split().count("/health") <= 2
+    assert '/health HTTP/1.1" 200' not in first.cli("logs --source stdout")
+
+    # One abandoned probe a second would occupy all workers within this time.
+    switch(site, "check-hangs", True)
+    deadline = time.monotonic() + 8
+    while time.monotonic() < deadline:
+        request(third.proxy, "/page", timeout=5).expect(200)
+        time.sleep(0.1)
+    switch(site, "check-hangs", False)
+    assert term(first) == before
+
+    switch(site, "broken", True)
+    wait(lambda: "shared-symptom" in conditions(first))
+    wait(lambda: first.cli("status", code=None).startswith("site: OUTAGE"))
+    assert kinds(first)[0] == "site-down"
+    switch(site, "broken", False)
+    wait_no_findings(first.api)
+    assert term(first) == before + 1
+
+    third.cli("drain n1")
+    wait(lambda: "n1 is not preferred" in first.cli("status", code=None))
+    refusal = first.cli("handover n1", code=1)
+    assert "n1 cannot become the writer: an operator has drained it" in refusal
+
+
+def test_a_writer_that_shows_its_installer_is_replaced(site):
+    first, _, third = site
+    wait(lambda: "front page usually responds" in first.agent.log.read_text())
+    switch([first], "installer", True)
+    wait(lambda: request(third.proxy, "/").expect(200).node != first.name)
+    wait(lambda: "redirects to /install" in third.cli("handover n1", code=1))
