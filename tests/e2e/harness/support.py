@@ -179,12 +179,12 @@ class Response:
         return self.headers["Basic-Node"]
 
 
-def request(port, path, body=None, headers=None, method=None, timeout=TIMEOUT):
+def request(port, path, body=None, headers=None, method=None, timeout=TIMEOUT, address="127.0.0.1"):
     """Sends by default a GET, or a POST if there is a body. A dict is sent as JSON."""
     if isinstance(body, dict):
         body = json.dumps(body)
         headers = {"Content-Type": "application/json"} | (headers or {})
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)) as connection:
+    with closing(http.client.HTTPConnection(address, port, timeout=timeout)) as connection:
         connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
         response = connection.getresponse()
         return Response(response.status, response.read().decode(), response.headers)

@@ -62,12 +62,16 @@ def power_cut(hosts, victim, rng):
     parallel(lambda host: host.start(), hosts)
 
 
-@contextmanager
 def hang_disk(hosts, victim, rng):
     """No sync of any of the host's processes returns."""
+    return delayed_syncs(victim, 300, hosts.directory / "strace.log")
+
+
+@contextmanager
+def delayed_syncs(victim, seconds, log):
     calls = "fsync,fdatasync"
-    tracer = Process(hosts.directory / "strace.log")
-    options = ["-f", "-qq", f"--trace={calls}", f"--inject={calls}:delay_enter=300s"]
+    tracer = Process(log)
+    options = ["-f", "-qq", f"--trace={calls}", f"--inject={calls}:delay_enter={seconds}s"]
     tracer.start("strace", *options, *(f"--attach={pid}" for pid in victim.network.pids()))
     try:
         yield

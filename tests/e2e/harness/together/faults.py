@@ -12,9 +12,8 @@ from harness.networks import UNKNOWN_MAC
 from harness.support import run
 from harness.together.hosts import Host
 
-CLOSE_PEER_PORT = """add table ip fault
-add chain ip fault input { type filter hook input priority 0; }
-add rule ip fault input iifname "eth0" meta l4proto { tcp, udp } th dport 9400 drop"""
+INPUT_CHAIN = """add table ip fault
+add chain ip fault input { type filter hook input priority 0; }"""
 
 
 def kill(host: Host, kind: str) -> bool:
@@ -48,11 +47,16 @@ def mute(host: Host, others: list[Host]) -> AbstractContextManager[None]:
     return dropping(*((host, other) for other in others))
 
 
-@contextmanager
-def closed_port(host: Host) -> Iterator[None]:
+def closed_port(host: Host) -> AbstractContextManager[None]:
     """As a wrong firewall rule: the host reaches its peers, and they cannot connect to it."""
+    return filtering(host, 'iifname "eth0" meta l4proto { tcp, udp } th dport 9400')
+
+
+@contextmanager
+def filtering(host: Host, packets: str) -> Iterator[None]:
+    """Drops the incoming packets that match an expression of nftables."""
     with host.network:
-        run("nft", CLOSE_PEER_PORT)
+        run("nft", f"{INPUT_CHAIN}\nadd rule ip fault input {packets} drop")
     try:
         yield
     finally:

@@ -24,6 +24,7 @@ PROCESSES = {
     "agent": r"\S*basic-agent run",
     "database": r"\S*(postgres -|mariadbd|mysqld)",
     "redis": r"\S*redis-server",
+    "nginx": r"nginx: ",
     "app": r"\S*python3 \S*shop.py web",
     "worker": r"\S*python3 \S*shop.py work",
 }

@@ -42,7 +42,58 @@ class QuietBucket(Bucket):
         """A host may lose its power in the middle of a request."""
 
 
-class Stack:
+class Members:
+    """The hosts of a cluster, and what their agents report."""
+
+    def __init__(self, hosts: list[Host]) -> None:
+        self.hosts = hosts
+
+    def others(self, host: Host) -> list[Host]:
+        return [other for other in self.hosts if other is not host]
+
+    def roles(self) -> list[Host]:
+        """The writer that most agents name, and then the others by name."""
+        names = [host.api("/v1/database").get("writer") for host in self.hosts]
+        writer = max(self.hosts, key=lambda host: names.count(host.name))
+        return [writer, *self.others(writer)]
+
+    def problems(self) -> list[str]:
+        """Empty if every agent reports that all is well."""
+        found = set()
+        for host in self.hosts:
+            for finding in host.findings():
+                if len(self.hosts) < 3 and finding["fact"].endswith("(redundancy)"):
+                    continue
+                found.add(f"{finding['code']}: {finding['fact']} ({finding.get('cause')})")
+            safety = host.api("/v1/safety")
+            standbys = (host.api("/v1/database").get("failover") or {}).get("standbys", [])
+            if safety.get("outage"):
+                found.add(f"{host.name} reports an outage: {safety['outage']}")
+            elif len(standbys) < min(2, len(self.hosts) - 1):
+                found.add(f"{host.name} names the standbys {standbys}")
+            elif len(self.hosts) >= 3 and safety.get("redundancy") != "automatic":
+                found.add(f"{host.name} reports the redundancy {safety.get('redundancy')}")
+        return sorted(found)
+
+    def delete_saved_copies(self) -> list[str]:
+        """`status` asks for this after a join, and with SQLite after a crash. Returns the paths."""
+        deleted = []
+        for host in self.hosts:
+            own = [each for each in host.findings() if each.get("node") in (None, host.name)]
+            for path in set(re.findall(SAVED_COPY, json.dumps(own))):
+                host.start(f"rm -rf {path} {path}-wal").wait()
+                deleted.append(f"{host.name}:{path}")
+        return deleted
+
+    def wait_well(self) -> None:
+        def is_well() -> bool:
+            self.delete_saved_copies()
+            return not self.problems()
+
+        assert until(is_well, RECOVERY_TIMEOUT, 1), self.problems()
+
+
+class Stack(Members):
     """`shop_stack` makes one. The hosts are n1, n2 and so on, and the spares follow them."""
 
     def __init__(
@@ -53,7 +104,7 @@ class Stack:
         storage: Bucket,
         run_on: str,
     ) -> None:
-        self.hosts = hosts
+        super().__init__(hosts)
         # Each runs the shop as one plain server, and has the agent's package.
         self.spares = spares
         self.heartbeats = heartbeats
@@ -99,55 +150,11 @@ class Stack:
         until(is_final, interval=3)
         return attempts[-1]
 
-    def others(self, host: Host) -> list[Host]:
-        return [other for other in self.hosts if other is not host]
-
-    def roles(self) -> list[Host]:
-        """The writer that most agents name, and then the others by name."""
-        names = [host.api("/v1/database").get("writer") for host in self.hosts]
-        writer = max(self.hosts, key=lambda host: names.count(host.name))
-        return [writer, *self.others(writer)]
-
-    def problems(self) -> list[str]:
-        """Empty if every agent reports that all is well."""
-        found = set()
-        for host in self.hosts:
-            for finding in host.findings():
-                if len(self.hosts) < 3 and finding["fact"].endswith("(redundancy)"):
-                    continue
-                found.add(f"{finding['code']}: {finding['fact']} ({finding.get('cause')})")
-            safety = host.api("/v1/safety")
-            standbys = (host.api("/v1/database").get("failover") or {}).get("standbys", [])
-            if safety.get("outage"):
-                found.add(f"{host.name} reports an outage: {safety['outage']}")
-            elif len(standbys) < min(2, len(self.hosts) - 1):
-                found.add(f"{host.name} names the standbys {standbys}")
-            elif len(self.hosts) >= 3 and safety.get("redundancy") != "automatic":
-                found.add(f"{host.name} reports the redundancy {safety.get('redundancy')}")
-        return sorted(found)
-
-    def delete_saved_copies(self) -> list[str]:
-        """`status` asks for this after a join, and with SQLite after a crash. Returns the paths."""
-        deleted = []
-        for host in self.hosts:
-            own = [each for each in host.findings() if each.get("node") in (None, host.name)]
-            for path in set(re.findall(SAVED_COPY, json.dumps(own))):
-                host.start(f"rm -rf {path} {path}-wal").wait()
-                deleted.append(f"{host.name}:{path}")
-        return deleted
-
     def ensure_earlier_release(self, name: str) -> None:
         """Each rollback goes further back, so a series of them would end in refusals."""
         if not self.hosts[0].api("/v1/deployments").get("rollback_to"):
             self.hosts[0].agent(f"deploy {name}").expect()
             self.wait_well()
-
-    def wait_well(self) -> None:
-        def is_well() -> bool:
-            self.delete_saved_copies()
-            return not self.problems()
-
-        assert until(is_well, RECOVERY_TIMEOUT, 1), self.problems()
 
 
 @contextmanager
