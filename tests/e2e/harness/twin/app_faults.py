@@ -1,0 +1,65 @@
+"""Faults of the app, and of what it depends on."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from apps.twin_site import PAGE_CACHE, SETTINGS
+from harness.twin.host_faults import hung
+from harness.twin.scene import Injection, Scene, changed, on_each
+from harness.twin.sites import SiteHost
+
+# Longer than the agent's `busy_timeout`.
+LOCK_SECONDS = 45
+LOCK = {
+    "postgres": f"BEGIN; LOCK TABLE orders; SELECT pg_sleep({LOCK_SECONDS}); COMMIT;",
+    "mariadb": f"LOCK TABLES orders WRITE; SELECT SLEEP({LOCK_SECONDS}); UNLOCK TABLES;",
+}
+
+
+def health_fails(scene: Scene) -> Injection:
+    return on_each(scene.everyone, _flag, "outside-service-down")
+
+
+def health_slow(scene: Scene) -> Injection:
+    return on_each(scene.everyone, _flag, "outside-service-slow")
+
+
+def table_locked(scene: Scene) -> Injection:
+    """As in a long migration, every worker of the app soon waits for the lock."""
+    return scene.running_sql("the locking transaction", LOCK[scene.writer.engine])
+
+
+def settings_missing(scene: Scene) -> Injection:
+    """The app redirects every page to its installer."""
+    away = "/root/settings.ini"
+    return on_each(scene.writers, changed, f"mv {SETTINGS} {away}", f"mv {away} {SETTINGS}")
+
+
+@contextmanager
+def hangs_behind_cache(scene: Scene) -> Iterator[None]:
+    """nginx keeps serving the front page and the health check."""
+    with on_each(scene.writers, _cached_pages, scene), on_each(scene.writers, hung, "app"):
+        yield
+
+
+@contextmanager
+def _cached_pages(host: SiteHost, scene: Scene) -> Iterator[None]:
+    # The agent has moved nginx. Its proxy could pass these requests to another host.
+    port = 80 if host is scene.twin else 9480
+    try:
+        with _flag(host, "page-cache"):
+            for path in ("/", "/health"):
+                host.request(path, port=port).expect(200)
+            assert host.sh(f"find {PAGE_CACHE} -type f"), "nginx has cached nothing"
+            yield
+    finally:
+        host.sh(f"find {PAGE_CACHE} -type f -delete")
+
+
+@contextmanager
+def _flag(host: SiteHost, name: str) -> Iterator[None]:
+    (host.flags / name).touch()
+    try:
+        yield
+    finally:
+        (host.flags / name).unlink()

@@ -1,0 +1,109 @@
+"""The named faults with their limits, and seeded pairs of them."""
+
+import itertools
+import random
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import dataclass
+from enum import Flag, auto
+
+from harness.twin import app_faults as app
+from harness.twin import disk_faults as disk
+from harness.twin import host_faults as host
+from harness.twin import network_faults as network
+from harness.twin.record import Limits
+from harness.twin.scene import Injection, Scene
+
+
+class Uses(Flag):
+    """Two faults that use the same thing make no pair."""
+
+    HEALTH = auto()
+    # One fault would undo or prevent the other.
+    WRITER = auto()
+    # Together they would leave no majority, or no successor. Neither declares that exemption.
+    REDUNDANCY = auto()
+    WRITER_HOST = WRITER | REDUNDANCY
+    EVERYTHING = HEALTH | WRITER | REDUNDANCY
+
+
+@dataclass(frozen=True)
+class Fault:
+    inject: Callable[[Scene], Injection]
+    uses: Uses
+    limits: Limits
+    # The default is enough for an agent to react, and then for an outage to exceed the allowance.
+    seconds: float = 22
+
+
+STAYS = Limits(writer_changes=0)
+MAY_MOVE = Limits(writer_changes=1)
+
+
+def _recovers(seconds: float) -> Limits:
+    return Limits(writer_changes=1, wait=seconds)
+
+
+FAULTS = {
+    "none": Fault(nullcontext, Uses.EVERYTHING, STAYS, 12),
+    "health-fails": Fault(app.health_fails, Uses.HEALTH, MAY_MOVE),
+    # It outlasts two of the agent's `start_timeout`.
+    "health-fails-long": Fault(app.health_fails, Uses.EVERYTHING, MAY_MOVE, 265),
+    # A slow check may count as `busy` at first, so this outlasts `busy_timeout`.
+    "health-slow": Fault(app.health_slow, Uses.HEALTH, MAY_MOVE, 45),
+    "table-locked": Fault(app.table_locked, Uses.WRITER_HOST, STAYS, app.LOCK_SECONDS),
+    "app-hangs-behind-cache": Fault(
+        app.hangs_behind_cache, Uses.WRITER | Uses.HEALTH, _recovers(55), 60
+    ),
+    "app-shows-installer": Fault(app.settings_missing, Uses.WRITER, _recovers(25), 30),
+    "standby-nginx-hangs": Fault(host.nginx_hangs_before_failover, Uses.WRITER_HOST, _recovers(15)),
+    "writer-agent-hangs": Fault(host.agent_hangs, Uses.WRITER_HOST, MAY_MOVE, host.WATCHDOG + 18),
+    "writer-agent-stopped": Fault(host.agent_stopped, Uses.WRITER_HOST, MAY_MOVE),
+    "writer-settings-typo": Fault(host.settings_typo, Uses.WRITER_HOST, MAY_MOVE),
+    "standby-store-corrupt": Fault(host.store_corrupt, Uses.REDUNDANCY, STAYS),
+    "standbys-full": Fault(disk.standbys_full, Uses.REDUNDANCY, STAYS, 32),
+    "standbys-full-import": Fault(disk.standbys_full_with_import, Uses.WRITER_HOST, STAYS),
+    "all-full": Fault(disk.all_full, Uses.WRITER_HOST, MAY_MOVE),
+    "writer-no-inodes": Fault(disk.no_inodes, Uses.WRITER, _recovers(25), 30),
+    "writer-uploads-read-only": Fault(disk.uploads_read_only, Uses.WRITER, _recovers(25), 30),
+    "writer-slow-fsync": Fault(disk.slow_fsync, Uses.WRITER, MAY_MOVE),
+    "standby-slow-link": Fault(network.slow_standby, Uses.REDUNDANCY, STAYS),
+    "writer-packet-loss": Fault(network.writer_loses_packets, Uses.WRITER_HOST, MAY_MOVE),
+    "standby-mtu": Fault(network.standby_black_hole, Uses.REDUNDANCY, STAYS),
+    "writer-mtu": Fault(network.writer_black_hole, Uses.WRITER_HOST, MAY_MOVE),
+    "writer-no-udp": Fault(network.writer_without_udp, Uses.REDUNDANCY, MAY_MOVE),
+    "writer-paused-2s": Fault(host.writer_paused, Uses.WRITER_HOST, STAYS, 2),
+    "writer-paused-5s": Fault(host.writer_paused, Uses.WRITER_HOST, MAY_MOVE, 5),
+    "standbys-paused-4s": Fault(host.standbys_paused, Uses.REDUNDANCY, STAYS, 4),
+    "all-paused-5s": Fault(host.all_paused, Uses.WRITER_HOST, MAY_MOVE, 5),
+    "standbys-off": Fault(host.standbys_off, Uses.REDUNDANCY, STAYS),
+    "power-cut-writer-stays-off": Fault(
+        host.only_standbys_return, Uses.WRITER_HOST, _recovers(60), 60
+    ),
+    "writer-power-loss": Fault(host.writer_off, Uses.WRITER_HOST, _recovers(15), 16),
+}
+
+
+def parse(plan: str) -> list[Fault]:
+    """A round's plan is a fault's name, or names joined by `+`. The longest fault comes first."""
+    names = plan.split("+")
+    if unknown := set(names) - FAULTS.keys():
+        raise ValueError(f"unknown faults {sorted(unknown)}; there are {', '.join(FAULTS)}")
+    return sorted((FAULTS[name] for name in names), key=lambda fault: -fault.seconds)
+
+
+def limits_of(faults: list[Fault]) -> Limits:
+    """A pair may leave no better host, so only the twin limits its waits."""
+    if len(faults) == 1:
+        return faults[0].limits
+    return Limits(sum(fault.limits.writer_changes for fault in faults))
+
+
+def pairs(seed: str, count: int) -> list[str]:
+    plans = [
+        f"{first}+{second}"
+        for first, second in itertools.combinations(FAULTS, 2)
+        if not FAULTS[first].uses & FAULTS[second].uses
+    ]
+    random.Random(seed).shuffle(plans)
+    return plans[:count]
