@@ -106,6 +106,12 @@ impl Traffic {
             tasks.spawn("voting", voting);
         }
         if let Some(voter) = voter.clone() {
+            let watching = basic_agent_wiring::packet_loss::watch(
+                voter.clone(),
+                core.connector.clone(),
+                core.conditions.clone(),
+            );
+            tasks.spawn("packet loss", watching);
             let pausing = basic_agent_wiring::pause::follow(records.clone(), voter);
             tasks.spawn("pause of failover", pausing);
         }

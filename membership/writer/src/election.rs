@@ -16,6 +16,9 @@ const DEFERENCE_MAX: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long, the successor ends a handover that the writer has not.
 const DRAIN_OVERDUE: Duration = Duration::from_secs(35);
+/// Hosts that store the same data fill up together, and a full server that has stopped cannot start again. So a full
+/// writer first gives the others this long to notice their own disks.
+const FULL_DELAY: Duration = Duration::from_millis(3500);
 /// How long a submitted change waits for a vote.
 const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,6 +44,8 @@ pub struct Election<P> {
     source: Option<String>,
     is_needed: bool,
     deadline: Option<Instant>,
+    /// Since when this node has had no space for data or files.
+    full_since: Option<Instant>,
 }
 
 enum Role<P> {
@@ -85,6 +90,7 @@ impl<P> Default for Election<P> {
             source: None,
             is_needed: false,
             deadline: None,
+            full_since: None,
         }
     }
 }
@@ -110,12 +116,14 @@ impl<P: Position> Election<P> {
             reports,
             own,
         };
+        self.full_since =
+            (own.is_full || own.is_unwritable).then(|| self.full_since.unwrap_or(now));
         self.waiting_for = inputs.missing();
         self.assume_role(&inputs);
         self.proposal = self.act(&inputs);
         self.source = inputs.source().map(|node| node.name.clone());
         self.is_needed = inputs.is_needed();
-        if self.is_at_rest(record) {
+        if self.is_at_rest(record) && !self.has_just_filled(now) {
             self.deadline = None;
         }
         self.check_invariants(&inputs);
@@ -287,6 +295,11 @@ impl<P: Position> Election<P> {
         }
     }
 
+    fn has_just_filled(&self, now: Instant) -> bool {
+        self.full_since
+            .is_some_and(|since| now < since + FULL_DELAY)
+    }
+
     fn is_at_rest(&self, record: &Record) -> bool {
         let has_timeout = match &self.role {
             Role::Follower { vacant_since, .. } => vacant_since.is_some(),
@@ -349,6 +362,7 @@ impl<P: Position> Election<P> {
         // Data of a group that has lost against this one may be of a later term.
         let is_outranked =
             (inputs.reports.values()).any(|report| report.data_term > record.version.term);
+        let hesitates = self.has_just_filled(now) && !inputs.own.leaving;
         match &mut self.role {
             Role::Follower { .. } if inputs.is_writer() => Some(take_over(&record.writer)),
             Role::Follower {
@@ -410,7 +424,7 @@ impl<P: Position> Election<P> {
                     *draining_since = None;
                     return inputs
                         .replacement()
-                        .filter(|_| !opening)
+                        .filter(|_| !opening && !hesitates)
                         .map(|node| record.draining(node));
                 };
                 let is_ready =

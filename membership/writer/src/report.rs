@@ -52,6 +52,8 @@ pub struct Report<P> {
     pub needs_lease: bool,
     /// The node fails to store the app's files, so it must not count as a standby.
     pub lacks_storage: bool,
+    /// The node's app cannot create files.
+    pub is_unwritable: bool,
     /// The store's disk is full, so its commits may block indefinitely.
     pub is_full: bool,
     /// The node would need seconds to apply its backlog before it could accept writes.

@@ -167,7 +167,11 @@ impl<P: Position> Standbys<P> {
                 Some(_) => now >= progress.since + LAG_MAX,
                 None => now >= progress.since + ABSENCE_MAX,
             };
-            if report.is_some_and(|report| report.leaving || report.lacks_storage) || is_late {
+            // A writer that is full too has no files to send, and may be unable to store other settings for its server.
+            let is_useless = |report: &crate::Report<P>| {
+                report.leaving || report.lacks_storage && !inputs.own.is_full
+            };
+            if report.is_some_and(is_useless) || is_late {
                 progress.keeps_up = false;
             } else if record.standbys.contains(&node) {
                 kept.push(node);

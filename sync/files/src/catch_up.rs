@@ -18,6 +18,8 @@ use crate::{Directories, Outcome};
 
 /// How long to wait for a live member that cannot be reached, and for the others to follow this node.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
+/// How long a new writer waits for the others to follow it. Visitors wait too, and one slow standby must not matter.
+const FOLLOWERS_WAIT: Duration = Duration::from_millis(500);
 /// How long a new writer waits for files while none arrive.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The same, while a live node does not respond to this one. Its link is then cut rather than busy.
@@ -52,7 +54,10 @@ impl Directories {
             let of = |tree: &Tree| (*tree.head.borrow(), tree.staged_bytes.load(Relaxed));
             trees().map(|tree| of(tree)).collect::<Vec<_>>()
         };
-        let (mut catching_up, mut last) = (std::pin::pin!(self.catch_up()), progress());
+        let (mut catching_up, mut last) = (
+            std::pin::pin!(self.catch_up_with(FOLLOWERS_WAIT)),
+            progress(),
+        );
         let mut moved = Instant::now();
         while timeout(10 * POLL, &mut catching_up).await.is_err() {
             if std::mem::replace(&mut last, progress()) != last {
@@ -71,6 +76,10 @@ impl Directories {
     /// Returns once this node has every file that the live members have now, and holds their responses. It does not
     /// return while a directory is unavailable or its disk is full.
     pub async fn catch_up(&self) {
+        self.catch_up_with(UNREACHABLE_WAIT).await;
+    }
+
+    async fn catch_up_with(&self, followers_wait: Duration) {
         self.fetch_all(&self.names()).await;
         // Wait for the peers to follow this node, or its first uploads would not wait for any of them.
         let following = async {
@@ -84,7 +93,7 @@ impl Directories {
                 }
             }
         };
-        let _ = timeout(UNREACHABLE_WAIT, following).await;
+        let _ = timeout(followers_wait, following).await;
     }
 
     fn has_silent_member(&self) -> bool {

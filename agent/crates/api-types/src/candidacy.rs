@@ -45,6 +45,8 @@ pub enum ConditionKind {
     DiskFull,
     /// Its database does not follow the writer's.
     NotInSync,
+    /// It loses many packets to all other hosts.
+    PacketLoss,
     /// Its web server is down or hangs.
     WebServerDown,
     /// The file system of a replicated directory takes no new files.
@@ -339,7 +341,7 @@ impl ConditionKind {
             | (Self::NotInSync, Traffic | Database | Site | Rows)
             | (Self::Starting | Self::Stopping, Traffic | Rows)
             | (Self::Drained, Database | Site | Rows | Redis)
-            | (Self::DiskFull, Database | Site | Rows)
+            | (Self::DiskFull | Self::PacketLoss, Database | Site | Rows)
             | (Self::WeightZero | Self::AppUnchecked, Rows)
             | (Self::Updating | Self::Withdrawn, Site | Rows)
             | (Self::AppFailing | Self::AppFailedHere | Self::AppCannotStart, Site | Rows)

@@ -31,6 +31,7 @@ pub enum Observer {
     WebServer,
     Code,
     Test,
+    Network,
 }
 
 /// The conditions of this node, and the last reports of the others. Clones share them.

@@ -20,8 +20,8 @@ use super::stream::{self, PeerStream};
 
 /// The handshakes of one measurement. On a busy host, some are delayed by the scheduler.
 const ROUND_TRIP_SAMPLES: usize = 7;
-/// The timeout of each.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// The timeout of each. The kernel sends a lost packet of a handshake again after a second.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(900);
 
 /// Opens streams to other agents. Cheap to clone.
 #[derive(Clone)]
@@ -76,6 +76,38 @@ impl Connector {
             self.shared.notice(address, error);
         }
         result
+    }
+
+    /// Makes `count` TCP handshakes with the agent at `address` at once, and returns how many have lost a packet. The
+    /// kernel completes a handshake, so a busy agent on either side does not count as loss.
+    ///
+    /// # Errors
+    /// If the peer refuses them, or this host has no route to it.
+    #[doc(hidden)]
+    pub async fn count_lost_handshakes(
+        &self,
+        address: SocketAddr,
+        count: usize,
+    ) -> io::Result<usize> {
+        let mut handshakes =
+            tokio::task::JoinSet::from_iter((0..count).map(|_| timed_connect(address)));
+        let mut lost = 0;
+        while let Some(outcome) = handshakes.join_next().await {
+            match outcome? {
+                Ok((tcp, _)) => {
+                    // The peer would log a connection without a TLS handshake as refused.
+                    let shared = self.shared.clone();
+                    tokio::spawn(async move {
+                        drop(
+                            timeout(shared.timeout, shared.open_tls(tcp, Protocol::Control)).await,
+                        );
+                    });
+                }
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => lost += 1,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(lost)
     }
 
     /// The network's round-trip time to the agent at `address`: the fastest of a few TCP
@@ -224,7 +256,7 @@ impl Shared {
         address: SocketAddr,
         protocol: Protocol,
     ) -> Result<(PeerStream, PeerName), ConnectError> {
-        let tcp = TcpStream::connect(address)
+        let tcp = stream::connect(address)
             .await
             .map_err(|source| match source.kind() {
                 io::ErrorKind::ConnectionRefused => ConnectError::Refused { address },

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::TlsStream;
 
@@ -21,8 +21,25 @@ const KEEPALIVE_RETRIES: u32 = 3;
 /// Bytes read from a socket at once. Unbuffered, rustls makes a system call for every 4 KiB.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
+/// The largest TCP segment between agents. With its headers it fits the smallest MTU that IPv6 allows.
+const SEGMENT_BYTES_MAX: u32 = 1220;
+
 /// The socket under TLS.
 pub(super) type Socket = BufReader<TcpStream>;
+
+/// Connects with small segments in both directions. A VPN or a virtual switch with a wrong MTU drops large packets
+/// silently, so heartbeats would arrive while replication and requests hang.
+pub(super) async fn connect(address: std::net::SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    if !address.ip().is_loopback() {
+        SockRef::from(&socket).set_tcp_mss(SEGMENT_BYTES_MAX)?;
+    }
+    socket.connect(address).await
+}
 
 pub(super) fn buffered(tcp: TcpStream) -> Socket {
     BufReader::with_capacity(READ_BUFFER_BYTES, tcp)

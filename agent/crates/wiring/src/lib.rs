@@ -17,6 +17,7 @@
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
 //! - `static_files`: what the proxy still serves without a writer.
+//! - `packet_loss`: notices that this host's links lose packets.
 //! - `attendance`: reports another node's agent that does not come back.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
 //! - [`adoption`]: replaces a new node's own data with the cluster's.
@@ -51,6 +52,8 @@ pub mod isolation;
 pub mod locality;
 mod multiplex;
 pub mod namesake;
+#[doc(hidden)]
+pub mod packet_loss;
 pub mod pause;
 pub mod peers;
 pub mod primary;

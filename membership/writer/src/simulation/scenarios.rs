@@ -498,3 +498,16 @@ fn a_symptom_that_all_nodes_share_does_not_move_the_writer() {
         assert_eq!(world.record().unwrap().version.term, term);
     });
 }
+
+#[test]
+fn disks_that_fill_up_together_do_not_move_the_writer() {
+    World::check_scenario(3, |world, _| {
+        let term = world.record().unwrap().version.term;
+        for at in world.all() {
+            world.hosts[at].disk.is_full = true;
+            world.run(seconds(1));
+        }
+        world.run(seconds(10));
+        assert_eq!(world.record().unwrap().version.term, term);
+    });
+}

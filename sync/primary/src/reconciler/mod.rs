@@ -358,7 +358,10 @@ impl Reconciler {
         let mut behavior_due = Instant::now();
         loop {
             sleep(MAINTENANCE_INTERVAL).await;
-            let in_use = self.primary.until(|view| !view.local.is_idle);
+            // A full writer is about to choose a successor by this node's free space.
+            let in_use = self
+                .primary
+                .until(|view| !view.local.is_idle || view.peers.values().any(|peer| peer.full));
             let _ = timeout(IDLE_MAINTENANCE_DELAY, in_use).await;
             let is_full = directory.is_full();
             let saved = directory.saved();

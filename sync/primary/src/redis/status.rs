@@ -71,6 +71,9 @@ impl Status {
         report.preferred = is_wanted && !self.is_drained && !self.is_full;
         report.has_backlog = !self.is_streaming && !self.is_leading;
         report.is_full = self.is_full;
+        // A replica exits when it cannot write its log. Each time that it was a standby again, commands would wait for it.
+        report.has_never_followed = self.is_full;
+        report.lacks_storage = self.is_full && !self.is_streaming;
         report.is_leading = self.is_leading;
         report.leaving = self.leaving;
         report.busy = self.busy;

@@ -164,6 +164,7 @@ impl Status {
         report.has_backlog = self.backlog > 0;
         report.preferred = self.candidacy == Candidacy::Preferred;
         report.is_full = self.full;
+        report.is_unwritable = self.host.is_unwritable;
         report.is_second_choice = self.host.is_second_choice;
         report.lacks_storage = self.host.lacks_storage;
         report.leaving = self.candidacy == Candidacy::Leaving;

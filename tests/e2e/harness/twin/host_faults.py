@@ -12,7 +12,7 @@ from harness.twin.record import DETECTION, Reason
 from harness.twin.scene import Injection, Scene, changed, on_each
 from harness.twin.sites import SiteHost
 
-# WatchdogSec= of the agent's unit.
+# The seconds after which systemd's watchdog kills an agent.
 WATCHDOG = 30
 CONFIG = "/etc/basic-agent/basic-agent.toml"
 STORE = "$(find /var/lib/basic-agent -name store.redb)"
@@ -111,3 +111,7 @@ def store_corrupt(scene: Scene) -> Injection:
 def _without_agent(scene: Scene, host: SiteHost, script: str, undo: str) -> Iterator[None]:
     with scene.exempting([host], Reason.NO_AGENT), changed(host, script, undo):
         yield
+        peer = scene.sites.cluster.others(host)[0]
+        errors = [each for each in peer.findings() if each.get("severity") == "error"]
+        if not any(each.get("node") == host.name for each in errors):
+            scene.report.violation(f"{peer.name} reports no error about the agent of {host.name}")

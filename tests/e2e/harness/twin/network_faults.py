@@ -1,7 +1,7 @@
 """Links between the cluster's hosts that work only in part.
 
-A host whose links lose all large packets, or a third of all packets, cannot pass requests to its
-peers. Its address is judged like that of a host without a majority.
+A host that loses a third of all packets cannot pass requests to its peers quickly. The twin has no
+such links, so only the other addresses are compared with it.
 """
 
 import os
@@ -32,16 +32,19 @@ def slow_standby(scene: Scene) -> Iterator[None]:
         scene.report.violation(f"the large upload got {cluster}, and on the twin {twin}")
 
 
-def writer_loses_packets(scene: Scene) -> Injection:
-    return _cut_off(scene, scene.writer, "numgen random mod 100 < 30")
+@contextmanager
+def writer_loses_packets(scene: Scene) -> Iterator[None]:
+    loss = _losing(scene, scene.writer, "numgen random mod 100 < 30")
+    with scene.exempting([scene.writer], Reason.LOSSY), loss:
+        yield
 
 
 def writer_black_hole(scene: Scene) -> Injection:
-    return _cut_off(scene, scene.writer, LARGE_PACKETS)
+    return _black_hole(scene, scene.writer)
 
 
 def standby_black_hole(scene: Scene) -> Injection:
-    return _cut_off(scene, scene.standby, LARGE_PACKETS)
+    return _black_hole(scene, scene.standby)
 
 
 def writer_without_udp(scene: Scene) -> Injection:
@@ -49,9 +52,19 @@ def writer_without_udp(scene: Scene) -> Injection:
 
 
 @contextmanager
-def _cut_off(scene: Scene, host: SiteHost, packets: str) -> Iterator[None]:
-    with scene.exempting([host], Reason.NO_MAJORITY), _losing(scene, host, packets):
+def _black_hole(scene: Scene, host: SiteHost) -> Iterator[None]:
+    with on_each(scene.hosts, _segmenting), _losing(scene, host, LARGE_PACKETS):
         yield
+
+
+@contextmanager
+def _segmenting(host: SiteHost) -> Iterator[None]:
+    """A virtual link passes many TCP segments on as one large packet, which a wire does not."""
+    host.network.ip("link set eth0 gso_max_segs 1")
+    try:
+        yield
+    finally:
+        host.network.ip("link set eth0 gso_max_segs 65535")
 
 
 @contextmanager

@@ -60,6 +60,7 @@ class Sample:
 
 class Reason(Enum):
     OFF = "is off"
+    LOSSY = "loses packets to its peers"
     NO_AGENT = "has no agent"
     NO_MAJORITY = "reaches no majority"
 

@@ -116,7 +116,7 @@ def _exemptions(record: Record) -> Iterator[str]:
             if visit.host == exemption.host and first <= visit.began < exemption.ended - PROMPT
             if visit.twin.is_prompt and not visit.cluster.is_prompt
         ]
-        if slow and exemption.reason is not Reason.OFF:
+        if slow and exemption.reason in (Reason.NO_AGENT, Reason.NO_MAJORITY):
             yield (
                 f"{exemption.host} {exemption.reason.value}, and {len(slow)} requests did not "
                 f"fail at once, such as {slow[0].kind}: {slow[0].cluster}"

@@ -25,7 +25,7 @@ use crate::probing::{Fault, Head, Prober, may_be_cached, uncached};
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a passing check is repeated past a web server's cache. Each repetition may add an entry to that cache.
-const UNCACHED_INTERVAL: Duration = Duration::from_secs(10);
+const UNCACHED_INTERVAL: Duration = Duration::from_secs(4);
 
 /// What the checks of one service keep between them.
 #[derive(Default)]

@@ -31,7 +31,9 @@ const TROUBLE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a decision waits for the page, unless `[app] probe_timeout` is longer.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page that takes this long, while the health check does not pass either, is no page for a visitor.
-const OUTAGE_MIN: Duration = Duration::from_secs(5);
+const OUTAGE_MIN: Duration = Duration::from_secs(3);
+/// Visitors are held during a start, which is an outage only if it takes this long.
+const START_OUTAGE_MIN: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const REDIRECTS_MAX: usize = 3;
 
@@ -132,7 +134,7 @@ impl Service {
             (Phase::Stopped, _) => return None,
             (Phase::Starting, _)
                 if !life.checks.has_responded
-                    && life.starting_since()?.elapsed() < 3 * OUTAGE_MIN =>
+                    && life.starting_since()?.elapsed() < START_OUTAGE_MIN =>
             {
                 return None;
             }

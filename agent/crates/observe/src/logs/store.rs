@@ -97,6 +97,19 @@ impl Store {
         *count += buffer.lines().count() as u64;
     }
 
+    /// After a failure, tries to note the gap. The failure then ends with its cause, even if nothing else is logged.
+    pub(super) fn retry(&mut self, time: u64) {
+        let level = LogLevel::Warn as u8;
+        let note = format!(
+            "{time}\t{level}\t{}\tearlier lines could not be stored\n",
+            super::AGENT
+        );
+        self.error = self
+            .write(time, &note)
+            .inspect_err(|_| self.segments.close())
+            .err();
+    }
+
     fn write(&mut self, time: u64, text: &str) -> io::Result<()> {
         let segment_max = SEGMENT_BYTES_MAX.min(self.bytes_max / 8);
         let is_usable = self.segments.active().is_some_and(|active| {

@@ -8,6 +8,7 @@ use std::{io, mem, thread};
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{LogStoreConfig, Printable};
+use basic_agent_control::os::resources::DiskSpace;
 use basic_os::lines::LINE_BYTES_MAX;
 use regex::Regex;
 
@@ -68,9 +69,14 @@ impl Writer {
         };
         let mut tail = Tail::resume(files, self.shared.directory.join("positions.json"));
         let mut behind = true;
+        let mut retried = Instant::now();
         while Arc::strong_count(&self.shared) > 1 {
             let queue = Queue::take(if behind { Duration::ZERO } else { interval });
             let began = Instant::now();
+            if began >= retried + IDLE_INTERVAL {
+                retried = began;
+                self.retry();
+            }
             self.shared.dropped.fetch_add(queue.dropped, SeqCst);
             for (source, line) in queue.lines {
                 self.add(&source, &line);
@@ -80,6 +86,19 @@ impl Writer {
             tail.save();
             // Sleeping as long as the work took limits a flood to half a core.
             thread::sleep(began.elapsed().clamp(SLEEP_MIN, IDLE_INTERVAL));
+        }
+    }
+
+    fn retry(&mut self) {
+        // Each attempt on a full disk would leave an empty segment, which displaces an old one.
+        let has_space =
+            || DiskSpace::at(&self.shared.directory).is_ok_and(|disk| disk.free > 1 << 20);
+        for store in [&mut self.agent, &mut self.app]
+            .into_iter()
+            .filter(|store| store.error.is_some() && has_space())
+        {
+            self.last_time = micros(SystemTime::now()).max(self.last_time.saturating_add(1));
+            store.retry(self.last_time);
         }
     }
 

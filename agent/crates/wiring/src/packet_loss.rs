@@ -1,0 +1,91 @@
+//! Notices that this host loses many packets to all of its peers. Enough heartbeats arrive to keep it the writer, while
+//! every commit and every request from another node waits for retransmissions.
+
+use std::time::Duration;
+
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
+use basic_agent_control::conditions::{Conditions, Observer};
+use basic_agent_peer::Connector;
+use basic_membership::MemberState;
+use basic_writer::Voter;
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::database::known_members;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// An echo takes up to 400 ms. A later one prompts a measurement, which tells loss from load and latency.
+const ECHO_AGE_MAX: Duration = Duration::from_millis(500);
+/// The time after a measurement, so that a busy or distant host makes few.
+const BACKOFF: Duration = Duration::from_secs(10);
+const HANDSHAKES: usize = 12;
+const LOST_MIN: usize = 3;
+/// With one peer, either end could be at fault.
+const PEERS: usize = 2;
+
+/// Reports the condition for as long as it lasts. Never returns.
+pub async fn watch(voter: Voter, connector: Connector, conditions: Conditions) {
+    let mut was_lossy = false;
+    loop {
+        sleep(INTERVAL).await;
+        let quorum = voter.quorum().borrow().clone();
+        if !was_lossy && (voter.echoed().elapsed() < ECHO_AGE_MAX || !quorum.has_majority()) {
+            continue;
+        }
+        let mut members = known_members(conditions.cluster());
+        members.retain(|node, member| {
+            member.state != MemberState::Left
+                && quorum.voters.iter().any(|voter| voter.name == *node)
+        });
+        let measuring = members
+            .values()
+            .take(PEERS)
+            .map(|peer| connector.count_lost_handshakes(peer.address, HANDSHAKES));
+        let lost = Vec::from_iter(join_all(measuring).await.into_iter().map(Result::ok));
+        let is_lossy = is_lossy(&lost, was_lossy);
+        if is_lossy && !was_lossy {
+            warn!(
+                ?lost,
+                of = HANDSHAKES,
+                "this host loses packets to its peers"
+            );
+        }
+        was_lossy = is_lossy;
+        let condition = || {
+            NodeCondition::new(
+                ConditionKind::PacketLoss,
+                "it loses many packets to the other hosts",
+            )
+        };
+        conditions.report(Observer::Network, is_lossy.then(condition));
+        // A few lost handshakes on each link may have been a lucky sample.
+        if is_lossy || !self::is_lossy(&lost, true) {
+            sleep(BACKOFF).await;
+        }
+    }
+}
+
+/// `lost` has the failed handshakes with each peer, if they are known. A peer that responds to none is down or cut off.
+fn is_lossy(lost: &[Option<usize>], was_lossy: bool) -> bool {
+    let least = if was_lossy { 1 } else { LOST_MIN };
+    lost.len() == PEERS
+        && lost
+            .iter()
+            .all(|lost| lost.is_some_and(|lost| (least..HANDSHAKES).contains(&lost)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loss_towards_two_running_peers_is_this_hosts() {
+        assert!(is_lossy(&[Some(6), Some(4)], false));
+        assert!(is_lossy(&[Some(6), Some(1)], true));
+        assert!(!is_lossy(&[Some(6)], false));
+        for other in [Some(0), Some(1), Some(HANDSHAKES), None] {
+            assert!(!is_lossy(&[Some(6), other], false));
+        }
+    }
+}
