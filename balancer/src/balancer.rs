@@ -171,6 +171,11 @@ impl Balancer {
         Duration::from_millis(roster.entry(id).map_or(0, take))
     }
 
+    /// The local endpoint, unless a strategy or a split decides where a large upload goes.
+    pub(crate) fn local_for_upload(&self) -> Option<EndpointId> {
+        self.shared.table.load().local_for_upload().cloned()
+    }
+
     /// Whether `id` is one of the endpoints.
     pub(crate) fn knows(&self, id: &EndpointId) -> bool {
         self.lock_roster().entry(id).is_some()

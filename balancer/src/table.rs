@@ -147,6 +147,14 @@ impl Table {
         self.writer.as_ref().filter(|_| ask.spread.is_none())
     }
 
+    /// The local endpoint, if the table only takes turns.
+    pub(crate) fn local_for_upload(&self) -> Option<&EndpointId> {
+        let is_plain = self.strategy == Strategy::RoundRobin && self.groups.is_none();
+        let mut endpoints = self.eligible.iter().map(|one| &one.entry.endpoint);
+        let local = endpoints.find(|endpoint| endpoint.local && endpoint.weight > 0)?;
+        is_plain.then_some(&local.id)
+    }
+
     /// Divides the requests as `split` says.
     pub(crate) fn with_split(mut self, split: Option<&Split>) -> Self {
         self.groups = split.map(|split| {

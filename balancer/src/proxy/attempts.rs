@@ -91,12 +91,16 @@ impl Search<'_> {
         if let Some(writer) = self.writer {
             return worker.balancer.pick_pinned(writer);
         }
+        let stays_local = options.is_large && options.spread.is_none();
+        let local = stays_local
+            .then(|| worker.balancer.local_for_upload())
+            .flatten();
         worker.balancer.next_attempt(Ask {
             now,
             tried: self.tried,
             key: Some(options.key),
             random: worker.draw(),
-            stay,
+            stay: stay.or(local.as_ref()),
             is_repeatable: self.request.idempotent && self.request.body_buffered,
             spread: options.spread.as_deref(),
         })

@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use super::affinity::Affinity;
 use crate::endpoint::EndpointId;
+use crate::http1::Framing;
 use crate::http1::{Field, Request};
 use crate::retry;
 use crate::routes::{Access, HashKey, Repeat, Route, Routes, path_of};
 use crate::strategy::{Spread, seed};
 use crate::target::Entrance;
+
+/// From this size on, a slow link to another node costs more than balancing gains.
+const LARGE_BODY: u64 = 1 << 20;
 
 /// The options that control endpoint selection and timeouts for one request.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +31,8 @@ pub(super) struct RequestOptions {
     pub(super) entrance: Option<Entrance>,
     /// The method is safe (RFC 9110, 9.2.1).
     pub(super) is_safe: bool,
+    /// The request announces a body of at least [`LARGE_BODY`] bytes.
+    pub(super) is_large: bool,
     /// The affinity cookie was signed with an old key and must be replaced.
     pub(super) is_cookie_stale: bool,
     /// The hash key. Requests with the same key go to the same endpoint.
@@ -84,6 +90,7 @@ impl RequestPolicy {
             route: rule.and_then(|rule| rule.route.clone()),
             spread: rule.and_then(|rule| rule.spread.clone()),
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE"),
+            is_large: matches!(request.framing, Framing::Length(LARGE_BODY..)),
             is_cookie_stale: stay.as_ref().is_some_and(|stay| stay.is_old),
             stay: stay.map(|stay| stay.endpoint),
             entrance: None,

@@ -230,3 +230,15 @@ async fn an_idle_connection_is_closed_before_its_server_closes_it() {
         assert_eq!(backend.connections(), connections);
     }
 }
+
+#[tokio::test]
+async fn a_large_upload_stays_on_this_node_while_its_server_takes_requests() {
+    let backends = [Backend::answering("1").await, Backend::answering("2").await];
+    let upload = with_body("POST", "/", "", &"x".repeat(1 << 20));
+    for (local, expected) in [(backends[0].addr, "1"), (dead_address(), "2")] {
+        let proxy = TestProxy::over(&[local, backends[1].addr]);
+        for _ in 0..2 {
+            assert_eq!(proxy.ask(&upload).await.text(), expected);
+        }
+    }
+}
