@@ -16,8 +16,8 @@ const DEFERENCE_MAX: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long, the successor ends a handover that the writer has not.
 const DRAIN_OVERDUE: Duration = Duration::from_secs(35);
-/// Hosts that store the same data fill up together, and a full server that has stopped cannot start again. So a full
-/// writer first gives the others this long to notice their own disks.
+/// Hosts that store the same data fill up and are freed together, and a full server that has stopped cannot start
+/// again. So a full writer hands over only to a node that has looked better for this long.
 const FULL_DELAY: Duration = Duration::from_millis(3500);
 /// How long a submitted change waits for a vote.
 const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub struct Election<P> {
     source: Option<String>,
     is_needed: bool,
     deadline: Option<Instant>,
-    /// Since when this node has had no space for data or files.
+    /// Since when this node has had no space for data or files, while another could replace it.
     full_since: Option<Instant>,
 }
 
@@ -116,8 +116,8 @@ impl<P: Position> Election<P> {
             reports,
             own,
         };
-        self.full_since =
-            (own.is_full || own.is_unwritable).then(|| self.full_since.unwrap_or(now));
+        let is_fuller = (own.is_full || own.is_unwritable) && inputs.replacement().is_some();
+        self.full_since = is_fuller.then(|| self.full_since.unwrap_or(now));
         self.waiting_for = inputs.missing();
         self.assume_role(&inputs);
         self.proposal = self.act(&inputs);

@@ -15,6 +15,7 @@ def site(agents):
         app = node.settings["app"]
         app.update(command=command, working_dir=str(node.directory), run_on="writer")
         app.update(probe_interval="200ms", probe_timeout="1s", probes_down=2, start_timeout="6s")
+        app.update(dismiss=[str(node.directory / "sessions")])
         node.start()
         wait(lambda node=node: node.get("/readyz").expect(200))
     wait(lambda: len(record(agents[0])["failover"]["standbys"]) == len(agents) - 1)

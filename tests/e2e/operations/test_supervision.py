@@ -153,7 +153,8 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
             message, [(_, _, sender), *_], _, _ = manager.recvmsg(100, socket.CMSG_SPACE(12))
             senders.append(sender)
             # Those messages hand the listening sockets to the manager, and take them back.
-            if sender == senders[0] and not message.startswith(b"FDSTORE"):
+            # The watchdog's heartbeat comes at any time.
+            if sender == senders[0] and not message.startswith((b"FDSTORE", b"WATCHDOG=1")):
                 return message
 
     node = agents[0]
@@ -168,6 +169,7 @@ def test_as_pid_1_it_reaps_orphans_and_notifies_the_service_manager(agents, root
         container = "unshare --map-root-user --pid --kill-child --mount-proc".split()
         env = {"NOTIFY_SOCKET": manager.getsockname()}
         node.agent.start(*container, AGENT, "run", "--config", node.config, env=env)
+        assert next_state(manager) == b"WATCHDOG_USEC=30000000"
         assert next_state(manager) == b"READY=1"
         request(node.app_port, "/health").expect(200)
         wait(Path(hook[-1]).exists)

@@ -34,6 +34,11 @@ class Fault:
     limits: Limits
     # The default is enough for an agent to react, and then for an outage to exceed the allowance.
     seconds: float = 22
+    # These replace `limits` if the app runs on all hosts.
+    limits_on_all: Limits | None = None
+
+    def limits_for(self, run_on: str) -> Limits:
+        return (self.limits_on_all or self.limits) if run_on == "all" else self.limits
 
 
 STAYS = Limits(writer_changes=0)
@@ -72,7 +77,8 @@ FAULTS = {
     "standby-mtu": Fault(network.standby_black_hole, Uses.REDUNDANCY, STAYS),
     "writer-mtu": Fault(network.writer_black_hole, Uses.WRITER_HOST, MAY_MOVE),
     "writer-no-udp": Fault(network.writer_without_udp, Uses.REDUNDANCY, MAY_MOVE),
-    "writer-paused-2s": Fault(host.writer_paused, Uses.WRITER_HOST, STAYS, 2),
+    # An app that runs on all hosts waits for no lease, so a failover is as quick as the pause.
+    "writer-paused-2s": Fault(host.writer_paused, Uses.WRITER_HOST, STAYS, 2, MAY_MOVE),
     "writer-paused-5s": Fault(host.writer_paused, Uses.WRITER_HOST, MAY_MOVE, 5),
     "standbys-paused-4s": Fault(host.standbys_paused, Uses.REDUNDANCY, STAYS, 4),
     "all-paused-5s": Fault(host.all_paused, Uses.WRITER_HOST, MAY_MOVE, 5),
@@ -92,11 +98,11 @@ def parse(plan: str) -> list[Fault]:
     return sorted((FAULTS[name] for name in names), key=lambda fault: -fault.seconds)
 
 
-def limits_of(faults: list[Fault]) -> Limits:
+def limits_of(faults: list[Fault], run_on: str) -> Limits:
     """A pair may leave no better host, so only the twin limits its waits."""
     if len(faults) == 1:
-        return faults[0].limits
-    return Limits(sum(fault.limits.writer_changes for fault in faults))
+        return faults[0].limits_for(run_on)
+    return Limits(sum(fault.limits_for(run_on).writer_changes for fault in faults))
 
 
 def pairs(seed: str, count: int) -> list[str]:

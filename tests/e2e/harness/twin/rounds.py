@@ -50,7 +50,7 @@ class Rounds:
             hosts = self._sites.cluster.hosts
             lost = [write for host in hosts for write in self._visitors.lost_writes(host)]
             record.lost = report.unseen("lost", lost)
-        for text in verdict.violations(record, limits_of(faults)):
+        for text in verdict.violations(record, limits_of(faults, self._sites.run_on)):
             report.violation(text)
 
         violations = [entry.text for entry in report.of_this_round()]

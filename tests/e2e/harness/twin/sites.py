@@ -48,6 +48,7 @@ class Sites:
     twin: SiteHost
     # The visitors' network. Faults between the cluster's hosts do not affect it.
     outside: Port
+    run_on: str
 
     def request(
         self, host: Host, path: str, body: bytes | None = None, timeout: float = TIMEOUT
@@ -77,7 +78,7 @@ def twin_sites(
         log(f"setting up {engine} with --run-on {run_on} in {directory}")
         *hosts, twin = machines = [SiteHost(node, engine) for node in nodes.add(4)]
         parallel(SiteHost.install, machines)
-        yield Sites(_form_cluster(hosts, run_on, values), twin, outside)
+        yield Sites(_form_cluster(hosts, run_on, values), twin, outside, run_on)
 
 
 def _form_cluster(hosts: list[Host], run_on: str, values: Mapping[str, object]) -> Members:

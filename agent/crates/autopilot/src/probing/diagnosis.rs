@@ -167,7 +167,7 @@ impl Blame {
 mod tests {
     use basic_agent_api_types::candidacy::{Duty, Rank, candidacy};
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
     use crate::health::{Part, of_writer};
