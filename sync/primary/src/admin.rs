@@ -391,7 +391,10 @@ impl Primary {
         };
         let stopped = || Error::new(Code::Connection, "the database server does not run");
         let (engine, port) = server.ok_or_else(stopped)?;
-        engine.connect(port).await?.has_lock_wait().await
+        let session = engine.connect(port).await?;
+        let has_lock_wait = session.has_lock_wait().await;
+        session.close().await;
+        has_lock_wait
     }
 
     /// Returns once `node` applies the open writer's log soon after it is written, or if either is unknown.

@@ -312,6 +312,8 @@ pub(crate) trait Session: Send + Sync {
     async fn has_lock_wait(&self) -> Result<bool> {
         Err(Error::new(Code::Connection, "the server is starting"))
     }
+    /// Logs out, where the server would log a dropped connection as a warning.
+    async fn close(self: Arc<Self>) {}
     /// Identifies the clients' open transactions.
     async fn transactions(&self) -> Result<BTreeSet<String>>;
     /// Ends all writing. Returns false if only stopping the server does that.

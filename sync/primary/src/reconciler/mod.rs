@@ -429,8 +429,7 @@ impl Server {
     async fn ignores_logins(&self, established: &ReconnectingSession) -> Error {
         loop {
             sleep(LOGIN_INTERVAL).await;
-            let logs_in =
-                async |limit| timeout(limit, self.engine.connect(self.port)).await.is_ok();
+            let logs_in = async |limit| timeout(limit, self.log_in_and_out()).await.is_ok();
             if logs_in(LOGIN_TIMEOUT).await {
                 continue;
             }
@@ -443,6 +442,13 @@ impl Server {
             }
         }
     }
+
+    async fn log_in_and_out(&self) {
+        if let Ok(session) = self.engine.connect(self.port).await {
+            session.close().await;
+        }
+    }
+
     fn connection(&self) -> ReconnectingSession {
         ReconnectingSession::new(self.engine.clone(), self.port)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -409,6 +410,13 @@ impl Session for Connection {
             WHERE trx_mysql_thread_id <> 0 UNION SELECT CONCAT(id, ' ', CRC32(info)) FROM information_schema.processlist \
             WHERE command IN ('Query', 'Execute') AND user <> 'system user' AND info IS NOT NULL AND time > 0";
         Ok(self.column(sql).await?.into_iter().collect())
+    }
+
+    async fn close(self: Arc<Self>) {
+        if let Some(session) = Arc::into_inner(self) {
+            // After a failure, the connection is closed all the same.
+            let _ = session.connection.into_inner().disconnect().await;
+        }
     }
 
     async fn has_lock_wait(&self) -> Result<bool> {
