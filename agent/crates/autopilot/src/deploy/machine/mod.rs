@@ -302,7 +302,7 @@ impl Machine {
                 self.prepend(self.plan.watch(&self.record.version));
             }
             Stage::DivertRequests(_) | Stage::WatchWorkers(_) => {}
-            Stage::FallBack(node) => self.fall_back(node.as_deref()),
+            Stage::FallBack(node) => self.fall_back(node.as_deref(), now),
             Stage::AnnounceRollback { has_fallback } => self.announce_rollback(*has_fallback, now),
             Stage::AwaitReturn => return Ok(self.await_return(progress, now)),
         }
@@ -401,12 +401,13 @@ impl Machine {
         progress: &mut Progress,
         now: Instant,
     ) -> Result<Poll, String> {
+        // A rollback also comes here if it has failed to reach the node for its activation.
+        self.require_contact(node, now)?;
         let last_step = self.last_steps.get(node);
         assert!(matches!(
             last_step,
             None | Some(Step::Activate | Step::AwaitMigration)
         ));
-        self.require_contact(node, now)?;
         let Some(view) = self.fresh(progress) else {
             return Ok(Poll::Pending);
         };

@@ -24,7 +24,9 @@ impl Machine {
         self.note_change(now);
         self.stages.clear();
         self.progress = None;
-        let is_untouched = |node: &&String| !self.touched.contains(node) && !self.is_down(node);
+        let is_untouched = |node: &&String| {
+            !self.touched.contains(node) && self.require_contact(node, now).is_ok()
+        };
         let untouched = self.plan.nodes.iter().filter(is_untouched);
         // After a failover, the role stays where it is. Otherwise the last node is the one that had it.
         let fallback = untouched.max_by_key(|it| self.is_writer(it)).cloned();
@@ -40,9 +42,9 @@ impl Machine {
         self.stages.push_back(Stage::FallBack(fallback));
     }
 
-    /// The fallback may have died meanwhile, and then only the updated nodes can serve.
-    pub(super) fn fall_back(&mut self, fallback: Option<&str>) {
-        let has_fallback = fallback.is_some_and(|it| !self.is_down(it));
+    /// The fallback may have died or been cut off meanwhile, and then only the updated nodes can serve.
+    pub(super) fn fall_back(&mut self, fallback: Option<&str>, now: Instant) {
+        let has_fallback = fallback.is_some_and(|it| self.require_contact(it, now).is_ok());
         let offered = self.offered().into_iter().filter(|_| has_fallback);
         self.stages
             .extend(offered.map(|it| Stage::Call(it, Step::Withdraw)));
@@ -109,5 +111,49 @@ impl Machine {
             Step::Withdraw | Step::Install => false,
         };
         self.touched.iter().filter(is_offered).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use basic_agent_api_types::deploy::Deployment;
+
+    use super::super::SILENCE_MAX;
+    use super::super::plan::Plan;
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_cut_off_during_its_withdrawal_is_no_fallback() {
+        let plan = Plan {
+            nodes: vec!["updated".into(), "silent".into()],
+            is_app_on_writer: true,
+            migration: Migration::None,
+            pauses: false,
+            previous: Some("1".into()),
+            has_own_image: false,
+            script_timeout: Duration::ZERO,
+            observe: Duration::ZERO,
+            start_timeout: Duration::ZERO,
+            trial_timeout: None,
+        };
+        let record = Deployment {
+            state: DeploymentState::Running,
+            previous: Some("v1".into()),
+            ..Deployment::default()
+        };
+        let began = Instant::now();
+        let mut machine = Machine::new(plan, record, began, SystemTime::now());
+        machine.touched.push("updated".into());
+        machine.last_steps.insert("updated".into(), Step::Activate);
+        machine.last_steps.insert("silent".into(), Step::Withdraw);
+        machine.silent_since.insert("silent".into(), began);
+
+        machine.fail("silent does not respond".into(), began + SILENCE_MAX);
+        machine.advance(began + SILENCE_MAX);
+
+        assert_eq!(machine.record.state, DeploymentState::RollingBack);
+        assert!(machine.actions.is_empty(), "the serving node was withdrawn");
     }
 }
