@@ -6,6 +6,7 @@ use std::sync::Arc;
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::ports::{self, Forwarder};
 use basic_agent_autopilot::supervisor::Supervisor;
+use basic_agent_config::RunOn;
 use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
@@ -183,7 +184,15 @@ impl Traffic {
                 health::announce(cluster.clone(), supervisor.health()),
             );
         }
-        let registry = start_routing(reloaded, &core, &proxy, &balancer, app, &database, tasks);
+        let registry = start_routing(
+            reloaded,
+            &core,
+            &proxy,
+            &balancer,
+            (app, settings.run_on),
+            &database,
+            tasks,
+        );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(config, core.advertised, cluster, replica).await;
         let operations = Operations::new(
@@ -387,7 +396,7 @@ fn start_routing(
     core: &Core,
     proxy: &Proxy,
     balancer: &Balancer,
-    app: Target,
+    (app, run_on): (Target, RunOn),
     database: &Option<Database>,
     tasks: &mut Tasks,
 ) -> Registry {
@@ -425,7 +434,7 @@ fn start_routing(
 
     tasks.spawn(
         "endpoints",
-        routing::feed_serving(
+        routing::feed_placed(
             cluster.clone(),
             registry.clone(),
             balancer.clone(),
@@ -437,6 +446,7 @@ fn start_routing(
                 tokio::runtime::Handle::current(),
             ),
             database.clone(),
+            Some(run_on),
         ),
     );
     registry

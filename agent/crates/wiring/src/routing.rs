@@ -11,6 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::app_reason::AppReason;
+use basic_agent_config::RunOn;
 use basic_balancer::{Admission, Balancer, Endpoint, EndpointId, Refusal};
 use basic_membership::{AnnouncedState, Cluster, Member, MemberState, Members};
 use basic_sql::Database;
@@ -48,8 +50,25 @@ pub async fn feed_serving(
     registry: Registry,
     balancer: Balancer,
     replica: Handle,
+    targets: Targets,
+    database: Option<Database>,
+) {
+    feed_placed(
+        cluster, registry, balancer, replica, targets, database, None,
+    )
+    .await;
+}
+
+/// Like [`feed_serving`]. `run_on` is this node's setting, which differs from that of others while it is being changed.
+#[doc(hidden)]
+pub async fn feed_placed(
+    cluster: Cluster,
+    registry: Registry,
+    balancer: Balancer,
+    replica: Handle,
     mut targets: Targets,
     database: Option<Database>,
+    run_on: Option<RunOn>,
 ) {
     let mut serving = database
         .as_ref()
@@ -68,6 +87,9 @@ pub async fn feed_serving(
                 .filter(|_| !member.metadata.labels.contains_key(WITNESS_LABEL))?;
             if admission == Admission::Accepting && returns.is_behind(member) {
                 admission = Admission::Refusing(Refusal::Returning);
+            }
+            if admission == Admission::Accepting && runs_no_app(member, run_on) {
+                admission = Admission::Refusing(Refusal::Unhealthy);
             }
             Some(Endpoint {
                 id: EndpointId::new(member.id.as_str()),
@@ -173,6 +195,12 @@ fn admission(member: &Member) -> Option<Admission> {
             AnnouncedState::Active => active_admission(member),
         },
     })
+}
+
+/// Whether this node expects an app on every node, and `member` stands by without one.
+fn runs_no_app(member: &Member, run_on: Option<RunOn>) -> bool {
+    run_on == Some(RunOn::All)
+        && AppReason::waiting(member.metadata.app.reason.as_deref()).is_some()
 }
 
 /// The admission of a member that announces itself as active and that no operator has taken out.
