@@ -1,8 +1,8 @@
 """A server with four workers and sessions: `probed_app.py PORT`. It works in the current directory.
 
 Files there switch its faults on: `check-fails` and `check-hangs` affect only `/health`, `broken`
-fails every request, and `installer` redirects every request. Each new session adds a line to
-`sessions`.
+fails every request, `maintenance` does so with `Retry-After`, `installer` redirects every request,
+and `moved` only the front page. Each new session adds a line to `sessions`.
 """
 
 import sys
@@ -22,6 +22,8 @@ class Handler(BaseHTTPRequestHandler):
                 with Path("sessions").open("a") as sessions:
                     print(self.path, file=sessions)
                 self.send_header("Set-Cookie", "session=1; Path=/")
+            if Path("maintenance").exists():
+                self.send_header("Retry-After", "60")
             self.send_header("Location", "/install")
             self.send_header("Content-Length", "0")
             self.end_headers()
@@ -30,8 +32,10 @@ class Handler(BaseHTTPRequestHandler):
         is_check = self.path == "/health"
         while is_check and Path("check-hangs").exists():
             time.sleep(0.05)
-        if Path("installer").exists():
+        if Path("installer").exists() or self.path == "/" and Path("moved").exists():
             return 302
+        if Path("maintenance").exists():
+            return 503
         return 503 if Path("broken").exists() or is_check and Path("check-fails").exists() else 200
 
 

@@ -87,3 +87,27 @@ def test_a_writer_that_shows_its_installer_is_replaced(site):
     switch([first], "installer", True)
     wait(lambda: request(third.proxy, "/").expect(200).node != first.name)
     wait(lambda: "redirects to /install" in third.cli("handover n1", code=1))
+
+
+def test_a_change_that_the_operator_makes_on_all_hosts_leaves_them_fit(site):
+    first, _, third = site
+    before = term(first)
+
+    def wait_only_the_writer_has_the_symptom():
+        wait(lambda: "shared-symptom" in conditions(first))
+        wait(lambda: not {"app-failed-here", "app-cannot-start"} & conditions(first))
+
+    wait(lambda: "front page usually responds" in first.agent.log.read_text())
+    switch(site, "maintenance", True)
+    wait_only_the_writer_has_the_symptom()
+    assert request(third.proxy, "/page").expect(503).headers["Retry-After"] == "60"
+    switch(site, "maintenance", False)
+    wait_no_findings(first.api)
+    assert term(first) == before + 1
+
+    switch(site, "moved", True)
+    wait(lambda: "page-diverted" in conditions(first))
+    third.cli("handover n1")
+    wait_only_the_writer_has_the_symptom()
+    request(third.proxy, "/page").expect(200)
+    assert term(first) == before + 2

@@ -144,6 +144,16 @@ pub(crate) fn of_writer(
             .filter(|_| failure.kind == ConditionKind::AppFailing);
         conditions.extend(excuse.map(|excuse| excuse.with_symptom(failure.symptom)));
         conditions.push(failure);
+    } else if let Some(part) = parts
+        .iter()
+        .find(|part| is_shared(part) && part.life.checks.has_responded)
+    {
+        // This clears the previous writer, even if the symptom ends before the start has timed out.
+        conditions.extend(
+            blame
+                .excuse()
+                .map(|excuse| excuse.with_symptom(part.life.trouble())),
+        );
     }
     conditions
 }

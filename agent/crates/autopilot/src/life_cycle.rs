@@ -269,6 +269,7 @@ impl LifeCycle {
         let error = self.checks.error.take();
         self.checks = Checks {
             error: error.filter(|_| self.stage == Stage::Failing),
+            symptom: self.checks.symptom.filter(|_| self.stage == Stage::Failing),
             ..Checks::default()
         };
     }

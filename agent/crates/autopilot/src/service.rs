@@ -317,12 +317,18 @@ impl Service {
         };
         let ending = async {
             over.cancelled().await;
+            // The next writer must know that a diverted front page has not come with its host.
+            let diversion = self.check_page(false).await.err();
             self.update(|state| {
+                if let Some(fault) = diversion.filter(|_| self.is_on_writer()) {
+                    state.life.fail(fault, 1);
+                }
                 state.round = None;
                 state.life.stop(Instant::now());
             });
         };
-        tokio::join!(rounds, ending);
+        // The stop is recorded before the end of the process resets its checks.
+        tokio::join!(biased; ending, rounds);
         self.remove_running_containers().await;
         self.update(|state| state.enter(ProcessState::Stopped));
     }

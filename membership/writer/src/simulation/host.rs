@@ -337,12 +337,10 @@ impl<M: Model> World<M> {
         let is_stopping = agent
             .stop
             .is_some_and(|(stage, _)| stage != Stop::Announcing);
-        if !matches!(
-            self.harm,
-            Some(Harm::RenewsFromCachedQuorum | Harm::RenewsWithoutEchoes)
-        ) {
-            lease.limit(agent.echoed);
-        }
+        lease.limit(match self.harm {
+            Some(Harm::RenewsFromCachedQuorum | Harm::RenewsWithoutEchoes) => now,
+            _ => agent.echoed,
+        });
         lease.renew(now, quorum, age);
         if lease.is_held() {
             let host = &mut self.hosts[at];

@@ -57,7 +57,8 @@ class StateChecks:
         current = self._agreed("secrets", self._secrets)
         if current and self._changes("secret"):
             stored = set(map(secret_in, self._shared_file("agent/app.env --reveal")))
-            self._check_change("secret", stored | {current})
+            # Until a change has succeeded, no version is stored and the hosts keep their first key.
+            self._check_change("secret", {value or "first" for value in stored} | {current})
 
     def setting(self) -> None:
         if self._changes("setting"):

@@ -3,7 +3,6 @@
 import itertools
 import random
 from collections.abc import Callable
-from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Flag, auto
 
@@ -50,7 +49,7 @@ def _recovers(seconds: float) -> Limits:
 
 
 FAULTS = {
-    "none": Fault(nullcontext, Uses.EVERYTHING, STAYS, 12),
+    "none": Fault(host.undisturbed, Uses.EVERYTHING, STAYS, 12),
     "health-fails": Fault(app.health_fails, Uses.HEALTH, MAY_MOVE),
     # It outlasts two of the agent's `start_timeout`.
     "health-fails-long": Fault(app.health_fails, Uses.EVERYTHING, MAY_MOVE, 265),

@@ -80,6 +80,17 @@ def nginx_hangs_before_failover(scene: Scene) -> Iterator[None]:
 
 
 @contextmanager
+def undisturbed(scene: Scene) -> Iterator[None]:
+    """Without a fault, the probes cause no warning in a database server's log."""
+    since = f"--since=@{time.time():.0f}"
+    yield
+    for host in scene.hosts:
+        for line in host.journal(since).splitlines():
+            if "Aborted connection" in line and "user: 'basic_agent'" in line:
+                scene.report.violation(f"a probe has left a warning on {host.name}: {line}")
+
+
+@contextmanager
 def agent_hangs(scene: Scene) -> Iterator[None]:
     writer = scene.writer
     with scene.exempting([writer], Reason.NO_AGENT, WATCHDOG + DETECTION):

@@ -29,7 +29,7 @@ pub(crate) struct Evidence {
     pub(crate) symptom: Symptom,
     /// The app itself fails, and not one of its services.
     pub(crate) is_app: bool,
-    /// It has not been ready yet, so its symptom may be that of an ordinary start.
+    /// It has neither been ready nor responded yet, so its symptom may be that of an ordinary start.
     pub(crate) is_starting: bool,
     /// Whether the app has served its front page. `None` if that page shows nothing about the app.
     pub(crate) serves_page: Option<bool>,
@@ -275,6 +275,8 @@ mod tests {
                 candidacy(&conditions(*at, Blame::Undecided), Duty::Site).rank == Rank::Fit
             };
             if !keeps_role && let Some(successor) = others.find(is_fit) {
+                // The end of the process may be noticed before the stop.
+                lives[writer].lose(now);
                 lives[writer].stop(now);
                 lives[successor].begin(now);
                 lives[successor].launch(now);

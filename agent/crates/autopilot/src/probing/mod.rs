@@ -48,7 +48,7 @@ impl Fault {
         Self::new(Symptom::Silent, FailedCheck::timed_out(limit))
     }
 
-    /// A web server's own error pages are not JSON.
+    /// A web server's own error pages are not JSON, and lack the `Retry-After` of a maintenance page.
     pub(crate) fn rejected(head: &Head) -> Self {
         let symptom = match head.status().as_u16() {
             502 => Symptom::Down,
@@ -57,8 +57,9 @@ impl Fault {
             _ => Symptom::Error,
         };
         let is_json = header(head, CONTENT_TYPE).is_some_and(|kind| kind.contains("json"));
+        let is_deliberate = is_json || head.headers().contains_key(http::header::RETRY_AFTER);
         Self {
-            is_own: symptom == Symptom::Error || symptom == Symptom::Unavailable && is_json,
+            is_own: symptom == Symptom::Error || symptom == Symptom::Unavailable && is_deliberate,
             ..Self::new(symptom, FailedCheck::rejected(head.status()))
         }
     }
@@ -162,6 +163,12 @@ pub(crate) mod tests {
             })
             .body(())
             .unwrap()
+    }
+
+    #[test]
+    fn a_maintenance_page_is_the_apps_own_response() {
+        assert!(Fault::rejected(&head(503, &[("retry-after", "600")])).is_own);
+        assert!(!Fault::rejected(&head(503, &[])).is_own);
     }
 
     #[test]

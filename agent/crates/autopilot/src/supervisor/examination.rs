@@ -81,7 +81,8 @@ impl Supervisor {
                 has_lock_wait: self.has_lock_wait().await,
                 symptom,
                 is_app: service.is_app(),
-                is_starting: service.phase() == Phase::Starting,
+                is_starting: service.phase() == Phase::Starting
+                    && !service.part().life.checks.has_responded,
                 serves_page,
                 responses,
                 was_stable: service.part().life.was_stable(),

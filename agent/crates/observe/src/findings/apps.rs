@@ -103,7 +103,18 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
 
 /// With no healthy server left, the proxy uses the unhealthy ones.
 fn consequence(facts: &Facts<'_>, usual: &'static str) -> &'static str {
-    let mut endpoints = facts.endpoints.iter().map(|known| &known.endpoint);
+    // A standby is healthy, but runs no app.
+    let stands_by = |id: &str| {
+        facts.members.iter().any(|member| {
+            member.id.as_str() == id
+                && AppReason::waiting(member.metadata.app.reason.as_deref()).is_some()
+        })
+    };
+    let mut endpoints = facts
+        .endpoints
+        .iter()
+        .map(|known| &known.endpoint)
+        .filter(|endpoint| !stands_by(endpoint.id.as_str()));
     if endpoints.any(|endpoint| endpoint.admission == Admission::Accepting && endpoint.weight > 0) {
         usual
     } else {
