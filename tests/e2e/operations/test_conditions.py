@@ -7,6 +7,8 @@ import pytest
 
 from harness.support import APPS, cluster_findings, repeating, request, wait, wait_no_findings
 
+FILES = "sessions check-fails check-hangs broken maintenance installer moved"
+
 
 @pytest.fixture
 def site(agents):
@@ -15,7 +17,7 @@ def site(agents):
         app = node.settings["app"]
         app.update(command=command, working_dir=str(node.directory), run_on="writer")
         app.update(probe_interval="200ms", probe_timeout="1s", probes_down=2, start_timeout="6s")
-        app.update(dismiss=[str(node.directory / "sessions")])
+        app.update(dismiss=[str(node.directory / name) for name in FILES.split()])
         node.start()
         wait(lambda node=node: node.get("/readyz").expect(200))
     wait(lambda: len(record(agents[0])["failover"]["standbys"]) == len(agents) - 1)
@@ -38,6 +40,10 @@ def kinds(node):
 def conditions(node):
     candidates = node.get("/v1/safety").json()["candidates"]
     return {condition["kind"] for each in candidates for condition in each["conditions"]}
+
+
+def knows_front_page(node):
+    return "front page usually responds" in node.agent.log.read_text()
 
 
 def switch(nodes, fault, is_on):
@@ -83,7 +89,7 @@ def test_the_writer_moves_only_if_another_host_may_do_better(site):
 
 def test_a_writer_that_shows_its_installer_is_replaced(site):
     first, _, third = site
-    wait(lambda: "front page usually responds" in first.agent.log.read_text())
+    wait(knows_front_page, first)
     switch([first], "installer", True)
     wait(lambda: request(third.proxy, "/").expect(200).node != first.name)
     wait(lambda: "redirects to /install" in third.cli("handover n1", code=1))
@@ -97,7 +103,7 @@ def test_a_change_that_the_operator_makes_on_all_hosts_leaves_them_fit(site):
         wait(lambda: "shared-symptom" in conditions(first))
         wait(lambda: not {"app-failed-here", "app-cannot-start"} & conditions(first))
 
-    wait(lambda: "front page usually responds" in first.agent.log.read_text())
+    wait(knows_front_page, first)
     switch(site, "maintenance", True)
     wait_only_the_writer_has_the_symptom()
     assert request(third.proxy, "/page").expect(503).headers["Retry-After"] == "60"
@@ -105,6 +111,8 @@ def test_a_change_that_the_operator_makes_on_all_hosts_leaves_them_fit(site):
     wait_no_findings(first.api)
     assert term(first) == before + 1
 
+    # These nodes' apps have different URLs, so each node learns its own front page.
+    wait(lambda: any(map(knows_front_page, site[1:])))
     switch(site, "moved", True)
     wait(lambda: "page-diverted" in conditions(first))
     third.cli("handover n1")
