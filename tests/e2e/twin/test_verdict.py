@@ -71,6 +71,7 @@ def test_an_outage_is_reported_if_and_only_if_visitors_get_no_page():
     check(round_with(ERROR, ERROR, kinds=set(KINDS) - {"static"}), "reported no outage")
     check(round_with(ERROR, ERROR, outage=range(18, 55)), "got their pages")
     check(round_with(ERROR, ERROR, kinds=["upload"], outage=FAULT), "got their pages")
+    check(round_with(ERROR, ERROR, kinds=["cart"], outage=FAULT))
 
 
 def test_a_change_of_the_writer_counts_once_although_agents_see_it_at_different_times():

@@ -39,17 +39,8 @@ def standbys_full_with_import(scene: Scene) -> Iterator[None]:
         yield
 
 
-@contextmanager
-def all_full(scene: Scene) -> Iterator[None]:
-    """Redis refuses writes once it has failed to save. The cluster's saves each write.
-
-    The twin's would fail at its next snapshot, which is due later than the round ends.
-    """
-    twin = scene.sites.twin
-    with on_each(scene.everyone, _full):
-        twin.sh("redis-cli bgsave")
-        yield
-    twin.sh("redis-cli save")
+def all_full(scene: Scene) -> Injection:
+    return on_each(scene.everyone, _full)
 
 
 def no_inodes(scene: Scene) -> Injection:

@@ -131,8 +131,8 @@ def _outages(record: Record) -> Iterator[str]:
     if silent := [each for each in samples if not each.outage and _is_down(pages, each)]:
         hosts = sorted({sample.host for sample in silent})
         yield f"visitors got no page, and {hosts} reported no outage in {len(silent)} polls"
-    due = [visit for visit in pages if not _is_exempt(record, visit)]
-    claims = (each for each in samples if each.outage and not _fails_anywhere(due, each))
+    carts = [visit for visit in pages if visit.kind == "cart" and not _is_exempt(record, visit)]
+    claims = (each for each in samples if each.outage and not _fails_anywhere(carts, each))
     if wrong := [each for each in claims if _is_up(pages, each)]:
         yield f"visitors got their pages, and {wrong[0].host} reported: {wrong[0].outage}"
 
@@ -144,7 +144,7 @@ def _is_down(pages: list[Visit], sample: Sample) -> bool:
 
 
 def _fails_anywhere(pages: list[Visit], sample: Sample) -> bool:
-    """An outage of one store fails only the pages that use it, and a short one only a few."""
+    """An outage of Redis fails only the pages that use it, and a short one only a few."""
     return any(_is_around(sample, visit.began) and not visit.cluster.is_success for visit in pages)
 
 
