@@ -31,7 +31,7 @@ def table_locked(scene: Scene) -> Injection:
 
 def settings_missing(scene: Scene) -> Injection:
     """The app redirects every page to its installer."""
-    away = "/root/settings.ini"
+    away = "/var/settings.ini"
     return on_each(scene.writers, changed, f"mv {SETTINGS} {away}", f"mv {away} {SETTINGS}")
 
 

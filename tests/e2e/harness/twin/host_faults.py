@@ -112,10 +112,10 @@ def settings_typo(scene: Scene) -> Injection:
 def store_corrupt(scene: Scene) -> Injection:
     """The agent cannot open its store, and exits at every start."""
     script = f"""{STOP}
-        cp {STORE} /root/store
+        cp {STORE} /var/store
         yes | dd of={STORE} bs=4096 count=1 conv=notrunc
         {START}"""
-    return _without_agent(scene, scene.standby, script, f"{STOP}; cp /root/store {STORE}; {START}")
+    return _without_agent(scene, scene.standby, script, f"{STOP}; cp /var/store {STORE}; {START}")
 
 
 @contextmanager
