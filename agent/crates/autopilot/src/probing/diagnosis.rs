@@ -57,6 +57,8 @@ struct Failure {
     last_lock_wait: Option<Instant>,
     responses: VecDeque<Responses>,
     has_served_visitors: bool,
+    /// The symptom that has come with the role. The previous writer forgets its own failure once it hears of that.
+    followed: Option<Symptom>,
 }
 
 impl Diagnosis {
@@ -77,6 +79,7 @@ impl Diagnosis {
             last_lock_wait: None,
             responses: VecDeque::new(),
             has_served_visitors: false,
+            followed: None,
         });
         if evidence.has_lock_wait == Some(true) {
             failure.last_lock_wait = Some(now);
@@ -84,6 +87,9 @@ impl Diagnosis {
         let was_shared = self.shared.is_some_and(|(symptom, seen)| {
             symptom == evidence.symptom && now < seen + FAILURE_MEMORY
         });
+        if evidence.has_followed_writer() {
+            failure.followed = Some(evidence.symptom);
+        }
         if failure.spares_visitors(evidence) {
             Blame::Check
         } else if failure
@@ -91,7 +97,7 @@ impl Diagnosis {
             .is_some_and(|seen| now < seen + busy_timeout)
         {
             Blame::Lock
-        } else if was_shared || evidence.has_followed_writer() {
+        } else if was_shared || failure.followed == Some(evidence.symptom) {
             if !evidence.is_starting {
                 self.shared = Some((evidence.symptom, now));
             }
@@ -225,6 +231,20 @@ mod tests {
         assert_eq!(judge(Some(true), 9000), Blame::Lock);
         assert_eq!(judge(Some(false), 9029), Blame::Lock);
         assert_eq!(judge(None, 9030), Blame::Host);
+    }
+
+    #[test]
+    fn a_symptom_stays_shared_once_the_previous_writer_has_forgotten_its_failure() {
+        let mut diagnosis = Diagnosis::default();
+        let failed = NodeCondition::new(ConditionKind::AppFailedHere, "")
+            .with_symptom(Some(Symptom::Unavailable));
+        let starting = evidence(|found| {
+            found.is_starting = true;
+            found.others = vec![vec![failed]];
+        });
+        let mut judge = |evidence| diagnosis.judge(&evidence, BUSY, Instant::now());
+        assert_eq!(judge(starting), Blame::Everywhere);
+        assert_eq!(judge(evidence(|_| {})), Blame::Everywhere);
     }
 
     /// Runs the life cycles, the diagnosis and the candidacy of `size` nodes for an hour, and returns the writers in
