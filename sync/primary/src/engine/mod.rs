@@ -169,6 +169,10 @@ pub(crate) trait Engine: Send + Sync {
     fn use_standby_account(&self, _password: &str) -> bool {
         false
     }
+    /// The names of the files to which the server appends because it replicates. The call blocks.
+    fn growing_logs(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
     /// Makes all that a standby has received durable. The call blocks.
     fn sync_relay_log(&self) -> io::Result<()> {
         Ok(())

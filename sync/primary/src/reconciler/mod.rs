@@ -377,6 +377,14 @@ impl Reconciler {
                 let outcome = delete(expired.clone()).await;
                 info!(path = ?expired.path, ?outcome, "deleted the saved commits that were never acknowledged");
             }
+            let engine = server.engine.clone();
+            let reserving = tokio::task::spawn_blocking(move || match engine.growing_logs() {
+                Ok(logs) => logs
+                    .iter()
+                    .for_each(|log| engine.directory().reserve_space(log)),
+                Err(error) => debug!(%error, "cannot list the server's logs"),
+            });
+            let _ = reserving.await;
             let lineage = &self.primary.view().own.lineage.clone().unwrap_or_default();
             let outcome = connection
                 .with(|session| async move { session.maintenance(lineage).await })

@@ -32,8 +32,8 @@ pub(super) fn is_first_rewrite(directory: &Directory) -> Result<bool> {
     Ok(!has_log(directory)?)
 }
 
-/// Removes the zeros that a power cut leaves in place of an unsynced tail. The server itself drops a partial command.
-pub(super) fn trim_log(directory: &Directory) -> Result<()> {
+/// The append-only files to which the server writes, by their paths in its directory.
+pub(super) fn growing_logs(directory: &Directory) -> Result<Vec<String>> {
     let number = |name: &String| -> Option<u64> {
         name.strip_suffix(".incr.aof")?
             .rsplit_once('.')?
@@ -41,12 +41,21 @@ pub(super) fn trim_log(directory: &Directory) -> Result<()> {
             .parse()
             .ok()
     };
+    let mut growing = Vec::new();
     for log in logs(directory)? {
         let names = entries(directory, &log)?.into_iter();
-        let Some(last) = names.filter(|it| number(it).is_some()).max_by_key(number) else {
-            continue;
-        };
-        let path = directory.join(&log).join(last);
+        let last = names
+            .filter(|name| number(name).is_some())
+            .max_by_key(number);
+        growing.extend(last.map(|name| format!("{log}/{name}")));
+    }
+    Ok(growing)
+}
+
+/// Removes the zeros that a power cut leaves in place of an unsynced tail. The server itself drops a partial command.
+pub(super) fn trim_log(directory: &Directory) -> Result<()> {
+    for log in growing_logs(directory)? {
+        let path = directory.join(&log);
         // The server reports a file that it cannot open.
         let Ok(file) = paths::open_with(&path, OFlags::RDWR, 0) else {
             continue;

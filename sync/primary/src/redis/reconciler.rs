@@ -222,7 +222,14 @@ impl<'a> Reconciler<'a> {
         let users = blake3::hash(users.as_bytes());
         let product = info.server();
         let directory = self.directory.clone();
-        let mut warnings = blocking(move || server::warnings(&directory, &info)).await?;
+        let checking = blocking(move || {
+            match super::files::growing_logs(&directory) {
+                Ok(logs) => logs.iter().for_each(|log| directory.reserve_space(log)),
+                Err(error) => tracing::debug!(%error, "cannot list Redis's append-only files"),
+            }
+            server::warnings(&directory, &info)
+        });
+        let mut warnings = checking.await?;
         warnings.extend(self.keeper.warnings());
         if self.redis.0.remote_clients.available_permits() == 0 {
             let message = "it has as many connections from other nodes as it allows, and refuses further ones";

@@ -348,6 +348,14 @@ impl Engine for Mysql {
         }
     }
 
+    fn growing_logs(&self) -> io::Result<Vec<String>> {
+        let mut logs = Vec::new();
+        for index in ["basic-agent-log.index", relay_log::INDEX] {
+            logs.extend(relay_log::listed_in(&self.directory.join(index))?.pop());
+        }
+        Ok(logs)
+    }
+
     fn sync_relay_log(&self) -> io::Result<()> {
         relay_log::sync(&self.directory.path)
     }

@@ -16,7 +16,12 @@ pub(super) const INFO: &str = "relay-log.info";
 
 /// The names of the relay log's files, oldest first.
 pub(super) fn files(directory: &Path) -> io::Result<Vec<String>> {
-    let index = match paths::read_to_string(directory.join(INDEX)) {
+    listed_in(&directory.join(INDEX))
+}
+
+/// The names in the index of a relay log or a binary log, oldest first.
+pub(super) fn listed_in(index: &Path) -> io::Result<Vec<String>> {
+    let index = match paths::read_to_string(index) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         index => index?,
     };

@@ -582,10 +582,13 @@ fn write_standbys(directory: &Directory, confirmation: &Confirmation) -> Result<
         }
         _ => "nobody".to_owned(),
     };
-    directory.write(
-        STANDBYS_FILE,
-        format!("synchronous_standby_names = '{names}'\n").as_bytes(),
-    )?;
+    let line = format!("synchronous_standby_names = '{names}'\n");
+    match directory.write(STANDBYS_FILE, line.as_bytes()) {
+        Err(full) if full.code == Code::Full => directory
+            .overwrite_lines(STANDBYS_FILE, &line)
+            .map_err(|_| full)?,
+        written => written?,
+    }
     Ok(names)
 }
 
