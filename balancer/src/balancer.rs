@@ -16,6 +16,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -49,6 +50,7 @@ struct Shared {
     roster: Mutex<Roster>,
     /// Present only if endpoints have a concurrency limit.
     queue: Option<Arc<Queue>>,
+    is_holding: AtomicBool,
 }
 
 /// The inputs for selecting an endpoint.
@@ -82,6 +84,7 @@ impl Balancer {
                 config,
                 memory: Memory::default(),
                 table: ArcSwap::default(),
+                is_holding: AtomicBool::new(false),
                 roster,
             }),
         }
@@ -92,6 +95,16 @@ impl Balancer {
     /// Attempts in flight are unaffected.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         self.with_roster(|roster| roster.replace(endpoints));
+    }
+
+    /// Makes new requests wait for a bounded time, because the only endpoint that could serve them is restarting.
+    #[doc(hidden)]
+    pub fn set_holding(&self, is_holding: bool) {
+        self.shared.is_holding.store(is_holding, Ordering::Release);
+    }
+
+    pub(crate) fn is_holding(&self) -> bool {
+        self.shared.is_holding.load(Ordering::Acquire)
     }
 
     /// Changes the balancing strategy. Endpoint state is kept.

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::deploy::{self, Deployments};
+use basic_agent_autopilot::rollout::{self, Rollouts};
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::Files;
 use basic_agent_wiring::generations::Generations;
@@ -102,10 +103,18 @@ impl Agent {
             traffic.balancer.clone(),
             database.clone(),
         );
+        let rollouts = Rollouts::new(rollout::Parts {
+            reloader: reloader.clone(),
+            cluster: cluster.clone(),
+            records: core.records.clone(),
+            rpc: core.rpc.clone(),
+            apps: apps.clone(),
+            writer: traffic.roles.writer.clone(),
+        });
         let deployments = Deployments::new(deploy::Parts {
             settings: settings.clone(),
             loaded: reloader.loaded(),
-            deploy: reloader.loaded().borrow().application().deploy.clone(),
+            rollouts: rollouts.clone(),
             cluster: cluster.clone(),
             records: core.records.clone(),
             rpc: core.rpc.clone(),
@@ -115,6 +124,7 @@ impl Agent {
         });
         let context = Context {
             deployments: &deployments,
+            rollouts: &rollouts,
             apps: &apps,
             forwarder: &traffic.forwarder,
             roles: &traffic.roles,

@@ -23,7 +23,7 @@ pub(super) fn start(
 ) -> CurrentBackups {
     let Context { settings, core, .. } = *context;
     let config = settings.config();
-    if !config.launch.command.words().is_empty() || !settings.services.is_empty() {
+    if settings.launches_processes() {
         features.monitored.push(context.apps.supervisor().clone());
     }
     features.monitored.push(context.apps.clone());

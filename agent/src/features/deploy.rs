@@ -30,6 +30,10 @@ pub(super) fn start(
         return;
     }
     tasks.spawn("deployments", deployments.clone().follow());
+    tasks.spawn(
+        "changed services and jobs",
+        context.rollouts.clone().follow_settings(),
+    );
     features.monitored.push(deployments.clone());
     let fingerprints = Fingerprints::new(fingerprint::Parts {
         settings: context.reloader.loaded(),
@@ -39,6 +43,7 @@ pub(super) fn start(
         deployments: deployments.clone(),
         site,
         conditions: core.conditions.clone(),
+        files: context.files.clone(),
     });
     tasks.spawn(
         "result of the last test",

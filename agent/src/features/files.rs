@@ -61,20 +61,25 @@ pub(super) async fn start(
 fn restart(context: &Context<'_>, file: &str) -> Restart {
     let writer = context.roles.writer.clone();
     let run_on = context.settings.run_on;
-    let apps = context.apps.clone();
+    let rollouts = context.rollouts.clone();
+    let entering = rollouts.clone();
     let why = format!("a new version of {file}");
     Restart {
+        enter: Box::new(move || {
+            let rollouts = entering.clone();
+            Box::pin(async move { Box::new(rollouts.enter().await) as Box<dyn Send> })
+        }),
         turn: Box::new(move || match run_on {
             RunOn::Writer if writer.status().is_writer => Turn::First,
             RunOn::Writer => Turn::AfterAnother,
             _ => Turn::InOrder,
         }),
         run: Box::new(move |observe| {
-            let apps = apps.clone();
+            let rollouts = rollouts.clone();
             let actor = Actor::new(Some("agent"), None, Some(&why));
             Box::pin(async move {
                 let actor = actor.map_err(|error| RestartFailure::Crashed(error.to_string()))?;
-                apps.restart_local(&actor, observe).await
+                rollouts.restart_for_file(&actor, observe).await
             })
         }),
     }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::backup_service::CurrentBackups;
 use basic_agent_autopilot::deploy::Deployments;
+use basic_agent_autopilot::rollout::Rollouts;
 use basic_agent_links::Links;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
@@ -56,6 +57,7 @@ pub(crate) struct Context<'a> {
     pub(crate) budget: &'a Arc<ProxyBudget>,
     pub(crate) apps: &'a Arc<Apps>,
     pub(crate) deployments: &'a Arc<Deployments>,
+    pub(crate) rollouts: &'a Arc<Rollouts>,
     pub(crate) forwarder: &'a Arc<basic_agent_autopilot::ports::Forwarder>,
     pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,

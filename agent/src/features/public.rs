@@ -45,6 +45,7 @@ pub(super) async fn start(
         forwarder: context.forwarder.clone(),
         site: site.clone(),
         deployments: context.deployments.clone(),
+        rollouts: context.rollouts.clone(),
     });
     features.monitored.push(proofs.clone());
     features.monitored.push(context.forwarder.clone());

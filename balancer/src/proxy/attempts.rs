@@ -21,6 +21,9 @@ use crate::metrics::ProxyMetrics;
 use crate::queue::{Needs, Queue};
 use crate::retry::{self, Attempts, Decision, Failed};
 
+/// How long a request waits for the restart of the only endpoint, before it tries that anyway.
+const HOLD_MAX: Duration = Duration::from_secs(60);
+
 /// Which connection an attempt may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Via {
@@ -236,6 +239,13 @@ pub(super) async fn send_with_retries<A: Requester>(
         None => failure,
     };
     let mut now = begin;
+    while worker.balancer.is_holding() && now < begin + HOLD_MAX {
+        if time_left(now) == Some(Duration::ZERO) {
+            return Err(Failure::Deadline);
+        }
+        Box::pin(super::writes::back_off(timers, requester.client())).await?;
+        now = Instant::now();
+    }
     // The endpoint to try again, after a stale connection.
     let mut same = None;
     let mut last_failure: Option<Box<(Unanswered, EndpointWatch)>> = None;

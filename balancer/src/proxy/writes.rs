@@ -32,6 +32,23 @@ pub(super) async fn replicated(
     Ok(is_replicated)
 }
 
+/// Waits before a request's next try, and fails if its client has left meanwhile.
+pub(super) async fn back_off(
+    timers: &Timers,
+    client: Option<&mut impl Recipient>,
+) -> Result<(), Failure> {
+    let delay = Box::pin(tokio::time::sleep(BACKOFF));
+    timers.within(Lane::Response, Duration::MAX, delay).await?;
+    let Some(client) = client else {
+        return Ok(());
+    };
+    match poll_fn(|cx| Poll::Ready(client.poll_peek(cx))).await {
+        Poll::Ready(Ok(0)) => Err(Failure::HalfClosed),
+        Poll::Ready(Err(_)) => Err(Failure::ClientLeft),
+        Poll::Ready(Ok(_)) | Poll::Pending => Ok(()),
+    }
+}
+
 /// One write, across all of its attempts.
 pub(super) struct Write<'a> {
     gate: &'a dyn WriteGate,
@@ -86,18 +103,7 @@ impl<'a> Write<'a> {
         client: Option<&mut impl Recipient>,
     ) -> Result<(), Failure> {
         self.permit.set(None);
-        let delay = Box::pin(tokio::time::sleep(BACKOFF));
-        self.timers
-            .within(Lane::Response, Duration::MAX, delay)
-            .await?;
-        let Some(client) = client else {
-            return Ok(());
-        };
-        match poll_fn(|cx| Poll::Ready(client.poll_peek(cx))).await {
-            Poll::Ready(Ok(0)) => Err(Failure::HalfClosed),
-            Poll::Ready(Err(_)) => Err(Failure::ClientLeft),
-            Poll::Ready(Ok(_)) | Poll::Pending => Ok(()),
-        }
+        back_off(self.timers, client).await
     }
 
     /// Waits for replication and releases the permit. Returns whether replication finished.

@@ -10,6 +10,9 @@ use crate::autopilot::{BEING_UPDATED, NOT_SERVING, SERVICE_FAILS};
 /// How a health check describes a status from 400 to 499.
 const CLIENT_ERROR: &str = "answered with status 4";
 
+/// The text for [`Cause::Restart`].
+pub const RESTARTING: &str = "restarting";
+
 /// The meaning of an app's reason.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct AppReason<'a> {
@@ -25,6 +28,8 @@ pub struct AppReason<'a> {
 pub enum Cause {
     /// A deployment has taken it out of rotation.
     Update,
+    /// Its agent is replacing its processes.
+    Restart,
     /// One of its services fails.
     Service,
     /// The server at its address does not know the path of the health check.
@@ -38,6 +43,7 @@ impl<'a> AppReason<'a> {
         let text = waiting.unwrap_or(reason);
         let cause = match waiting {
             Some(_) if text.starts_with(BEING_UPDATED) => Cause::Update,
+            Some(RESTARTING) => Cause::Restart,
             _ if text.starts_with(SERVICE_FAILS) => Cause::Service,
             None if text.starts_with(CLIENT_ERROR) => Cause::ClientError,
             _ => Cause::Other,

@@ -241,6 +241,9 @@ pub fn of_released(app: &AppInfo) -> Option<NodeCondition> {
         Some(reason) if reason.cause == Cause::Update => {
             NodeCondition::new(ConditionKind::Updating, reason.text)
         }
+        Some(reason) if reason.cause == Cause::Restart => {
+            NodeCondition::new(ConditionKind::Withdrawn, reason.text)
+        }
         Some(reason) => NodeCondition::new(ConditionKind::AppFailing, reason.text),
     })
 }
@@ -301,7 +304,7 @@ impl NodeCondition {
             }
             ConditionKind::AppCannotStart => format!("its app does not start ({reason})"),
             ConditionKind::Updating | ConditionKind::Withdrawn => {
-                format!("a deployment has withdrawn it ({reason})")
+                format!("it is out of rotation ({reason})")
             }
             _ => reason.clone(),
         }

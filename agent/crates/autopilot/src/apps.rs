@@ -1,13 +1,12 @@
 //! The supervised apps and services of all nodes: their state, and restarts that fail no request.
 
 mod interrupted;
-mod trial;
 
 use std::fmt;
 use std::future::ready;
 use std::io;
+use std::sync::Arc;
 use std::sync::OnceLock;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::{
@@ -31,6 +30,8 @@ use tracing::warn;
 
 use crate::CALL_TIMEOUT;
 use crate::proxies::{DRAIN_MAX, LocalProxy, Proxies, Traffic};
+use crate::rollout::{Cover, END_TURN, Purpose, TAKE_TURN, TurnRequest, running};
+use crate::supervisor::Restarting;
 use crate::supervisor::Supervisor;
 
 const STATUS: &str = "app.status";
@@ -51,6 +52,17 @@ pub struct Apps {
     restarting: Arc<Semaphore>,
     /// The released constructor lacks them, so [`Apps::finish_restarts`] sets them late.
     records: OnceLock<Records>,
+}
+
+/// How a node whose app runs on all nodes leaves the rotation for a restart.
+#[derive(Clone, Copy, PartialEq)]
+enum Departure {
+    /// Its weight is 0 meanwhile, which works for another node, and with any release.
+    ByWeight { force: bool },
+    /// This node itself announces that it is restarting.
+    ByCondition,
+    /// No other node serves, so the launch drains it only briefly, while new requests wait.
+    Held,
 }
 
 /// What a node's agent launches.
@@ -213,31 +225,90 @@ impl Apps {
         limit: Duration,
         force: bool,
     ) -> Result<AppProcess, RestartError> {
+        let member = self.supervised(node).await?.member;
+        let _restarting = self
+            .restarting
+            .try_acquire()
+            .map_err(|_| RestartError::Busy)?;
+        let turn = TurnRequest::new(Purpose::Restart, limit);
+        let cover = match self
+            .rpc
+            .call(&member, TAKE_TURN, &turn, limit + 2 * CALL_TIMEOUT)
+            .await
+        {
+            Ok(cover) => cover,
+            // An earlier release takes no turns, and holds no visitors.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Cover::Another,
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                return Err(RestartError::Busy);
+            }
+            Err(error) => return Err(RestartError::NotReady(node.to_owned(), error.to_string())),
+        };
+        // Without `force`, the change of the weight refuses to take the last node out.
+        let departure = if cover == Cover::Held && force {
+            Departure::Held
+        } else {
+            Departure::ByWeight { force }
+        };
+        let outcome = self.restart_in_turn(node, actor, limit, departure).await;
+        // The turn also ends by itself.
+        let _ = self
+            .rpc
+            .call::<Option<String>>(&member, END_TURN, &turn, CALL_TIMEOUT)
+            .await;
+        outcome
+    }
+
+    /// Restarts what this node runs. The caller has its turn.
+    pub(crate) async fn restart_here(
+        &self,
+        actor: &Actor,
+        limit: Duration,
+        cover: Cover,
+    ) -> Result<(), RestartError> {
+        let node = &self.supervisor.context.node;
+        let departure = match cover {
+            Cover::Another => Departure::ByCondition,
+            Cover::Held => Departure::Held,
+        };
+        self.restart_in_turn(node, actor, limit, departure)
+            .await
+            .map(drop)
+    }
+
+    async fn restart_in_turn(
+        &self,
+        node: &str,
+        actor: &Actor,
+        limit: Duration,
+        departure: Departure,
+    ) -> Result<AppProcess, RestartError> {
         let Supervised {
             member,
             app: before,
             services,
         } = self.supervised(node).await?;
-        let _restarting = self
-            .restarting
-            .try_acquire()
-            .map_err(|_| RestartError::Busy)?;
         // Requests for an app on the writer wait instead, which that node arranges itself.
         let in_place = self.supervisor.context.is_app_on_writer();
         let has_app = before.state != ProcessState::Unsupervised;
         let leaves_rotation = !in_place && (has_app || services.iter().any(|it| it.is_checked));
         let was_used = member.weight() > 0 && !member.directive.drain;
         // A drain would also move the writers of the database and of Redis, and so break their connections.
-        let is_taken_out = leaves_rotation && was_used;
+        let is_taken_out =
+            leaves_rotation && was_used && matches!(departure, Departure::ByWeight { .. });
+        let force = departure == Departure::ByWeight { force: true };
+        let restarting = (leaves_rotation && departure == Departure::ByCondition)
+            .then(|| Restarting::new(&self.supervisor));
         if is_taken_out {
             self.withdraw(node, member.directive.weight, actor, force)
                 .await?;
         }
-        if leaves_rotation {
+        if leaves_rotation && departure != Departure::Held {
             self.await_idle(node, limit).await;
         }
         let is_standby = in_place && before.state == ProcessState::Stopped;
         let outcome = self.launch(&member, limit, is_standby).await;
+        drop(restarting);
         if !is_standby || services.iter().any(|it| it.phase != Phase::Stopped) {
             self.record(&before, outcome.as_ref().ok(), actor).await;
         }
@@ -255,7 +326,7 @@ impl Apps {
             return Err(failed(reason));
         }
         let runs_in_place = in_place && app.state == ProcessState::Running;
-        let serving = (is_taken_out || runs_in_place && was_used) && !member.directive.failed;
+        let serving = (leaves_rotation || runs_in_place) && was_used && !member.directive.failed;
         if serving && !self.proxies.await_all(node, limit, |it| it.serving).await {
             return Err(failed(format!(
                 "it is not back in rotation after {limit:?}"
@@ -331,7 +402,7 @@ impl Apps {
         services.find_map(|service| {
             let cause = match Condition::of(service) {
                 Condition::Crashed(crash) => crash.cause,
-                Condition::Starting => "it is not ready".to_owned(),
+                Condition::Starting => "it is not ready: it does not pass its health check, or has not opened its ports".to_owned(),
                 Condition::Stopped | Condition::Ready => return None,
             };
             Some(format!("its service {} fails: {cause}", service.name))
@@ -409,10 +480,4 @@ impl Monitored for Apps {
     fn metrics(&self, _: &mut Encoder<'_>) -> fmt::Result {
         Ok(())
     }
-}
-
-fn running(supervisor: &Weak<Supervisor>) -> Result<Arc<Supervisor>, String> {
-    supervisor
-        .upgrade()
-        .ok_or_else(|| "the agent is stopping".to_owned())
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use crate::context::{Variables, read_variables};
+use crate::server_variables::{self, HostFiles};
 use crate::unit_variables::{PROPERTIES, UnitVariables};
 
 /// A command that is ready to run. It holds the app's secrets.
@@ -28,6 +29,9 @@ pub struct AppCommand {
     pub directory: Option<PathBuf>,
     /// Of two with one name, the later counts.
     pub variables: Variables,
+    /// Why some of the app's variables may be missing.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// What a unit says about its program.
@@ -79,6 +83,7 @@ impl AppCommand {
             user: None,
             directory: Some(compose.config.directory.clone()),
             variables: compose.variables(),
+            warnings: Vec::new(),
         })
     }
 
@@ -90,7 +95,12 @@ impl AppCommand {
     ) -> io::Result<Self> {
         let unit = match &settings.process.unit {
             Some(name) => UnitFacts::of(name).await?,
-            None => UnitFacts::default(),
+            None => UnitFacts {
+                user: settings.process.user.clone(),
+                directory: settings.process.working_dir.clone(),
+                words: settings.launch.command.words().to_vec(),
+                ..UnitFacts::default()
+            },
         };
         let process = settings.process.clone();
         let data_dir = settings.node.data_dir.clone();
@@ -107,10 +117,22 @@ impl AppCommand {
             let directory = process.working_dir.or(own).or(project);
             let directory = directory
                 .or_else(|| code_directory(&detected))
-                .or(unit.directory);
+                .or(unit.directory.clone());
+            let user = process.user.or(unit.user.clone()).or(detected.user);
+            let server = server_variables::Server {
+                words: &unit.words,
+                start_directory: unit.directory.as_deref().unwrap_or("/".as_ref()),
+                inherited: &variables,
+                app_user: user.as_deref(),
+                app_directory: directory.as_deref(),
+                app_files: &detected.configuration,
+            };
+            let found = server.variables(&HostFiles { user: unit.user });
+            variables.extend(found.variables);
             Ok(Self {
                 words,
-                user: process.user.or(unit.user).or(detected.user),
+                user,
+                warnings: found.warnings,
                 directory,
                 variables,
             })

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_compose::Compose;
+use basic_agent_config::Loaded;
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_config::{
     ApplicationConfig, Config, LaunchConfig, RunOn, ServiceSettings, Settings,
@@ -40,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) app: Target,
     /// The health check can be reloaded.
     pub(crate) settings: watch::Receiver<Arc<Config>>,
+    /// So can the timeouts. The released constructor lacks this, so the rollouts set it late.
+    pub(crate) loaded: OnceLock<watch::Receiver<Loaded>>,
     /// Those of the shared file, or `None` while that is missing.
     pub(crate) shared_variables: watch::Sender<Option<Variables>>,
     /// The released `Supervisor::run_as` sets it late.
@@ -66,7 +69,7 @@ pub(crate) struct Context {
     pub(crate) are_relays_reachable: watch::Sender<bool>,
     /// The connections to the forwarded ports of the app and the services.
     pub(crate) forwarded: crate::ports::relay::Connections,
-    /// The app and the services, once they exist.
+    /// The app and the services of the agent's start, which include all containers.
     pub(crate) services: OnceLock<Vec<Weak<Service>>>,
     /// Signals a change of any service's state.
     pub(crate) changed: watch::Sender<()>,
@@ -157,15 +160,31 @@ impl Context {
     }
 
     pub(crate) fn start_timeout(&self) -> Duration {
-        (self.surroundings.get()).map_or(START_TIMEOUT, |it| it.start_timeout)
+        let at_start = self
+            .surroundings
+            .get()
+            .map_or(START_TIMEOUT, |own| own.start_timeout);
+        self.reloaded(|settings| settings.start_timeout)
+            .unwrap_or(at_start)
     }
 
     pub(crate) fn trial_timeout(&self) -> Option<Duration> {
-        self.surroundings.get()?.trial_timeout
+        self.reloaded(|settings| settings.trial_timeout)
+            .unwrap_or(self.surroundings.get()?.trial_timeout)
     }
 
     pub(crate) fn busy_timeout(&self) -> Duration {
-        (self.surroundings.get()).map_or(BUSY_TIMEOUT, |it| it.busy_timeout)
+        let at_start = self
+            .surroundings
+            .get()
+            .map_or(BUSY_TIMEOUT, |own| own.busy_timeout);
+        self.reloaded(|settings| settings.busy_timeout)
+            .unwrap_or(at_start)
+    }
+
+    /// A setting as it is in force, if this agent reloads its settings.
+    pub(crate) fn reloaded<T>(&self, read: impl FnOnce(&ApplicationConfig) -> T) -> Option<T> {
+        Some(read(self.loaded.get()?.borrow().application()))
     }
 
     /// The app's user, directory and stop timeout, without a lease.

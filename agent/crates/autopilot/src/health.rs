@@ -91,6 +91,15 @@ impl Verdict {
     }
 }
 
+/// The condition of an app that is ready, while one of its services has yet to open its ports.
+pub(crate) fn opening(is_app_on_writer: bool) -> NodeCondition {
+    if is_app_on_writer {
+        NodeCondition::new(ConditionKind::AppWaiting, "starting")
+    } else {
+        NodeCondition::unchecked()
+    }
+}
+
 /// For an app on every node.
 pub(crate) fn of_any_node(parts: &[Part<'_>]) -> Vec<NodeCondition> {
     let failure =
@@ -132,7 +141,7 @@ pub(crate) fn of_writer(
     let delay = parts
         .iter()
         .find_map(delay)
-        .or(is_restarting.then_some("restarting"));
+        .or(is_restarting.then_some(app_reason::RESTARTING));
     let mut conditions =
         Vec::from_iter(delay.map(|delay| NodeCondition::new(ConditionKind::AppWaiting, delay)));
     if parts.iter().any(|part| part.life.phase() == Phase::Unknown) {

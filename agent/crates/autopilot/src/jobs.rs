@@ -18,8 +18,8 @@ use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
 use basic_membership::Cluster;
-use futures_util::future::join_all;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -27,6 +27,7 @@ use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
 use crate::life_cycle::STABLE_AFTER;
+use crate::service::Definition;
 use crate::service::{Ending, Service};
 use crate::supervisor::Supervisor;
 
@@ -52,7 +53,8 @@ pub struct Jobs {
     records: Records,
     /// Jobs have the app's user, environment and stop timeout.
     app: Arc<Supervisor>,
-    jobs: BTreeMap<String, Entry>,
+    /// [`Jobs::entries`] keeps them in step with the supervisor's tasks.
+    entries: Mutex<BTreeMap<String, Arc<Entry>>>,
     /// The released `Placement::include` sets it late.
     pub(crate) directories: OnceLock<Directories>,
 }
@@ -92,6 +94,21 @@ pub enum RunError {
 }
 
 impl Entry {
+    /// `None` unless it is a job or a timer.
+    fn of(service: Arc<Service>) -> Option<Self> {
+        let settings = match service.definition.clone()? {
+            Definition::Job(settings) => Some(settings),
+            Definition::Service(_) if service.has_schedule() => None,
+            Definition::Service(_) => return None,
+        };
+        Some(Self {
+            settings,
+            service,
+            timer_due: watch::Sender::new(None),
+            state: watch::Sender::new(State::Elsewhere),
+            requested: Notify::new(),
+        })
+    }
     fn next_due(&self) -> Option<Timestamp> {
         match &self.settings {
             Some(settings) => settings.due_after(Timestamp::now()),
@@ -122,28 +139,16 @@ impl Jobs {
         app: Arc<Supervisor>,
         directories: Option<Directories>,
     ) -> Arc<Self> {
-        let entry = |service: Arc<Service>, settings: Option<JobSettings>| Entry {
-            settings,
-            service,
-            timer_due: watch::Sender::new(None),
-            state: watch::Sender::new(State::Elsewhere),
-            requested: Notify::new(),
-        };
-        let mut jobs = BTreeMap::new();
-        for (name, settings) in settings {
-            let service = Arc::new(Service::job(app.context.clone(), name, settings));
-            jobs.insert(name.clone(), entry(service, Some(settings.clone())));
-        }
-        app.add_jobs(jobs.values().map(|job| job.service.clone()).collect());
-        for timer in app.timers() {
-            jobs.insert(timer.name.clone(), entry(timer.clone(), None));
-        }
+        let jobs = settings
+            .iter()
+            .map(|(name, own)| Service::job(app.context.clone(), name, own));
+        app.add_jobs(jobs.map(Arc::new).collect());
         let this = Arc::new(Self {
             cluster,
             rpc,
             records,
             app,
-            jobs,
+            entries: Mutex::default(),
             directories: directories.map(OnceLock::from).unwrap_or_default(),
         });
         let asked = Arc::downgrade(&this);
@@ -157,7 +162,7 @@ impl Jobs {
 
     /// The jobs of this node's settings, with their runs on any node.
     pub fn list(&self) -> Vec<Job> {
-        let describe = |(name, entry): (&String, &Entry)| {
+        let describe = |(name, entry): (&String, &Arc<Entry>)| {
             let mut job = Job::default();
             job.name.clone_from(name);
             job.runs = self.history(name);
@@ -174,12 +179,12 @@ impl Jobs {
             job.next_due = entry.next_due().map(|due| due.to_string());
             job
         };
-        self.jobs.iter().map(describe).collect()
+        self.entries().iter().map(describe).collect()
     }
 
     /// Starts a job on the writer now, and returns that node's name.
     pub async fn request(&self, name: &str) -> Result<String, RunError> {
-        self.jobs.get(name).ok_or(RunError::Unknown)?;
+        self.entries().get(name).ok_or(RunError::Unknown)?;
         for (node, response) in self.rpc.call_all(RUN, &name, CALL_TIMEOUT).await {
             match response {
                 Ok(Ok(())) => return Ok(node.to_string()),
@@ -192,8 +197,32 @@ impl Jobs {
 
     /// Runs all jobs until `over`, and returns once their processes are gone.
     pub(crate) async fn run(&self, over: &CancellationToken) {
-        let running = Vec::from_iter(self.jobs.values().map(|entry| self.run_job(entry, over)));
-        join_all(running).await;
+        let run = |task: Arc<Service>, stop| async move {
+            if let Some(entry) = self
+                .entries()
+                .remove(&task.name)
+                .filter(|entry| Arc::ptr_eq(&entry.service, &task))
+            {
+                self.run_job(&entry, &stop).await;
+            }
+        };
+        self.app.run_each(over, run).await;
+    }
+
+    /// The jobs and the timers that the settings have now.
+    fn entries(&self) -> BTreeMap<String, Arc<Entry>> {
+        let mut entries = self.entries.lock();
+        let current = self.app.all().filter_map(|task| {
+            let known = entries
+                .get(&task.name)
+                .filter(|entry| Arc::ptr_eq(&entry.service, &task));
+            Some((
+                task.name.clone(),
+                known.cloned().or_else(|| Entry::of(task).map(Arc::new))?,
+            ))
+        });
+        *entries = current.collect();
+        entries.clone()
     }
 
     async fn run_job(&self, entry: &Entry, over: &CancellationToken) {
@@ -221,7 +250,7 @@ impl Jobs {
     }
 
     fn request_here(&self, name: &str) -> Result<(), RunError> {
-        let entry = self.jobs.get(name).ok_or(RunError::NoWriter)?;
+        let entry = self.entries().remove(name).ok_or(RunError::NoWriter)?;
         let state = *entry.state.borrow();
         match state {
             State::Elsewhere => Err(RunError::NoWriter),
@@ -431,8 +460,8 @@ impl Jobs {
     }
 
     /// The last finished run of each job of this writer, if it went wrong.
-    fn failures(&self) -> impl Iterator<Item = (&String, JobRun)> {
-        self.jobs.iter().filter_map(|(name, entry)| {
+    fn failures(&self) -> impl Iterator<Item = (Arc<Service>, JobRun)> {
+        self.entries().into_iter().filter_map(|(name, entry)| {
             let has_recovered = match *entry.state.borrow() {
                 State::Elsewhere => true,
                 State::Running(since) => {
@@ -441,12 +470,12 @@ impl Jobs {
                 State::Waiting => false,
             };
             let last = self
-                .history(name)
+                .history(&name)
                 .into_iter()
                 .find(|run| !matches!(run.outcome, JobOutcome::Running | JobOutcome::Skipped))?;
             let has_failed = matches!(last.outcome, JobOutcome::Failed | JobOutcome::TimedOut)
                 || last.was_overdue;
-            (has_failed && !has_recovered).then_some((name, last))
+            (has_failed && !has_recovered).then(|| (entry.service.clone(), last))
         })
     }
 
@@ -483,7 +512,8 @@ impl Jobs {
 
 impl Monitored for Jobs {
     fn exact_findings(&self) -> Vec<Finding> {
-        let finding = |(name, run): (&String, JobRun)| {
+        let finding = |(job, run): (Arc<Service>, JobRun)| {
+            let name = &job.name;
             let (fact, cause) = match (run.outcome, run.exit_code) {
                 (JobOutcome::TimedOut, _) => (
                     "failed",
@@ -502,14 +532,17 @@ impl Monitored for Jobs {
                 JobOutcome::TimedOut | JobOutcome::Failed => Kind::JobFailed,
                 _ => Kind::JobMissed,
             };
-            let source = self.jobs[name].service.source();
+            let source = job.source();
             Finding::warning(kind, format!("the job {name} {fact}"))
                 .subject(format!("job {name}"))
                 .cause(cause)
                 .evidence(format!("it started on {} at {}", run.node, run.started))
                 .next(format!("`basic-agent logs --all --source {source}` shows its output, and `basic-agent jobs run {name}` runs it again"))
         };
-        let lost = (self.jobs.iter()).filter_map(|(name, entry)| self.lost_run(name, entry));
+        let lost = self
+            .entries()
+            .into_iter()
+            .filter_map(|(name, entry)| self.lost_run(&name, &entry));
         self.failures().map(finding).chain(lost).collect()
     }
 

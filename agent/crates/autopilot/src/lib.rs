@@ -5,9 +5,11 @@
 //! `probing` has the requests behind that, and decides whether a failure is the host's.
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
 //! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
+//! `rollout` orders every planned restart, so that the site stays up.
 //! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
 //! `ports` forwards the other ports of the app and its services, and `proof` tries the app on each standby.
-//! `containers` keeps a Compose project in order. `command` runs any program as the app, with its `unit_variables`.
+//! `containers` keeps a Compose project in order. `command` runs any program as the app, with its `unit_variables`
+//! and `server_variables`.
 //! The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
@@ -33,7 +35,10 @@ mod probing;
 #[doc(hidden)]
 pub mod proof;
 mod proxies;
+#[doc(hidden)]
+pub mod rollout;
 pub mod scaling;
+mod server_variables;
 mod service;
 pub mod supervisor;
 mod unit_variables;

@@ -28,6 +28,8 @@ const DIVERSIONS_MAX: u32 = 10;
 #[derive(Clone, Debug)]
 pub(crate) struct LifeCycle {
     is_checked: bool,
+    /// It has no health check, and is not ready before it has opened its ports.
+    opening: Option<Opening>,
     stage: Stage,
     /// Changes with the process, so that a check of an earlier one is discarded.
     epoch: u64,
@@ -52,6 +54,15 @@ enum Record {
     NeverReady,
     Ready,
     Stable,
+}
+
+/// The ports that a service had open when it last ran.
+#[derive(Clone, Debug)]
+pub(crate) struct Opening {
+    /// Names them, for messages.
+    pub(crate) cause: String,
+    /// Visitors wait no longer for it, because most pages may not need it.
+    pub(crate) holds_until: Instant,
 }
 
 /// The health checks of the current process.
@@ -96,6 +107,7 @@ impl LifeCycle {
     pub(crate) fn stopped(is_checked: bool) -> Self {
         Self {
             is_checked,
+            opening: None,
             stage: Stage::Stopped,
             epoch: 0,
             is_up: false,
@@ -172,7 +184,13 @@ impl LifeCycle {
 
     /// Why it is starting or failing, as far as that is known.
     pub(crate) fn cause(&self) -> Option<String> {
-        let known = self.exit.as_ref().or(self.checks.error.as_ref()).cloned();
+        let closed = self.opening.as_ref().map(|opening| &opening.cause);
+        let known = self
+            .exit
+            .as_ref()
+            .or(self.checks.error.as_ref())
+            .or(closed)
+            .cloned();
         match self.stage {
             Stage::Starting(_) => known,
             Stage::Failing => known.or_else(|| Some("it has not become ready in time".to_owned())),
@@ -222,6 +240,35 @@ impl LifeCycle {
         };
     }
 
+    /// Makes the start that has just begun last until [`Self::listen`].
+    pub(crate) fn expect_ports(&mut self, opening: Option<Opening>) {
+        self.opening = opening.filter(|_| !self.is_checked);
+    }
+
+    pub(crate) fn opening(&self) -> Option<&Opening> {
+        self.opening.as_ref()
+    }
+
+    /// Its ports accept connections, `took` after its launch.
+    pub(crate) fn listen(&mut self, now: Instant, took: Duration) {
+        if self.is_up && self.opening.take().is_some() {
+            self.become_ready(now);
+        }
+        self.start_duration = self.start_duration.max(Some(took));
+    }
+
+    /// Its health check was added, changed or removed. A running process counts as ready until checks show otherwise.
+    pub(crate) fn set_checked(&mut self, is_checked: bool, now: Instant) {
+        self.is_checked = is_checked;
+        self.opening = None;
+        self.checks = Checks::default();
+        self.stopped_failing = None;
+        self.epoch += 1;
+        if self.is_up && !is_checked && self.exits < EXITS_MAX {
+            self.become_ready(now);
+        }
+    }
+
     /// It is no longer to run.
     pub(crate) fn stop(&mut self, now: Instant) {
         let cause = self.cause().filter(|_| self.stage == Stage::Failing);
@@ -247,7 +294,7 @@ impl LifeCycle {
         }
         self.is_up = true;
         self.epoch += 1;
-        if !self.is_checked {
+        if !self.is_checked && self.opening.is_none() {
             self.ready_since = Some(now);
             if self.exits < EXITS_MAX {
                 self.become_ready(now);
@@ -455,6 +502,27 @@ pub(crate) mod tests {
         }
         life.tick(now + STABLE_AFTER, START_TIMEOUT);
         assert_eq!((life.phase(), life.cause()), (Phase::Ready, None));
+    }
+
+    #[test]
+    fn a_service_with_ports_is_ready_once_it_listens_and_fails_without_them() {
+        let now = Instant::now();
+        let mut life = LifeCycle::stopped(false);
+        life.begin(now);
+        life.expect_ports(Some(Opening {
+            cause: "port 7000".into(),
+            holds_until: now,
+        }));
+        life.launch(now);
+        assert_eq!(life.phase(), Phase::Starting);
+        life.tick(now + START_TIMEOUT, START_TIMEOUT);
+        life.tick(now + 2 * START_TIMEOUT, START_TIMEOUT);
+        assert_eq!(
+            (life.phase(), life.cause()),
+            (Phase::Failing, Some("port 7000".into()))
+        );
+        life.listen(now, Duration::ZERO);
+        assert_eq!(life.phase(), Phase::Ready);
     }
 
     #[test]

@@ -19,7 +19,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::jobs::Jobs;
+use crate::service::Service;
 use crate::supervisor::Supervisor;
+use crate::supervisor::is_kept;
 
 // The reaper enforces the lease that the writer grants.
 const _: () = assert!(basic_os::process::reaper::LEASE.as_nanos() == Lease::DURATION.as_nanos());
@@ -287,11 +289,14 @@ impl Placement {
     }
 
     async fn run_services(&self, over: &CancellationToken, term: Version) {
-        let services = self.supervisor.kept(true);
-        // A service may empty a directory, as a job may.
-        let has_workers = services.iter().any(|service| !service.is_app());
-        let directories = self.jobs.directories.get().filter(|_| has_workers);
-        let _writing = directories.map(Directories::begin_job);
+        let run = |service: Arc<Service>, stop| async move {
+            if is_kept(&service, true) {
+                // A service may empty a directory, as a job may.
+                let directories = self.jobs.directories.get().filter(|_| !service.is_app());
+                let _writing = directories.map(Directories::begin_job);
+                service.run(&stop).await;
+            }
+        };
         let stop = CancellationToken::new();
         // A handover waits for the proxies' requests, and knows nothing of the forwarded connections.
         let draining = async {
@@ -304,7 +309,9 @@ impl Placement {
             stop.cancel();
             drained
         };
-        tokio::join!(draining, join_all(services.iter().map(|it| it.run(&stop))));
+        self.supervisor.is_placed.send_replace(true);
+        tokio::join!(draining, self.supervisor.run_each(&stop, run));
+        self.supervisor.is_placed.send_replace(false);
     }
 
     /// Keeps the released [`Placement::is_probed`] current.

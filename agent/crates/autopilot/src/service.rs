@@ -1,11 +1,12 @@
 //! One thing that the agent launches: the app, a service or a job. They differ only in their settings.
 //!
-//! This file launches, restarts and stops it. `checks` and `page` probe it, `units` keeps its systemd units in order,
+//! This file launches, restarts and stops it. `checks`, `page` and `listening` probe it, `units` keeps its systemd units in order,
 //! `boot` finds what else starts those, `container` prepares its containers, and `report` describes it.
 
 mod boot;
 mod checks;
 mod container;
+mod listening;
 mod page;
 mod report;
 mod units;
@@ -54,7 +55,11 @@ pub(crate) struct Service {
     /// That of the app is in the context instead.
     run_on: RunOn,
     has_schedule: bool,
-    health: Option<WebhookUrl>,
+    health: parking_lot::Mutex<Option<WebhookUrl>>,
+    /// A change of these settings replaces it. The app has none.
+    pub(crate) definition: Option<Definition>,
+    /// Cancelled when it has been replaced or removed.
+    pub(crate) retired: CancellationToken,
     overrides: ProcessOverrides,
     state: watch::Sender<State>,
     last_lines: watch::Sender<VecDeque<String>>,
@@ -85,6 +90,14 @@ struct State {
     run_began: Option<SystemTime>,
     unit_run: Option<UnitRun>,
     problem: Option<Problem>,
+}
+
+/// The settings of a service or a job.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Definition {
+    /// Without its health check, which changes while it runs.
+    Service(ServiceSettings),
+    Job(JobSettings),
 }
 
 /// How one run ended.
@@ -141,11 +154,14 @@ impl Service {
         settings: &ServiceSettings,
     ) -> Self {
         let is_timer = settings.unit().is_some_and(|unit| unit.ends_with(".timer"));
+        let mut unchecked = settings.clone();
+        let health = unchecked.health.take();
         let service = Self {
             run_on: settings.run_on,
             // On every node, systemd itself can follow the schedule.
             has_schedule: is_timer && settings.run_on == RunOn::Writer,
-            health: settings.health.clone(),
+            health: health.into(),
+            definition: Some(Definition::Service(unchecked)),
             overrides: settings.process.clone(),
             ..Self::new(context, ServiceKind::Service, name, settings.launch.clone())
         };
@@ -157,6 +173,7 @@ impl Service {
         let launch = ServiceLaunch::Command(settings.command.clone());
         Self {
             has_schedule: settings.schedule.is_some(),
+            definition: Some(Definition::Job(settings.clone())),
             overrides: settings.process.clone(),
             ..Self::new(context, ServiceKind::Job, name, launch)
         }
@@ -170,7 +187,9 @@ impl Service {
             launch,
             run_on: RunOn::Writer,
             has_schedule: false,
-            health: None,
+            health: parking_lot::Mutex::default(),
+            definition: None,
+            retired: CancellationToken::new(),
             overrides: ProcessOverrides::default(),
             state: watch::Sender::new(State {
                 process: ProcessState::Stopped,
@@ -274,6 +293,7 @@ impl Service {
         tokio::join!(
             self.keep_checking(),
             self.watch_page(),
+            self.watch_ports(),
             self.guard(),
             self.follow_journal()
         );
@@ -291,9 +311,11 @@ impl Service {
         let rounds = async {
             while !over.is_cancelled() {
                 let round = over.child_token();
+                let opening = self.opening();
                 self.update(|state| {
                     state.enter(ProcessState::Starting);
                     state.life.begin(Instant::now());
+                    state.life.expect_ports(opening);
                     state.round = Some(round.clone());
                     state.rounds += 1;
                 });
@@ -354,10 +376,12 @@ impl Service {
 
     /// Begins to replace its process, if this node keeps it running. Returns the number of the round that ends.
     pub(crate) fn restart(&self) -> Option<u64> {
+        let opening = self.opening();
         self.update(|state| {
             state.life.forget_failure();
             state.round.as_ref()?.cancel();
             state.life.begin(Instant::now());
+            state.life.expect_ports(opening);
             Some(state.rounds)
         })
     }
@@ -414,13 +438,10 @@ impl Service {
             && Condition::is_decided(&described)
     }
 
-    /// How long it took to pass its health check after its last start.
+    /// How long it took to pass its health check or to open its ports after its last start.
     pub(crate) fn start_duration(&self) -> Option<Duration> {
-        let state = self.state.borrow();
-        state
-            .life
-            .start_duration()
-            .filter(|_| state.life.is_checked())
+        let took = self.state.borrow().life.start_duration();
+        took.filter(|_| self.delays_node())
     }
 
     pub(crate) fn tick(&self, now: Instant) {

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{env, fmt, io};
 
 use basic_agent_api_types::app_reason::AppReason;
+use basic_agent_api_types::app_reason::RESTARTING;
 use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceProcess};
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_config::{ApplicationConfig, Config, RunOn};
@@ -39,6 +41,9 @@ use crate::proxies::DRAIN_MAX;
 use crate::service::Service;
 
 mod examination;
+mod tasks;
+
+pub(crate) use self::tasks::is_kept;
 
 /// How long a starting app delays the node's readiness.
 const STARTUP_WAIT: Duration = Duration::from_secs(30);
@@ -55,10 +60,13 @@ const LEASED_UNITS: &str = "leased-units";
 #[derive(Debug)]
 pub struct Supervisor {
     pub(crate) context: Arc<Context>,
-    /// The app, and then `[services]`.
-    services: Vec<Arc<Service>>,
-    /// The released `Jobs::new` adds them late.
-    jobs: OnceLock<Vec<Arc<Service>>>,
+    app: Arc<Service>,
+    /// The app, and then the services and the jobs. The released `Jobs::new` adds the jobs late.
+    tasks: watch::Sender<Vec<Arc<Service>>>,
+    /// The services that are containers, which only a restart of the agent changes.
+    containers: Vec<Arc<Service>>,
+    /// This node runs the writer's services now.
+    pub(crate) is_placed: watch::Sender<bool>,
     health: watch::Sender<AppHealth>,
     /// How many restarts make requests wait.
     restarts: AtomicUsize,
@@ -67,7 +75,7 @@ pub struct Supervisor {
     stopped: CancellationToken,
 }
 
-/// Makes the requests for an app on the writer wait, until it is dropped.
+/// Makes this node's requests go to another node or wait, until it is dropped.
 pub(crate) struct Restarting<'a>(&'a Supervisor);
 
 impl Supervisor {
@@ -100,6 +108,7 @@ impl Supervisor {
             user: user.map(OnceLock::from).unwrap_or_default(),
             surroundings: surroundings.map(OnceLock::from).unwrap_or_default(),
             lease: OnceLock::new(),
+            loaded: OnceLock::new(),
             is_app_on_writer: AtomicBool::new(is_on_writer),
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),
@@ -128,8 +137,14 @@ impl Supervisor {
         let _ = (context.services).set(services.iter().map(Arc::downgrade).collect());
         let this = Arc::new(Self {
             context,
-            services,
-            jobs: OnceLock::new(),
+            app: services[0].clone(),
+            containers: services
+                .iter()
+                .filter(|service| service.container().is_some())
+                .cloned()
+                .collect(),
+            tasks: watch::Sender::new(services),
+            is_placed: watch::Sender::new(false),
             health: watch::Sender::new(AppHealth {
                 state: AppState::Unknown,
                 since: SystemTime::now(),
@@ -144,7 +159,7 @@ impl Supervisor {
         });
         (Arc::clone(&this), async move {
             tokio::join!(
-                join_all(this.services.iter().map(|service| service.watch())),
+                this.watch_services(),
                 this.frozen.run_until_cancelled(this.publish_health()),
                 this.frozen.run_until_cancelled(this.examine_failures()),
                 this.list_leased_units(),
@@ -231,12 +246,35 @@ impl Supervisor {
         self.context.changed.send_replace(());
     }
 
+    /// Why the app is out of rotation on purpose. The requests for an app on the writer wait for a restart instead.
+    pub(crate) fn withdrawal(&self) -> Option<NodeCondition> {
+        let life = self.app.part().life;
+        // An app that responds has started, whatever its health check says.
+        let has_started = life.starting_since().is_some() && life.checks.has_responded;
+        let is_restarting =
+            self.restarts.load(SeqCst) > 0 && !self.context.is_app_on_writer() && !has_started;
+        let restart =
+            is_restarting.then(|| NodeCondition::new(ConditionKind::Withdrawn, RESTARTING));
+        self.context.withdrawal.borrow().clone().or(restart)
+    }
+
+    /// Waits a short time until the proxies have heard of a [`Restarting`], and the requests in flight have ended.
+    pub(crate) async fn await_held(&self) {
+        if let Some(proxies) = self.context.proxies.get() {
+            proxies
+                .await_all(&self.context.node, DRAIN_MAX, |traffic| {
+                    !traffic.is_open && traffic.in_flight == 0
+                })
+                .await;
+        }
+    }
+
     pub(crate) fn is_started(&self) -> bool {
         self.started.is_cancelled()
     }
 
-    pub(crate) fn app(&self) -> &Service {
-        &self.services[0]
+    pub(crate) fn app(&self) -> &Arc<Service> {
+        &self.app
     }
 
     pub(crate) fn status(&self) -> AppProcess {
@@ -257,13 +295,11 @@ impl Supervisor {
         if !self.is_running() {
             return start_timeout;
         }
-        let starts = self.services.iter().filter_map(|it| it.start_duration());
-        let expected = starts.max().map_or(start_timeout, |took| {
-            let seconds = (took * TRIAL_FACTOR).as_secs();
-            Duration::from_secs(seconds)
-                .max(TRIAL_MIN)
-                .min(start_timeout)
-        });
+        let slowest = self
+            .all()
+            .filter_map(|service| service.start_duration())
+            .max();
+        let expected = slowest.map_or(start_timeout, |took| expected_start(took, start_timeout));
         self.context.trial_timeout().unwrap_or(expected)
     }
 
@@ -274,25 +310,15 @@ impl Supervisor {
 
     /// The app and the services that are containers, with their names in the project.
     pub(crate) fn containers(&self) -> impl Iterator<Item = (&str, &Service)> {
-        (self.services.iter()).filter_map(|it| Some((it.container()?, &**it)))
-    }
-
-    /// The timers whose schedules the writer follows.
-    pub(crate) fn timers(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.services.iter().filter(|it| it.has_schedule())
-    }
-
-    pub(crate) fn add_jobs(&self, jobs: Vec<Arc<Service>>) {
-        let _ = self.jobs.set(jobs);
+        self.containers
+            .iter()
+            .filter_map(|service| Some((service.container()?, &**service)))
     }
 
     /// The app and the services that keep running, either only on the writer or on every node.
-    pub(crate) fn kept(&self, is_on_writer: bool) -> Vec<&Service> {
-        let services = self.services.iter().map(|service| &**service);
-        services
-            .filter(|it| {
-                it.is_supervised() && !it.has_schedule() && it.is_on_writer() == is_on_writer
-            })
+    pub(crate) fn kept(&self, is_on_writer: bool) -> Vec<Arc<Service>> {
+        self.all()
+            .filter(|task| is_kept(task, is_on_writer))
             .collect()
     }
 
@@ -308,46 +334,44 @@ impl Supervisor {
     /// failed, or `limit` after their launch.
     pub(crate) async fn launch(&self, limit: Duration) -> AppProcess {
         let services = Vec::from_iter(self.all());
-        let is_serving = (services.iter()).any(|it| it.is_checked() && it.is_kept_running());
-        let restarting =
-            (is_serving && self.context.is_app_on_writer()).then(|| Restarting::new(self));
-        if let Some(proxies) = self.context.proxies.get().filter(|_| restarting.is_some()) {
-            let node = &self.context.node;
-            proxies
-                .await_all(node, limit.min(DRAIN_MAX), |it| {
-                    !it.is_open && it.in_flight == 0
-                })
-                .await;
+        let is_serving = services
+            .iter()
+            .any(|service| service.delays_node() && service.is_kept_running());
+        let mut restarting = is_serving.then(|| Restarting::new(self));
+        if is_serving {
+            let _ = timeout(limit, self.await_held()).await;
         }
         let drained = self.context.forwarded.drain().await;
         let mut launches = Vec::new();
         for service in services {
             if let Some(round) = service.restart() {
-                launches.push(async move {
-                    service.await_launch(round, limit).await;
-                    if !service.is_checked() {
-                        sleep(SETTLING_TIME).await;
-                        service.look_at_unit().await;
-                    }
-                });
+                launches.push(async move { await_settled(&service, round, limit).await });
             }
         }
-        // From here on, the life cycles make the requests wait.
-        drop((restarting, drained));
+        // From here on, the life cycles make the requests for an app on the writer wait.
+        restarting.take_if(|_| self.context.is_app_on_writer());
+        drop(drained);
         join_all(launches).await;
+        drop(restarting);
         self.status()
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.services
-            .iter()
-            .chain(self.jobs.get().into_iter().flatten())
+    /// Never returns.
+    async fn watch_services(&self) {
+        let watch = |service: Arc<Service>, retired: CancellationToken| async move {
+            retired.run_until_cancelled(service.watch()).await;
+        };
+        self.run_each(&CancellationToken::new(), watch).await;
     }
 
     async fn run_on_every_node(&self) {
         self.started.cancelled().await;
-        let services = self.kept(false);
-        join_all(services.iter().map(|service| service.run(&self.stopped))).await;
+        let run = |service: Arc<Service>, stop| async move {
+            if is_kept(&service, false) {
+                service.run(&stop).await;
+            }
+        };
+        self.run_each(&self.stopped, run).await;
     }
 
     async fn publish_health(&self) {
@@ -364,9 +388,10 @@ impl Supervisor {
         self.forget_shared_failures(now);
         // Read before the life cycles, which take over from it.
         let is_restarting = self.restarts.load(SeqCst) > 0;
-        let checked = self.services.iter().filter(|service| service.is_checked());
+        let withdrawal = self.withdrawal();
+        let services = self.services();
+        let checked = services.iter().filter(|service| service.is_checked());
         let parts = Vec::from_iter(checked.map(|service| service.part()));
-        let withdrawal = self.context.withdrawal.borrow().clone();
         let blame = *self.context.blame.borrow();
         let mut conditions = match withdrawal {
             Some(withdrawal) => vec![withdrawal],
@@ -375,6 +400,9 @@ impl Supervisor {
             }
             None => health::of_any_node(&parts),
         };
+        if conditions.is_empty() && services.iter().any(|service| service.is_opening(now)) {
+            conditions.push(health::opening(self.context.is_app_on_writer()));
+        }
         conditions.extend(self.app().page_condition());
         let Verdict { state, reason } = Verdict::of(&conditions);
         if let Some(parts) = self.context.cluster.get() {
@@ -404,10 +432,13 @@ impl Supervisor {
         let Some(directory) = env::split_paths(&directories).next() else {
             return;
         };
+        let mut tasks = self.tasks.subscribe();
         loop {
             let mut names = String::new();
             let mut is_complete = true;
-            for service in self.services.iter().filter(|it| it.is_on_writer()) {
+            let mut services = self.services();
+            services.retain(|service| service.is_on_writer());
+            for service in &services {
                 match leased_unit(service).await {
                     Ok(unit) => names.extend(
                         unit.iter()
@@ -423,12 +454,30 @@ impl Supervisor {
             if let Err(error) = write_list(&directory.join(LEASED_UNITS), &names) {
                 warn!(%error, "cannot list the units that systemd must kill together with the agent");
             }
-            if is_complete {
-                return;
-            }
             // systemd may be too busy to respond while the host boots.
-            tokio::time::sleep(CALL_TIMEOUT).await;
+            let limit = if is_complete {
+                Duration::MAX
+            } else {
+                CALL_TIMEOUT
+            };
+            let _ = timeout(limit, tasks.changed()).await;
         }
+    }
+}
+
+/// How long visitors should wait for a start, if the last one `took` this long.
+pub(crate) fn expected_start(took: Duration, start_timeout: Duration) -> Duration {
+    Duration::from_secs((took * TRIAL_FACTOR).as_secs())
+        .max(TRIAL_MIN)
+        .min(start_timeout)
+}
+
+/// Waits for the launch after `round`. A service without a health check must then keep running for a moment.
+async fn await_settled(service: &Service, round: u64, limit: Duration) {
+    service.await_launch(round, limit).await;
+    if !service.is_checked() {
+        sleep(SETTLING_TIME).await;
+        service.look_at_unit().await;
     }
 }
 
@@ -456,7 +505,10 @@ impl Drop for Restarting<'_> {
 
 impl Monitored for Supervisor {
     fn exact_findings(&self) -> Vec<Finding> {
-        self.services.iter().flat_map(|it| it.findings()).collect()
+        self.services()
+            .iter()
+            .flat_map(|it| it.findings())
+            .collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
@@ -471,7 +523,7 @@ impl Monitored for Supervisor {
             "Whether the agent has stopped restarting the app.",
             status.state == ProcessState::CrashLoop,
         )?;
-        let services = self.services.iter().filter(|it| !it.is_app());
+        let services = self.services().into_iter().filter(|it| !it.is_app());
         let failing = services.filter(|it| it.phase() == Phase::Failing).count();
         encoder.gauge(
             "services_failing",

@@ -59,6 +59,14 @@ impl UnitVariables {
         self.files.iter().flat_map(EnvironmentFile::paths)
     }
 
+    /// The files without which the unit does not start. It blocks.
+    pub(crate) fn required_files(&self) -> impl Iterator<Item = PathBuf> {
+        self.files
+            .iter()
+            .filter(|file| !file.is_optional)
+            .flat_map(EnvironmentFile::paths)
+    }
+
     /// Each name occurs once. It blocks.
     pub(crate) fn read(&self) -> io::Result<Variables> {
         let assigned = self.assignments.iter().filter_map(|it| it.split_once('='));

@@ -85,6 +85,9 @@ impl RunScript {
 }
 
 fn replace_process(command: &AppCommand) -> io::Error {
+    for warning in &command.warnings {
+        eprintln!("warning: {}", crate::output::shown(warning));
+    }
     command
         .program()
         .map_or_else(|error| error, |program| program.command().exec())

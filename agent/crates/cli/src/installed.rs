@@ -21,7 +21,7 @@ use crate::doctor::trust;
 use crate::flags::ClientArgs;
 use crate::{CliError, block_on};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Installed {
     pub(super) loaded: Loaded,

@@ -5,6 +5,8 @@ use std::time::Duration;
 use basic_agent_api_types::autopilot::{
     AppList, AppProcess, AppProcesses, Phase, ProcessState, ServiceKind,
 };
+use basic_agent_autopilot::rollout::Kind;
+use basic_agent_autopilot::rollout::command::{Next, Sequence};
 use basic_agent_config::Printable;
 use basic_agent_config::durations::parse_duration;
 use clap::Args;
@@ -29,7 +31,7 @@ pub(super) struct Restart {
     /// Restart the app of every node, beginning with those that do not serve.
     #[arg(long, conflicts_with = "nodes")]
     rolling: bool,
-    /// How long draining, starting and returning to rotation may each take on a node. An app that runs only on the writer drains for 5 s at most.
+    /// How long waiting for another node's restart, draining, starting and returning to rotation may each take on a node. An app that runs only on the writer drains for 5 s at most.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_duration)]
     timeout: Duration,
     /// Restart even the only node that accepts requests.
@@ -53,12 +55,16 @@ impl Restart {
         }
         let timeout_ms = self.timeout.as_millis().try_into().unwrap_or(u32::MAX);
         let client =
-            client.with_timeout(3 * Duration::from_millis(timeout_ms.into()) + RESPONSE_MARGIN);
+            client.with_timeout(4 * Duration::from_millis(timeout_ms.into()) + RESPONSE_MARGIN);
         let request = self
             .change
             .body(json!({ "timeout_ms": timeout_ms, "force": self.force }));
         let mut restarted = AppProcesses::default();
-        for (index, node) in self.nodes.iter().enumerate() {
+        let mut remaining = self.nodes.as_slice();
+        let mut failure = None;
+        let mut sequence = Sequence::new(Kind::Restart, self.nodes.clone());
+        while let Next::Call(node, _) = &sequence.advance() {
+            remaining = &remaining[1..];
             let name = Printable::plain(node);
             let is_stopped = |app: &AppProcess| app.state == ProcessState::Stopped;
             let parts = restarted_parts(&apps, node);
@@ -70,19 +76,23 @@ impl Restart {
             }
             let target = Target::new("/v1/apps").segment(node).segment("restart");
             let response = client.post(target, request.clone()).await;
-            let remaining = self.nodes[index + 1..].join(", ");
-            if response.is_err() && !remaining.is_empty() {
-                output.remark(format!(
-                    "halted; not restarted: {}",
-                    Printable::plain(&remaining)
-                ));
-            }
-            match response?.json::<AppProcess>()? {
-                app if is_stopped(&app) => {
+            sequence.returned(response.as_ref().map(drop).map_err(ToString::to_string));
+            match response.and_then(|response| response.json::<AppProcess>()) {
+                Ok(app) if is_stopped(&app) => {
                     output.remark(format!("{name} is a standby, and has no app to restart"));
                 }
-                app => restarted.nodes.push(app),
+                Ok(app) => restarted.nodes.push(app),
+                Err(error) => failure = Some(error),
             }
+        }
+        if let Some(error) = failure {
+            if !remaining.is_empty() {
+                output.remark(format!(
+                    "halted; not restarted: {}",
+                    Printable::plain(&remaining.join(", "))
+                ));
+            }
+            return Err(error.into());
         }
         if self.change.format.json {
             return output.document(json!(restarted).to_string().as_bytes());

@@ -6,6 +6,7 @@ use std::path::Path;
 use crate::layer::Layer;
 use crate::origin::Origin;
 use crate::{Config, ConfigErrors, Fault, Loaded, Origins, Problem, family, file, schema};
+use crate::{RunOn, ServiceSettings};
 
 /// The shared file that holds the cluster-wide settings.
 pub const SHARED_SETTINGS: &str = "agent/settings.toml";
@@ -15,6 +16,8 @@ pub const SHARED_SETTINGS: &str = "agent/settings.toml";
 enum Scope {
     /// Only by a restart.
     Startup,
+    /// Like `Local`, unless the change alters the agent's [`Structure`].
+    Tasks,
     /// By a reload of the node's own file.
     Local,
     /// Also cluster-wide. Never a key that names a file or a command, which would give API clients access to the host.
@@ -33,8 +36,46 @@ fn scope(table: &str, key: &str) -> Scope {
         ("sinks", "token_file" | "secret_file") => Scope::Local,
         ("sinks", _) => Scope::Shared,
         ("node", "labels") | ("app", "weight") | ("alert_receivers", _) => Scope::Local,
-        ("backup", _) | ("public", "names") => Scope::Local,
+        ("backup" | "deploy", _) | ("public", "names") => Scope::Local,
+        ("app", "start_timeout" | "trial_timeout" | "busy_timeout") => Scope::Local,
+        ("jobs" | "services", _) => Scope::Tasks,
         _ => Scope::Startup,
+    }
+}
+
+impl Scope {
+    /// Whether the parts of the agent that are built at startup depend on it.
+    fn is_structural(self) -> bool {
+        matches!(self, Self::Startup | Self::Tasks)
+    }
+}
+
+/// What the agent derives from the jobs and the services once, at startup.
+#[derive(PartialEq)]
+struct Structure {
+    needs_writer: bool,
+    launches_processes: bool,
+    /// The standbys then relay queries, and hold them for files.
+    runs_on_standbys: bool,
+    /// The services that have a forwarded port or a container, without their health checks.
+    bound: BTreeMap<String, ServiceSettings>,
+}
+
+impl Structure {
+    fn of(loaded: &Loaded) -> Self {
+        let settings = loaded.settings();
+        let mut bound = settings.services.clone();
+        bound.retain(|_, service| !service.ports.is_empty() || service.container().is_some());
+        bound.values_mut().for_each(|service| service.health = None);
+        let placements = settings.services.values().map(|service| service.run_on);
+        Self {
+            needs_writer: settings.needs_writer(),
+            launches_processes: settings.launches_processes(),
+            runs_on_standbys: placements
+                .chain([settings.run_on])
+                .any(|run_on| run_on != RunOn::Writer),
+            bound,
+        }
     }
 }
 
@@ -83,7 +124,7 @@ impl LiveConfig {
     /// value.
     pub fn check_shared(&self, content: &[u8]) -> Result<(), ConfigErrors> {
         let Origins { sources, layer, .. } = &self.running.origins;
-        let fixed = only(layer, |scope| scope == Scope::Startup);
+        let fixed = only(layer, Scope::is_structural);
         Config::resolve(sources, fixed.then(parse_shared(content))).map(drop)
     }
 
@@ -120,7 +161,7 @@ impl LiveConfig {
     #[doc(hidden)]
     pub fn ignored(&self) -> Vec<String> {
         let Origins { sources, layer, .. } = &self.running.origins;
-        let fixed = only(layer, |scope| scope == Scope::Startup);
+        let fixed = only(layer, Scope::is_structural);
         let mut overridden = self.overridden();
         if let Ok(shared) = Config::resolve(sources, fixed.then(self.shared.clone())) {
             let differing = differences(&shared.origins, &self.running.origins);
@@ -132,9 +173,15 @@ impl LiveConfig {
     fn with(&self, shared: Layer, local: Layer) -> Result<Self, ConfigErrors> {
         let Origins { sources, layer, .. } = &self.running.origins;
         let wanted = Config::resolve(sources, shared.clone().then(local.clone()))?.origins;
-        let fixed = only(layer, |scope| scope == Scope::Startup);
-        let reloaded = only(&wanted.layer, |scope| scope != Scope::Startup);
-        let running = Config::resolve(sources, fixed.then(reloaded))?;
+        let keeping = |is_fixed: fn(Scope) -> bool| {
+            let reloaded = only(&wanted.layer, |scope| !is_fixed(scope));
+            Config::resolve(sources, only(layer, is_fixed).then(reloaded))
+        };
+        // The new tasks may also be invalid without another key that needs a restart.
+        let running = match keeping(|scope| scope == Scope::Startup) {
+            Ok(running) if Structure::of(&running) == Structure::of(&self.running) => running,
+            _ => keeping(Scope::is_structural)?,
+        };
         Ok(Self {
             restart_required: differences(&running.origins, &wanted),
             running,
@@ -161,7 +208,7 @@ fn parse_shared(content: &[u8]) -> Layer {
         refuse(local.origin, local.key.id().to_string());
     }
     layer.named.retain(|table, assignments| {
-        if scope(table.0, "") == Scope::Startup {
+        if scope(table.0, "").is_structural() {
             refuse(
                 Origin::WholeFile {
                     path: SHARED_SETTINGS.into(),

@@ -213,7 +213,7 @@ pub async fn call_at<R: DeserializeOwned>(
     write(&mut stream, request).await?;
     read::<Result<R, String>>(&mut stream)
         .await?
-        .map_err(io::Error::other)
+        .map_err(|text| refusal(method, text))
 }
 
 async fn write(stream: &mut PeerStream, value: &impl Serialize) -> io::Result<()> {

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::app_reason::AppReason;
+use basic_agent_api_types::app_reason::Cause;
 use basic_agent_config::RunOn;
 use basic_balancer::{Admission, Balancer, Endpoint, EndpointId, Refusal};
 use basic_membership::{AnnouncedState, Cluster, Member, MemberState, Members};
@@ -116,7 +117,16 @@ pub async fn feed_placed(
                 }
             }
         }
+        let is_accepting = |endpoint: &Endpoint| endpoint.admission == Admission::Accepting;
+        let is_holding = run_on == Some(RunOn::All)
+            && !endpoints.iter().any(is_accepting)
+            && members.iter().any(is_restarting);
+        // No request may find the endpoints of a restart without the hold.
+        if is_holding {
+            balancer.set_holding(true);
+        }
         balancer.set_endpoints(endpoints);
+        balancer.set_holding(is_holding);
         targets.forget_all_but(&members, &known);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() {
@@ -201,6 +211,12 @@ fn admission(member: &Member) -> Option<Admission> {
 fn runs_no_app(member: &Member, run_on: Option<RunOn>) -> bool {
     run_on == Some(RunOn::All)
         && AppReason::waiting(member.metadata.app.reason.as_deref()).is_some()
+}
+
+/// Whether the member will take requests again when a planned restart of its app has ended.
+fn is_restarting(member: &Member) -> bool {
+    let reason = AppReason::waiting(member.metadata.app.reason.as_deref());
+    member.live && reason.is_some_and(|reason| reason.cause == Cause::Restart)
 }
 
 /// The admission of a member that announces itself as active and that no operator has taken out.

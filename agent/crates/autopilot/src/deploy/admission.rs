@@ -1,25 +1,27 @@
 //! Decides whether a deployment may start, and which nodes take part in which order. No IO.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::Rank;
 use basic_agent_api_types::deploy::SkippedNode;
 
 use super::DeployError;
-use super::protocol::Fitness;
+use crate::rollout::protocol::Fitness;
 
 const VERSION_BYTES_MAX: usize = 200;
 
 /// A member of the cluster, and its response to the check.
-pub(super) struct Candidate {
-    pub(super) node: String,
-    pub(super) is_witness: bool,
-    pub(super) is_serving: bool,
-    /// Something that no new version cures would make it give the writer's role back.
-    pub(super) is_last_resort: bool,
-    pub(super) response: Response,
+pub(crate) struct Candidate {
+    pub(crate) node: String,
+    pub(crate) is_witness: bool,
+    pub(crate) is_serving: bool,
+    /// Its rank as the writer, by the conditions that no new version ends.
+    pub(crate) rank: Rank,
+    pub(crate) response: Response,
 }
 
-pub(super) enum Response {
+pub(crate) enum Response {
     Report(Box<Fitness>),
     /// Its agent has stopped in order. It has given up its vote, so it counts for no majority.
     Stopped,
@@ -31,19 +33,19 @@ pub(super) enum Response {
 
 /// The nodes of a deployment.
 #[derive(Debug, Default)]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     /// In the order of their updates. The one that serves most comes last.
-    pub(super) nodes: Vec<String>,
-    pub(super) skipped: Vec<SkippedNode>,
-    pub(super) changed_by_hand: Vec<String>,
+    pub(crate) nodes: Vec<String>,
+    pub(crate) skipped: Vec<SkippedNode>,
+    pub(crate) changed_by_hand: Vec<String>,
     /// The nodes on which a change by hand would not be noticed.
-    pub(super) unchecked: Vec<String>,
+    pub(crate) unchecked: Vec<String>,
     /// That of the node which serves most.
-    pub(super) trial_timeout: Option<Duration>,
+    pub(crate) trial_timeout: Option<Duration>,
 }
 
 /// With `overwrites`, code that was changed by hand is no reason to refuse.
-pub(super) fn admit(
+pub(crate) fn admit(
     candidates: Vec<Candidate>,
     overwrites: bool,
 ) -> Result<Admission, DeployError> {
@@ -84,12 +86,8 @@ pub(super) fn admit(
         } else if fitness.lacks_fingerprint {
             admission.unchecked.push(node.clone());
         }
-        let rank = [
-            fitness.is_writer,
-            candidate.is_last_resort,
-            !fitness.is_withdrawn,
-            candidate.is_serving,
-        ];
+        let has_visitors = [!fitness.is_withdrawn, candidate.is_serving];
+        let rank = ((fitness.is_writer, Reverse(candidate.rank)), has_visitors);
         ranked.push(((rank, node), fitness.trial_timeout));
     }
     if !changes.is_empty() && !overwrites {
@@ -104,7 +102,7 @@ pub(super) fn admit(
     Ok(admission)
 }
 
-pub(super) fn check_version(version: &str) -> Result<(), DeployError> {
+pub(crate) fn check_version(version: &str) -> Result<(), DeployError> {
     let is_text =
         (1..=VERSION_BYTES_MAX).contains(&version.len()) && !version.contains(char::is_control);
     if is_text && !version.starts_with('-') {
@@ -147,7 +145,11 @@ mod tests {
             node: node.to_owned(),
             is_witness: node == "witness",
             is_serving: false,
-            is_last_resort: node == "drained",
+            rank: if node == "drained" {
+                Rank::LastResort
+            } else {
+                Rank::Fit
+            },
             response,
         }
     }

@@ -15,7 +15,6 @@ use std::{fs, io};
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::millis;
-use basic_agent_compose::Compose;
 use basic_os::{atomic, paths};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -36,8 +35,6 @@ type Fingerprint = BTreeMap<PathBuf, String>;
 
 pub(super) struct ChangesByHand {
     scans: Arc<Scans>,
-    /// The project, if a version is a tag. An update then replaces only the name of the image.
-    tagged: Option<Arc<Compose>>,
     data_dir: PathBuf,
     /// The lock keeps a comparison from seeing an update's own changes.
     recorded: tokio::sync::Mutex<Recorded>,
@@ -61,10 +58,9 @@ struct Changes {
 }
 
 impl ChangesByHand {
-    pub(super) fn new(scans: Arc<Scans>, tagged: Option<Arc<Compose>>, data_dir: PathBuf) -> Self {
+    pub(super) fn new(scans: Arc<Scans>, data_dir: PathBuf) -> Self {
         Self {
             scans,
-            tagged,
             data_dir,
             recorded: tokio::sync::Mutex::new(Recorded::Unread),
             changed_code: Mutex::default(),
@@ -87,7 +83,7 @@ impl ChangesByHand {
         let mut recorded = self.recorded.lock().await;
         let changes = self.compare(&mut recorded, Duration::ZERO).await?;
         let files = changes.into_iter().flat_map(|it| it.files);
-        let files = Vec::from_iter(files.filter(|_| self.tagged.is_none()));
+        let files = Vec::from_iter(files.filter(|_| self.scans.tagged_project().is_none()));
         let data_dir = self.data_dir.clone();
         spawn_blocking(move || {
             for file in files {
@@ -179,7 +175,7 @@ impl ChangesByHand {
 
     /// Also returns the files that are known to hold the app's settings, whatever their names.
     async fn fingerprint(&self, age_max: Duration) -> io::Result<(Fingerprint, BTreeSet<PathBuf>)> {
-        if let Some(compose) = &self.tagged {
+        if let Some(compose) = self.scans.tagged_project() {
             let project = compose.project().await?;
             let name = compose.config.code_service().unwrap_or_default();
             let image = compose.image_of(&project, project.service(name)?);

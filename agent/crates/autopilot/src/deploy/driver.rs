@@ -1,42 +1,34 @@
 //! Starts a deployment, and performs the calls of its state machine.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::candidacy::{NodeCondition, Rank, candidacy};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep, NewDeployment};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::operations::Actor;
 use basic_membership::{Member, MemberState};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use serde_json::json;
-use tokio::sync::{Notify, mpsc};
-use tokio::task::JoinSet;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::admission::{Admission, Candidate, Response, admit, check_version};
-use super::machine::{Action, CallError, Event, Machine, Migration, Plan, Report, Seen, View};
-use super::protocol::{CHECK, DECIDE, Decision, Fitness, PROGRESS, Request, STEP, Step};
 use super::{DeployError, Deployments, TABLE, history};
 use crate::CALL_TIMEOUT;
-use crate::proxies::Tally;
+use crate::rollout::driver::Driver;
+use crate::rollout::machine::{Action, CallError, Event, Kind, Machine, Migration, Plan};
+use crate::rollout::protocol::{CHECK, DECIDE, Decision, Fitness, Request, STEP, Step};
 
 const HISTORY_MAX: usize = 50;
 /// The check scans the app's files.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node that does not respond delays a whole view by this long.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A step may wait for another script, run its own, and drain and restart the app. This is the time for the last two.
 const STEP_MARGIN: Duration = Duration::from_secs(900);
-const VIEW_INTERVAL: Duration = Duration::from_millis(200);
-const VIEW_INTERVAL_PAUSED: Duration = Duration::from_secs(1);
-/// The events that may wait for the machine, which never blocks.
-const EVENTS_MAX: usize = 16;
 
 /// The deployment that this agent coordinates.
 pub(super) struct Coordination {
@@ -173,7 +165,6 @@ impl Deployments {
             Migration::OnAnyNode
         };
         let plan = Plan {
-            nodes: admission.nodes,
             is_app_on_writer: self.is_app_on_writer(),
             migration,
             pauses: new.pause,
@@ -183,6 +174,7 @@ impl Deployments {
             observe: config.observe,
             start_timeout: supervisor.context.start_timeout(),
             trial_timeout: admission.trial_timeout,
+            ..Plan::of(Kind::Deployment, admission.nodes)
         };
         let details = json!({ "version": record.version });
         self.parts.audit.note("deploy", actor, details).await?;
@@ -265,62 +257,32 @@ impl Deployments {
         Candidate {
             is_witness: member.metadata.labels.contains_key(WITNESS_LABEL),
             is_serving: self.parts.apps.is_serving(&node),
-            is_last_resort: self.rank(&node, |condition| !condition.kind.makes_unhealthy())
-                == Rank::LastResort,
+            rank: self
+                .parts
+                .rollouts
+                .candidacy(&node, |kind| !kind.makes_unhealthy())
+                .rank,
             node,
             response,
         }
     }
 
-    /// The rank of `node` as the writer, by those of its conditions that count.
-    fn rank(&self, node: &str, counts: fn(&NodeCondition) -> bool) -> Rank {
-        let writer = &self.parts.writer;
-        let mut candidates = writer.candidates(&writer.status().status).into_iter();
-        candidates.find(|candidate| candidate.node == node).map_or(
-            Rank::LastResort,
-            |mut candidate| {
-                candidate.conditions.retain(counts);
-                candidacy(&candidate.conditions, writer.duty()).rank
-            },
-        )
-    }
-
     async fn coordinate(self: Arc<Self>, plan: Plan, record: Deployment) {
-        let (sender, mut events) = mpsc::channel(EVENTS_MAX);
         let id = record.id.clone();
-        *self.coordination.lock() = Some(Coordination {
-            id: id.clone(),
-            events: sender.clone(),
-        });
         let step_timeout = 2 * plan.script_timeout + STEP_MARGIN;
-        let wants_view = Arc::new(Notify::new());
-        // Dropping these tasks ends no step, which each node runs in a task of its own.
-        let mut tasks = JoinSet::new();
-        tasks.spawn((self.clone()).keep_observing(
-            id,
-            plan.nodes.clone(),
-            wants_view.clone(),
-            sender.clone(),
+        let driver = Driver::new(Machine::new(
+            plan,
+            record,
+            Instant::now(),
+            SystemTime::now(),
         ));
-        let mut machine = Machine::new(plan, record, Instant::now(), SystemTime::now());
-        while !machine.has_ended() {
-            let event = events.recv().await.expect("this task has a sender");
-            // A refused handover is repeated with the next view, which must therefore not come at once.
-            if matches!(
-                event,
-                Event::Returned(_, Ok(())) | Event::Stored(Ok(())) | Event::Decided(_)
-            ) {
-                wants_view.notify_one();
-            }
-            for action in machine.step(event, Instant::now()) {
-                let this = self.clone();
-                let sender = sender.clone();
-                tasks.spawn(async move {
-                    let _ = sender.send(this.perform(action, step_timeout).await).await;
-                });
-            }
-            while tasks.try_join_next().is_some() {}
-        }
+        *self.coordination.lock() = Some(Coordination {
+            id,
+            events: driver.sender.clone(),
+        });
+        // Dropping a call ends no step, which each node runs in a task of its own.
+        let perform = |action| self.perform(action, step_timeout).boxed();
+        let machine = driver.run(&self.parts.rollouts, &perform).await;
         let Deployment {
             version,
             state,
@@ -376,70 +338,10 @@ impl Deployments {
         let mut error = CallError::of(error);
         // The error has the script's last line already, so nothing essential is lost if this call fails.
         if matches!(request.step, Step::Install | Step::Migrate)
-            && let Ok(fitness) = self.fitness(&member).await
+            && let Ok(fitness) = self.parts.rollouts.fitness(&member).await
         {
             error.output = fitness.output;
         }
         Err(error)
-    }
-
-    async fn keep_observing(
-        self: Arc<Self>,
-        id: String,
-        nodes: Vec<String>,
-        wants_view: Arc<Notify>,
-        events: mpsc::Sender<Event>,
-    ) {
-        let mut tally = Tally::default();
-        loop {
-            let asked = Instant::now();
-            let seen = join_all(nodes.iter().map(|node| self.see(node)));
-            let (seen, responses) =
-                tokio::join!(seen, tally.advance(&self.parts.apps.proxies, &nodes));
-            // A history that cannot be read shows no later deployment, but the nodes would refuse this one's steps.
-            let newest = self.list().ok().and_then(|it| it.items.into_iter().next());
-            let view = View {
-                asked,
-                nodes: BTreeMap::from_iter(nodes.iter().cloned().zip(seen)),
-                responses,
-                named_writer: self.parts.writer.status().status.report.writer,
-                is_superseded: newest.as_ref().is_some_and(|it| it.id > id),
-            };
-            if events.send(Event::Observed(view)).await.is_err() {
-                return;
-            }
-            let is_paused = newest.is_some_and(|it| it.is_paused);
-            let interval = if is_paused {
-                VIEW_INTERVAL_PAUSED
-            } else {
-                VIEW_INTERVAL
-            };
-            let _ = timeout(interval, wants_view.notified()).await;
-        }
-    }
-
-    async fn see(&self, node: &str) -> Seen {
-        let Some(member) = self.member(node).filter(Member::is_present) else {
-            return Seen::Down;
-        };
-        let apps = &self.parts.apps;
-        let services = timeout(REPORT_TIMEOUT, apps.services(&member));
-        let (Ok(fitness), Ok(Ok(services))) = tokio::join!(self.fitness(&member), services) else {
-            return Seen::Silent;
-        };
-        let is_used = member.weight() > 0 && !member.directive.drain;
-        Seen::Up(Box::new(Report {
-            fitness,
-            services,
-            is_eligible: self.rank(node, |_| true) > Rank::LastResort,
-            is_in_rotation: apps.is_serving(node) || !is_used,
-        }))
-    }
-
-    async fn fitness(&self, member: &Member) -> std::io::Result<Fitness> {
-        self.parts
-            .rpc
-            .call(member, PROGRESS, &(), REPORT_TIMEOUT)
-            .await
     }
 }

@@ -2,11 +2,11 @@
 
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 
-use super::protocol::Step;
+use crate::rollout::protocol::Step;
 
 /// What a node does while no coordinator tells it.
 #[derive(Debug, PartialEq)]
-pub(super) enum Duty<'a> {
+pub(crate) enum Duty<'a> {
     /// A deployment is running, and only its coordinator changes this node.
     Wait,
     /// The node has the current version.
@@ -18,8 +18,40 @@ pub(super) enum Duty<'a> {
     StayOut(&'a Deployment),
 }
 
+/// What a node's disk has. Each id is that of a deployment.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Disk {
+    /// Code that no deployment is known to have changed.
+    Own,
+    /// An update has begun, and has not succeeded.
+    Partial(String),
+    /// The whole version, which needs its deployment's migration.
+    Unmigrated(String),
+    Complete(String),
+}
+
+impl Disk {
+    /// The deployment that it has completely.
+    pub(crate) fn installed(&self) -> Option<&str> {
+        match self {
+            Self::Unmigrated(id) | Self::Complete(id) => Some(id),
+            Self::Own | Self::Partial(_) => None,
+        }
+    }
+
+    /// Whether the end of this deployment's coordinator has left code here that must not run.
+    fn is_cut_off_by(&self, deployment: &Deployment) -> bool {
+        deployment.state == DeploymentState::Interrupted
+            && match self {
+                Self::Partial(id) => *id == deployment.id,
+                Self::Unmigrated(id) => *id == deployment.id && !deployment.is_migrated,
+                Self::Own | Self::Complete(_) => false,
+            }
+    }
+}
+
 /// Marks the deployments that nobody works on any longer.
-pub(super) fn mark_abandoned(history: &mut [Deployment], is_present: impl Fn(&str) -> bool) {
+pub(crate) fn mark_abandoned(history: &mut [Deployment], is_present: impl Fn(&str) -> bool) {
     for (index, deployment) in history.iter_mut().enumerate() {
         let is_abandoned = index > 0 || !is_present(&deployment.coordinator);
         if deployment.state.is_active() && is_abandoned {
@@ -30,7 +62,7 @@ pub(super) fn mark_abandoned(history: &mut [Deployment], is_present: impl Fn(&st
 }
 
 /// The last deployment that has succeeded.
-pub(super) fn current(history: &[Deployment]) -> Option<&Deployment> {
+pub(crate) fn current(history: &[Deployment]) -> Option<&Deployment> {
     history
         .iter()
         .find(|it| it.state == DeploymentState::Succeeded)
@@ -40,7 +72,7 @@ pub(super) fn current(history: &[Deployment]) -> Option<&Deployment> {
 ///
 /// The versions that have served form a stack. A return to an earlier one, by `--rollback` or by its name, removes the
 /// later ones. So a second rollback goes further back, and never to the version from which the first has fled.
-pub(super) fn rollback_target(history: &[Deployment]) -> Option<&str> {
+pub(crate) fn rollback_target(history: &[Deployment]) -> Option<&str> {
     let succeeded = history
         .iter()
         .rev()
@@ -55,15 +87,17 @@ pub(super) fn rollback_target(history: &[Deployment]) -> Option<&str> {
     stack.into_iter().rev().nth(1)
 }
 
-/// `installed` is the deployment that the node's disk has completely. A node that `is_started` may be running its app.
-pub(super) fn duty<'a>(
+/// A node that `is_started` may be running its app.
+pub(crate) fn duty<'a>(
     history: &'a [Deployment],
     node: &str,
-    installed: Option<&str>,
+    disk: &Disk,
     is_started: bool,
 ) -> Duty<'a> {
     let current = current(history);
-    let has_current = installed == current.map(|it| it.id.as_str());
+    let has_current = current.map_or(*disk == Disk::Own, |current| {
+        disk.installed() == Some(&current.id)
+    });
     // A node that starts with the current version can serve it. With any other, it waits for the outcome.
     if is_running(history) && (is_started || !has_current) {
         return Duty::Wait;
@@ -72,7 +106,9 @@ pub(super) fn duty<'a>(
         Some(_) if has_current => Duty::Serve,
         Some(current) => Duty::Install(current),
         None => {
-            let holds = |it: &&Deployment| it.held.iter().any(|held| held == node);
+            let holds = |deployment: &&Deployment| {
+                deployment.held.iter().any(|held| held == node) || disk.is_cut_off_by(deployment)
+            };
             history
                 .iter()
                 .find(holds)
@@ -85,7 +121,7 @@ pub(super) fn duty<'a>(
 ///
 /// A request can arrive after its deployment has ended or was replaced. Its migration would then run beside the next
 /// one's, or its code would overwrite a rollback.
-pub(super) fn running<'a>(history: &'a [Deployment], id: &str) -> Option<&'a Deployment> {
+pub(crate) fn running<'a>(history: &'a [Deployment], id: &str) -> Option<&'a Deployment> {
     history
         .first()
         .filter(|it| it.id == id && is_running(history))
@@ -95,7 +131,7 @@ pub(super) fn running<'a>(history: &'a [Deployment], id: &str) -> Option<&'a Dep
 ///
 /// A node that has lost contact with the coordinator returns to the previous version by itself. That version's
 /// migration would then pass for the new one's.
-pub(super) fn fits(step: Step, deployment: &Deployment, installed: Option<&str>) -> bool {
+pub(crate) fn fits(step: Step, deployment: &Deployment, installed: Option<&str>) -> bool {
     !matches!(step, Step::AwaitMigration | Step::Migrate) || installed == Some(&deployment.id)
 }
 
@@ -108,6 +144,31 @@ fn is_running(history: &[Deployment]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_starts_from_a_first_deployment_that_was_cut_off() {
+        let first = |state| {
+            [Deployment {
+                id: "v1".into(),
+                state,
+                ..Deployment::default()
+            }]
+        };
+        let interrupted = first(DeploymentState::Interrupted);
+        for disk in [Disk::Partial("v1".into()), Disk::Unmigrated("v1".into())] {
+            assert_eq!(
+                duty(&first(DeploymentState::Running), "n1", &disk, false),
+                Duty::Wait
+            );
+            assert_eq!(
+                duty(&interrupted, "n1", &disk, false),
+                Duty::StayOut(&interrupted[0])
+            );
+        }
+        for disk in [Disk::Own, Disk::Complete("v1".into())] {
+            assert_eq!(duty(&interrupted, "n1", &disk, false), Duty::ServeOwn);
+        }
+    }
 
     /// The versions are oldest first. One that begins with `!` has failed.
     fn history(versions: &str) -> Vec<Deployment> {
@@ -145,12 +206,21 @@ mod tests {
     fn a_node_that_starts_during_a_deployment_serves_only_the_current_version() {
         let mut history = history("v1 v2");
         history[0].state = DeploymentState::Running;
-        assert_eq!(duty(&history, "n1", Some("v1"), false), Duty::Serve);
-        assert_eq!(duty(&history, "n1", Some("v2"), false), Duty::Wait);
-        assert_eq!(duty(&history, "n1", None, false), Duty::Wait);
-        assert_eq!(duty(&history, "n1", Some("v1"), true), Duty::Wait);
+        assert_eq!(
+            duty(&history, "n1", &Disk::Complete("v1".into()), false),
+            Duty::Serve
+        );
+        assert_eq!(
+            duty(&history, "n1", &Disk::Complete("v2".into()), false),
+            Duty::Wait
+        );
+        assert_eq!(duty(&history, "n1", &Disk::Own, false), Duty::Wait);
+        assert_eq!(
+            duty(&history, "n1", &Disk::Complete("v1".into()), true),
+            Duty::Wait
+        );
         mark_abandoned(&mut history, |_| false);
-        let duty = duty(&history, "n1", Some("v2"), true);
+        let duty = duty(&history, "n1", &Disk::Complete("v2".into()), true);
         assert_eq!(duty, Duty::Install(&history[1]));
         assert_eq!(running(&history, "v2"), None);
     }

@@ -5,38 +5,35 @@
 //! itself. That one rule updates a node that joins or was away, and rolls back after a failure or after the coordinator
 //! has died.
 //!
-//! The decisions are made without IO, and a seeded `simulation` runs them together:
+//! The coordinator is the machine of [`crate::rollout`], whose simulation also runs these decisions. They have no IO:
 //!
 //! - `admission`: whether a deployment may start, and on which nodes.
-//! - `machine`: the coordinator, which moves forward one node at a time.
 //! - `history`: what a node must have, and which steps it may take.
 //!
-//! `driver` performs the coordinator's calls, and `node` a node's part. `script` runs the user's commands, and `by_hand`
+//! `driver` performs the coordinator's calls, and `node` a node's part, with its `commands` and its `disk`.
+//! `script` runs the user's commands, and `by_hand`
 //! keeps them from overwriting a person's changes.
 //!
 //! A backup has only the installed version. A recovered node begins a new history with it.
 
-mod admission;
+pub(crate) mod admission;
 mod by_hand;
+mod commands;
+mod disk;
 mod driver;
-mod history;
-mod machine;
+pub(crate) mod history;
 mod node;
-mod protocol;
 mod report;
 mod script;
-#[cfg(test)]
-mod simulation;
 
 use std::fmt;
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use basic_agent_api_types::deploy::{Deployment, DeploymentList};
-use basic_agent_compose::Compose;
-use basic_agent_config::{DeployConfig, Loaded, Settings};
+use basic_agent_config::{Loaded, Settings};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_control::rpc::Rpc;
@@ -48,9 +45,10 @@ use tracing::debug;
 
 use self::by_hand::ChangesByHand;
 use self::driver::Coordination;
-use self::protocol::{CHECK, DECIDE, Decision, PROGRESS, STEP};
 use crate::apps::Apps;
 use crate::fingerprint::Scans;
+use crate::rollout::protocol::{CHECK, DECIDE, Decision, PROGRESS, STEP};
+use crate::rollout::{self, Rollouts, running};
 
 const TABLE: Table = Table::new("agent.state.deployments");
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,10 +57,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Parts {
     /// The settings at startup.
     pub settings: Settings,
-    /// `[app] dismiss` can be reloaded.
+    /// `[deploy]` and `[app] dismiss` can be reloaded.
     pub loaded: watch::Receiver<Loaded>,
-    /// `[deploy]`.
-    pub deploy: Option<DeployConfig>,
+    /// Runs the machine, and gets this node its turns.
+    pub rollouts: Arc<Rollouts>,
     /// The membership.
     pub cluster: Cluster,
     /// Holds the history.
@@ -118,18 +116,6 @@ pub enum DeployError {
     Record(#[from] RecordError),
 }
 
-impl Parts {
-    /// The project, if a version is a tag of its image.
-    fn tagged_project(&self) -> Option<&Arc<Compose>> {
-        let has_script = self.deploy.iter().any(|it| !it.update.words().is_empty());
-        self.apps
-            .supervisor()
-            .context
-            .compose()
-            .filter(|_| !has_script)
-    }
-}
-
 impl Deployments {
     /// Also begins to serve other agents' calls.
     pub fn new(parts: Parts) -> Arc<Self> {
@@ -137,7 +123,7 @@ impl Deployments {
         let scans = Arc::new(Scans::new(parts.loaded.clone(), compose));
         let data_dir = parts.settings.node.data_dir.clone();
         let this = Arc::new(Self {
-            by_hand: ChangesByHand::new(scans.clone(), parts.tagged_project().cloned(), data_dir),
+            by_hand: ChangesByHand::new(scans.clone(), data_dir),
             scans,
             parts,
             is_coordinating: AtomicBool::new(false),
@@ -177,11 +163,7 @@ impl Deployments {
     ///
     /// That is never stored, because a node that is only cut off would overwrite the true outcome.
     pub fn list(&self) -> Result<DeploymentList, RecordError> {
-        let stored = self.parts.records.all::<Deployment>(TABLE)?;
-        let mut items = Vec::from_iter(stored.into_iter().rev().map(|(_, it)| it));
-        history::mark_abandoned(&mut items, |node| {
-            self.member(node).is_some_and(|it| it.is_present())
-        });
+        let items = read_history(&self.parts.rollouts.parts)?;
         Ok(DeploymentList {
             current: history::current(&items).map(|it| it.version.clone()),
             rollback_to: history::rollback_target(&items).map(str::to_owned),
@@ -212,8 +194,7 @@ impl Deployments {
     }
 
     fn member(&self, node: &str) -> Option<Member> {
-        let members = self.parts.cluster.members();
-        members.iter().find(|it| it.id.as_str() == node).cloned()
+        self.parts.rollouts.member(node)
     }
 
     fn is_app_on_writer(&self) -> bool {
@@ -221,10 +202,17 @@ impl Deployments {
     }
 }
 
-fn running(deployments: &Weak<Deployments>) -> Result<Arc<Deployments>, String> {
-    deployments
-        .upgrade()
-        .ok_or_else(|| "the agent is stopping".to_owned())
+/// Newest first.
+pub(crate) fn read_history(parts: &rollout::Parts) -> Result<Vec<Deployment>, RecordError> {
+    let stored = parts.records.all::<Deployment>(TABLE)?;
+    let mut items = Vec::from_iter(stored.into_iter().rev().map(|(_, deployment)| deployment));
+    let members = parts.cluster.members();
+    history::mark_abandoned(&mut items, |node| {
+        members
+            .iter()
+            .any(|member| member.id.as_str() == node && member.is_present())
+    });
+    Ok(items)
 }
 
 impl fmt::Debug for Deployments {

@@ -10,21 +10,15 @@ use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use basic_agent_api_types::rfc3339;
-use basic_agent_compose::Compose;
-use basic_agent_config::{DatabaseSettings, DeployConfig, VERSION_FILE_NAME};
-use basic_membership::{Member, MemberState};
-use basic_os::atomic;
-use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
+use basic_agent_config::DatabaseSettings;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::history::{self, Duty, current};
-use super::protocol::{Fitness, Request, Step};
 use super::{Deployments, POLL_INTERVAL, TABLE, script};
 use crate::CALL_TIMEOUT;
-use crate::command::AppCommand;
-use crate::context::Variables;
+use crate::rollout::protocol::{Fitness, Request, Step};
+use crate::rollout::{Cover, Purpose};
 
 /// How long requests may take to leave a node.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,17 +26,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
-/// Nodes that return to a version at the same time begin this far apart, so that each sees whether it is the last one serving.
-const STAGGER: Duration = Duration::from_secs(1);
 /// The id of the deployment that stands for a lost cluster's history. It sorts before all others.
 const RECOVERED: &str = "000000000000000-recovery";
-
-/// `DATA_DIR/deployed.json`.
-#[derive(Debug, Serialize, Deserialize)]
-struct Installed {
-    deployment: String,
-    is_complete: bool,
-}
 
 impl Deployments {
     /// Waits until this node has the current version. Call it after catching up, before the app starts.
@@ -122,6 +107,7 @@ impl Deployments {
             is_passive: settings.node.is_witness() || !supervisor.is_started(),
             is_busy: self.is_coordinating.load(SeqCst) || self.is_migrating.load(SeqCst),
             is_writer: self.parts.writer.status().is_writer,
+            has_other_rollout: self.parts.rollouts.is_entered(),
             is_withdrawn,
             is_settled: !is_withdrawn && self.working.try_lock().is_ok(),
             is_outdated: self.problem.lock().is_some(),
@@ -161,6 +147,17 @@ impl Deployments {
 
     async fn take_step(&self, request: &Request) -> Result<(), String> {
         self.output.lock().clear();
+        let mut turn = None;
+        if matches!(request.step, Step::Withdraw | Step::Activate) {
+            let rollouts = &self.parts.rollouts;
+            // The steps of a rollback have no start timeout. They take visitors from a bad version, so they wait for nobody.
+            let limit = request
+                .start_timeout
+                .map_or(Duration::ZERO, |_| rollouts.restart_max());
+            turn = Some(rollouts.take_turn(Purpose::Update, limit).await);
+        }
+        let is_needed =
+            turn.as_ref().is_some_and(|turn| turn.cover == Cover::Held) && !self.is_app_on_writer();
         let history = self.list().map_err(|error| error.to_string())?.items;
         let deployment = history::running(&history, &request.deployment).ok_or(
             "this node takes the deployment for ended, or has lost contact with its coordinator",
@@ -174,7 +171,12 @@ impl Deployments {
             .is_updating
             .send_replace(request.step.holds_launches());
         match request.step {
+            // The only node that serves is updated in place, as a single server would be.
+            Step::Withdraw if is_needed => {}
             Step::Withdraw => self.leave_rotation(deployment).await,
+            Step::Revert | Step::Commit | Step::Visit => {
+                return Err("a deployment has no such step".to_owned());
+            }
             Step::Install => self.install(deployment).await?,
             Step::AwaitMigration => {
                 context.is_migrating.send_replace(true);
@@ -215,21 +217,15 @@ impl Deployments {
 
     /// `converge` reports a history that cannot be read.
     async fn has_duty(&self, is_wanted: fn(Duty<'_>) -> bool) -> bool {
-        let installed = self.installed_id().await;
+        let disk = self.disk().await;
         let is_started = self.parts.apps.supervisor().is_started();
-        self.list().is_ok_and(|list| {
-            is_wanted(history::duty(
-                &list.items,
-                self.node(),
-                installed.as_deref(),
-                is_started,
-            ))
-        })
+        self.list()
+            .is_ok_and(|list| is_wanted(history::duty(&list.items, self.node(), &disk, is_started)))
     }
 
     /// After a recovery, makes the backup's version the current one.
     async fn resume_history(&self) {
-        if self.parts.deploy.is_none() || !self.list().is_ok_and(|it| it.items.is_empty()) {
+        if self.config().is_err() || !self.list().is_ok_and(|it| it.items.is_empty()) {
             return;
         }
         let Ok(version) = tokio::fs::read_to_string(self.version_file()).await else {
@@ -277,17 +273,38 @@ impl Deployments {
             warn!(cause, "this node lacks the deployed version of the app");
         }
         *self.problem.lock() = outcome.clone().err();
+        self.parts
+            .rollouts
+            .turns
+            .is_stuck
+            .store(outcome.is_err(), SeqCst);
         outcome.is_ok()
     }
 
     async fn return_to_current(&self) -> Result<(), String> {
+        // The history may change during the wait for the turn, so it is read again afterwards.
+        let mut turn = None;
+        if self.has_duty(|duty| matches!(duty, Duty::Install(_))).await {
+            let rollouts = &self.parts.rollouts;
+            let script = self
+                .config()
+                .map_or(Duration::ZERO, |config| config.timeout);
+            let is_needless = async {
+                while self.has_duty(|duty| matches!(duty, Duty::Install(_))).await {
+                    sleep(WATCH_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                taken = rollouts.take_turn(Purpose::Update, script + rollouts.restart_max()) => turn = Some(taken),
+                () = is_needless => {}
+            }
+        }
         let history = self.list().map_err(|error| error.to_string())?.items;
         let supervisor = self.parts.apps.supervisor();
-        let installed = self.installed_id().await;
         let duty = history::duty(
             &history,
             self.node(),
-            installed.as_deref(),
+            &self.disk().await,
             supervisor.is_started(),
         );
         let current = match duty {
@@ -303,13 +320,18 @@ impl Deployments {
             Duty::StayOut(Deployment { version, .. }) => {
                 self.withdraw(Some(format!("it has the failed version {version}")));
                 return Err(format!(
-                    "the first deployment, of {version}, has failed, and there is no earlier one to return to"
+                    "the first deployment, of {version}, has failed or was cut off, and there is no earlier one to return to"
                 ));
             }
         };
         // A recovered node has no other to hand over to.
         let is_recovering = !supervisor.is_started() && self.has_recovered_current();
-        if !is_recovering && self.is_spare().await {
+        let turn = turn.ok_or("the history of the deployments has just changed")?;
+        // Without cover, it is updated in place, as a single server would be.
+        let is_spare = turn.cover == Cover::Another
+            || !supervisor.is_started()
+            || supervisor.withdrawal().is_some();
+        if !is_recovering && is_spare {
             self.leave_rotation(current).await;
         }
         self.install(current).await?;
@@ -334,32 +356,15 @@ impl Deployments {
         {
             self.by_hand.record().await;
             if self.parts.apps.supervisor().is_started() {
+                let rollouts = &self.parts.rollouts;
+                let _turn = rollouts
+                    .take_turn(Purpose::Restart, rollouts.restart_max())
+                    .await;
                 return self.activate(None).await;
             }
         }
         self.withdraw(None);
         Ok(())
-    }
-
-    /// Whether the cluster can serve without this node. Otherwise it is updated in place, as a single server would be.
-    async fn is_spare(&self) -> bool {
-        let supervisor = self.parts.apps.supervisor();
-        if !supervisor.is_started() || supervisor.context.withdrawal.borrow().is_some() {
-            return true;
-        }
-        let members = self.parts.cluster.members();
-        let before = members
-            .iter()
-            .filter(|it| it.id.as_str() < self.node())
-            .take(10);
-        sleep(before.map(|_| STAGGER).sum()).await;
-        let serves = |it: &Member| {
-            !it.is_self
-                && it.state == MemberState::Active
-                && it.metadata.app.healthy
-                && it.weight() > 0
-        };
-        self.parts.cluster.members().iter().any(serves)
     }
 
     async fn leave_rotation(&self, deployment: &Deployment) {
@@ -414,6 +419,7 @@ impl Deployments {
         self.by_hand.record().await;
         self.note_installed(deployment, true).await?;
         *self.problem.lock() = None;
+        self.parts.rollouts.turns.is_stuck.store(false, SeqCst);
         Ok(())
     }
 
@@ -456,89 +462,6 @@ impl Deployments {
         failure.map_or(Ok(()), Err)
     }
 
-    /// The project, if a version is a tag of its image.
-    pub(super) fn deploys_tags(&self) -> Option<&Compose> {
-        self.parts.tagged_project().map(Arc::as_ref)
-    }
-
-    async fn check_scripts(&self) -> Result<(), String> {
-        let config = self.config()?;
-        if !self.parts.apps.supervisor().app().is_supervised() {
-            return Err("its agent cannot restart the app; set [app] unit or command".to_owned());
-        }
-        if self.parts.settings.database.is_per_node() && !config.migrate.words().is_empty() {
-            return Err("with topology per-node, each database needs the migration; run it in [deploy] update instead of migrate".to_owned());
-        }
-        if let Some(compose) = self.deploys_tags() {
-            let project = compose.project().await.map_err(|it| it.to_string())?;
-            let name = compose.config.code_service().unwrap_or_default();
-            if project.service(name).is_ok_and(|it| it.is_only_built) {
-                return Err(format!(
-                    "the service {name} names no image, so it has no tags; set [deploy] update to a script that builds a version"
-                ));
-            }
-        }
-        let update = self.update_command().await?;
-        let mut migration = None;
-        if !config.migrate.words().is_empty() {
-            migration = Some(self.migrate_command().await?);
-        }
-        let checking = spawn_blocking(move || {
-            update.iter().try_for_each(script::check)?;
-            // The update may bring the migration's program, so only its absence is no reason to refuse.
-            let migration = migration.and_then(|it| script::check(&it).err());
-            migration
-                .filter(|cause| !matches!(cause, script::Unfit::Missing(_)))
-                .map_or(Ok(()), Err)
-        });
-        let checked = checking.await.map_err(|error| error.to_string())?;
-        checked.map_err(|unfit| unfit.to_string())
-    }
-
-    /// `None` if a version is the tag of an image. Another account does not get the app's variables, which the app may
-    /// be able to change.
-    async fn update_command(&self) -> Result<Option<AppCommand>, String> {
-        let config = self.config()?;
-        let words = config.update.words().to_vec();
-        if words.is_empty() {
-            return Ok(None);
-        }
-        let command =
-            AppCommand::on_host(&self.parts.settings, words, self.shared_variables()).await;
-        let mut command = command.map_err(|error| error.to_string())?;
-        if config.user.is_some() && config.user != command.user {
-            command.user.clone_from(&config.user);
-            command.variables.clear();
-        }
-        Ok(Some(command))
-    }
-
-    async fn migrate_command(&self) -> Result<AppCommand, String> {
-        let words = self.config()?.migrate.words().to_vec();
-        let command = AppCommand::prepare(
-            &self.parts.settings,
-            words,
-            self.shared_variables(),
-            Some("migrate"),
-        );
-        command.await.map_err(|error| error.to_string())
-    }
-
-    fn shared_variables(&self) -> Variables {
-        let context = &self.parts.apps.supervisor().context;
-        context
-            .shared_variables
-            .borrow()
-            .clone()
-            .unwrap_or_default()
-    }
-
-    pub(super) fn config(&self) -> Result<&DeployConfig, String> {
-        let missing =
-            || "it has no [deploy] update; add that to its file, and restart its agent".to_owned();
-        self.parts.deploy.as_ref().ok_or_else(missing)
-    }
-
     /// Whether the app's database is in files that only the writer may change.
     pub(super) fn migrates_on_writer(&self) -> bool {
         let settings = &self.parts.settings;
@@ -571,43 +494,5 @@ impl Deployments {
     async fn back_off(&self, delay: &mut Duration) {
         let _ = timeout(*delay, self.parts.records.changes(TABLE).changed()).await;
         *delay = RETRY_DELAY_MAX.min(*delay * 2);
-    }
-
-    fn file(&self) -> PathBuf {
-        self.parts.settings.node.data_dir.join("deployed.json")
-    }
-
-    /// The backups store this file whenever it changes.
-    fn version_file(&self) -> PathBuf {
-        self.parts.settings.node.data_dir.join(VERSION_FILE_NAME)
-    }
-
-    async fn installed_id(&self) -> Option<String> {
-        let installed: Installed =
-            serde_json::from_slice(&tokio::fs::read(self.file()).await.ok()?).ok()?;
-        installed.is_complete.then_some(installed.deployment)
-    }
-
-    async fn note_installed(
-        &self,
-        deployment: &Deployment,
-        is_complete: bool,
-    ) -> Result<(), String> {
-        let installed = Installed {
-            deployment: deployment.id.clone(),
-            is_complete,
-        };
-        let path = self.file();
-        let version_file = self.version_file();
-        let version = deployment.version.clone();
-        let writing = spawn_blocking(move || {
-            if is_complete {
-                atomic::replace(&version_file, version.as_bytes())?;
-            }
-            atomic::replace(&path, &serde_json::to_vec(&installed)?)
-        });
-        let written = writing.await;
-        let written = written.unwrap_or_else(|error| Err(error.into()));
-        written.map_err(|error| format!("cannot write {}: {error}", self.file().display()))
     }
 }

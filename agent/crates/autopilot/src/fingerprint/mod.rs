@@ -19,6 +19,7 @@ use basic_agent_config::Loaded;
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
+use basic_agent_rollout::files::Files;
 use basic_agent_wiring::writer::Writer;
 use basic_membership::Cluster;
 use parking_lot::Mutex;
@@ -59,6 +60,8 @@ pub struct Parts {
     pub deployments: Arc<Deployments>,
     /// Knows the web server's files, which are part of the app.
     pub site: Arc<crate::site::SiteWatch>,
+    /// A shared file may be meant to differ, and its delivery reports an edit by hand.
+    pub files: Files,
     /// Learns whether this node's code differs.
     pub conditions: Conditions,
 }
@@ -66,8 +69,6 @@ pub struct Parts {
 /// This node's fingerprint, and the differences that it has found.
 pub struct Fingerprints {
     parts: Parts,
-    /// The jobs, services and units that this agent started with.
-    tasks: Arc<Tasks>,
     /// The last scan, and its hashes together with those of the tasks and the web server.
     last: Mutex<(Arc<Scan>, Arc<Hashes>)>,
     differences: Mutex<Vec<Difference>>,
@@ -97,10 +98,8 @@ struct Difference {
 impl Fingerprints {
     /// Also begins to serve other agents' calls.
     pub fn new(parts: Parts) -> Arc<Self> {
-        let tasks = Arc::new(Tasks::of(&parts.settings.borrow()));
         let this = Arc::new(Self {
             parts,
-            tasks,
             last: Mutex::default(),
             differences: Mutex::default(),
         });
@@ -205,6 +204,10 @@ impl Fingerprints {
         (differences, has_match)
     }
 
+    fn tasks(&self) -> Tasks {
+        Tasks::of(&self.parts.settings.borrow())
+    }
+
     async fn files_of(&self, node: &str, request: &Request) -> Option<BTreeMap<String, String>> {
         let members = self.parts.cluster.members();
         let member = members.iter().find(|it| it.id.as_str() == node)?;
@@ -224,6 +227,9 @@ impl Fingerprints {
     ) -> Vec<PathBuf> {
         let directory = self.last.lock().0.directory.clone();
         let dismissed = self.parts.deployments.scans.dismissed();
+        let managed = self.parts.files.managed_paths();
+        let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let managed = BTreeSet::from_iter(managed.iter().map(|path| resolved(path)));
         let names = BTreeSet::from_iter(one.keys().chain(other.keys()));
         let differing = names
             .into_iter()
@@ -231,6 +237,7 @@ impl Fingerprints {
         let paths = differing.map(|name| directory.join(without_prefix(name)));
         paths
             .filter(|path| !dismissed.iter().any(|entry| path.starts_with(entry)))
+            .filter(|path| managed.is_empty() || !managed.contains(&resolved(path)))
             .collect()
     }
 
@@ -266,7 +273,7 @@ impl Fingerprints {
             hashes.extend(further(&scan));
             // A node that knows no file of the app takes no part in the comparison.
             if !hashes.is_empty() {
-                self.tasks.add_to(&mut hashes);
+                self.tasks().add_to(&mut hashes);
                 let directories = scan.replicated.iter().map(|it| it.display().to_string());
                 let markers = directories.chain([".".to_owned()]);
                 let markers = markers.map(|it| format!("{FURTHER}{it}"));
@@ -335,10 +342,10 @@ impl Monitored for Fingerprints {
             if files.len() > NAMED_MAX {
                 named.push(format!("and {} more", files.len() - NAMED_MAX));
             }
-            let (cause, next) = if self.tasks.file.as_ref() == files.first() {
+            let (cause, next) = if self.tasks().file.as_ref() == files.first() {
                 (
                     "they have different [jobs] or [services], and one that the writer lacks runs nowhere",
-                    "give every node the same [jobs] and [services], and restart its agent",
+                    "give every node the same [jobs] and [services], as `basic-agent configure` does",
                 )
             } else if self.parts.site.is_configuration(&files[0]) {
                 (

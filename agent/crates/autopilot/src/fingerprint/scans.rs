@@ -68,6 +68,17 @@ impl Scans {
         (*self.cost.lock() * IDLE_RATIO).clamp(REUSE_MIN, REUSE_MAX)
     }
 
+    /// The Compose project, if a version is a tag. An update then replaces only the name of the image.
+    pub(crate) fn tagged_project(&self) -> Option<&Compose> {
+        let loaded = self.settings.borrow();
+        let has_script = loaded
+            .application()
+            .deploy
+            .iter()
+            .any(|deploy| !deploy.update.words().is_empty());
+        self.compose.as_deref().filter(|_| !has_script)
+    }
+
     /// `[app] dismiss`.
     pub(crate) fn dismissed(&self) -> Vec<String> {
         self.settings.borrow().application().dismiss.clone()

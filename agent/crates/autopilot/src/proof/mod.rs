@@ -3,13 +3,15 @@
 //! A standby may never have run the app, so nothing else shows that it can. The node that gets the command takes a
 //! baseline from the writer, has each standby `visit` the role, and at the end gives the role back.
 //!
-//! - `host`: what is compared before the role moves.
+//! - `host` and `programs`: what is compared before the role moves.
 //! - `pages`: the pages that are compared afterwards.
 
 mod host;
 mod pages;
+mod programs;
 mod visit;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -26,6 +28,7 @@ use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::writer::Writer;
 use basic_membership::{Cluster, Member, MemberState};
 use basic_sql::{Code, Error};
+use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep};
@@ -36,6 +39,9 @@ use self::pages::{Page, Visitor};
 use crate::backup_service::Flusher;
 use crate::deploy::Deployments;
 use crate::ports::Forwarder;
+use crate::rollout::driver::Driver;
+use crate::rollout::machine::{Action, CallError, Event, Machine, Plan};
+use crate::rollout::{self, Rollouts};
 use crate::site::SiteWatch;
 use crate::supervisor::Supervisor;
 
@@ -72,6 +78,8 @@ pub struct Parts {
     pub site: Arc<SiteWatch>,
     /// A deployment moves the writer too.
     pub deployments: Arc<Deployments>,
+    /// Runs the test's machine, and gets this node its turn.
+    pub rollouts: Arc<Rollouts>,
 }
 
 /// This node's part in the tests, and their results.
@@ -88,6 +96,12 @@ pub struct Proofs {
 struct Baseline {
     host: HostFacts,
     pages: Vec<Page>,
+    /// An earlier release sends none of the following.
+    missing_files: Option<BTreeSet<String>>,
+    /// How long visitors should wait for the app to start.
+    trial_timeout: Option<Duration>,
+    /// How long the requests for the pages have taken.
+    survey_time: Option<Duration>,
 }
 
 impl Proofs {
@@ -232,33 +246,103 @@ impl Proofs {
                 "see `basic-agent status`; the writer has not moved",
             )
         })?;
-        let mut list = ProofList::default();
-        for standby in standbys {
-            let visited = rpc.call(&standby, VISIT, &baseline, VISIT_TIMEOUT).await;
-            list.items.push(visited.unwrap_or_else(|error| Proof {
-                node: standby.id.to_string(),
+        Ok(self
+            .visit_all(first.id.as_str(), &standbys, &baseline)
+            .await)
+    }
+
+    async fn visit_all(&self, writer: &str, standbys: &[Member], baseline: &Baseline) -> ProofList {
+        let _entered = self.parts.rollouts.enter().await;
+        let nodes = Vec::from_iter(standbys.iter().map(|member| member.id.to_string()));
+        let plan = Plan::of(
+            rollout::Kind::Test {
+                writer: writer.to_owned(),
+            },
+            nodes.clone(),
+        );
+        let results = &parking_lot::Mutex::new(BTreeMap::new());
+        let perform = |action| match action {
+            Action::Call(id, node, _) => async move {
+                let standby = standbys
+                    .iter()
+                    .find(|member| member.id.as_str() == node)
+                    .expect("the plan has only these");
+                let visited = self
+                    .parts
+                    .rpc
+                    .call::<Proof>(standby, VISIT, baseline, VISIT_TIMEOUT)
+                    .await;
+                results
+                    .lock()
+                    .insert(node, visited.map_err(|error| error.to_string()));
+                Event::Returned(id, Ok(()))
+            }
+            .boxed(),
+            Action::HandOver(id, node) => async move {
+                Event::Returned(
+                    id,
+                    self.hand_over(&node)
+                        .await
+                        .map_err(|error| CallError::of(error.message)),
+                )
+            }
+            .boxed(),
+            Action::Store(_) => unreachable!("only a deployment has a stored record"),
+        };
+        let machine = Machine::unrecorded(plan, Instant::now().into_std());
+        let machine = Driver::new(machine)
+            .run(&self.parts.rollouts, &perform)
+            .await;
+        let proof = |node: String| {
+            let result = results
+                .lock()
+                .remove(&node)
+                .unwrap_or_else(|| Err("the node is down".to_owned()));
+            result.unwrap_or_else(|error| Proof {
+                node,
                 causes: vec![format!("it could not be tested: {error}")],
                 ..Proof::default()
-            }));
+            })
+        };
+        ProofList {
+            items: nodes.into_iter().map(proof).collect(),
+            return_error: machine.return_error,
+            writer: self.writer(),
         }
-        list.return_error = self.move_writer(first.id.as_str()).await.err();
-        list.writer = self.writer();
-        Ok(list)
     }
 
     async fn baseline(&self) -> Result<Baseline, String> {
         // The errors of an app that is just starting must not become the standard.
-        self.await_start(&self.parts.supervisor.describe(), Duration::ZERO)
-            .await
-            .map_err(|(_, cause)| cause)?;
+        self.await_start(
+            &self.parts.supervisor.describe(),
+            Duration::ZERO,
+            visit::START_MAX,
+        )
+        .await
+        .map_err(|(_, cause)| cause)?;
         let settings = self.settings();
         let app = Visitor::of_app(&settings, &self.parts.supervisor.context.app);
+        let began = Instant::now();
         let pages = app.survey().await?;
+        let survey_time = Some(began.elapsed());
         if pages.iter().all(|it| it.status >= 500) {
             return Err("all of its pages fail there".to_owned());
         }
         let host = self.host_facts(&settings).await?;
-        Ok(Baseline { host, pages })
+        let missing_files = Some(self.missing_files().await?);
+        Ok(Baseline {
+            host,
+            pages,
+            missing_files,
+            trial_timeout: Some(self.parts.supervisor.trial_timeout()),
+            survey_time,
+        })
+    }
+
+    async fn missing_files(&self) -> Result<BTreeSet<String>, String> {
+        programs::missing_files(&self.parts.supervisor)
+            .await
+            .map_err(|error| format!("its units cannot be read: {error}"))
     }
 
     async fn prove(&self, baseline: &Baseline) -> Result<Proof, String> {
@@ -266,6 +350,14 @@ impl Proofs {
             .visiting
             .try_acquire()
             .map_err(|_| "it is being tested already")?;
+        // That is no fault of the host, so it is not recorded as one.
+        let verdict = self
+            .parts
+            .rollouts
+            .candidacy(self.own_id(), |kind| kind == ConditionKind::Drained);
+        if let Some(drained) = verdict.reason {
+            return Err(drained.clause());
+        }
         let causes = self.visit(baseline).await.err().unwrap_or_default();
         info!(?causes, "this node was tested as the writer");
         let proof = Proof {
@@ -282,28 +374,28 @@ impl Proofs {
 
     /// Hands the role to `node` by a vote, as soon as that node qualifies.
     async fn move_writer(&self, node: &str) -> Result<(), String> {
-        let writer = &self.parts.writer;
         let deadline = Instant::now() + QUALIFY_MAX;
         loop {
-            let present = self.writer();
-            if present.as_deref() == Some(node) {
-                return Ok(());
-            }
-            let moving = async {
-                writer.successor(Some(node))?;
-                if let Some(present) = &present
-                    && let Err(error) = self.parts.flusher.flush_on(present).await
-                {
-                    warn!(%error, "the writer has not completed the continuous backup before a test");
-                }
-                writer.hand_over(node).await
-            };
-            match moving.await {
+            match self.hand_over(node).await {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() >= deadline => return Err(error.message),
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
+    }
+
+    async fn hand_over(&self, node: &str) -> Result<(), Error> {
+        let present = self.writer();
+        if present.as_deref() == Some(node) {
+            return Ok(());
+        }
+        self.parts.writer.successor(Some(node))?;
+        if let Some(present) = &present
+            && let Err(error) = self.parts.flusher.flush_on(present).await
+        {
+            warn!(%error, "the writer has not completed the continuous backup before a test");
+        }
+        self.parts.writer.hand_over(node).await
     }
 
     async fn host_facts(&self, settings: &Settings) -> Result<HostFacts, String> {

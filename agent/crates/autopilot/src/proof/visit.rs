@@ -3,19 +3,24 @@
 //! The standby does this itself, so a broken one does not stay the writer if the coordinator is lost. The proxies keep
 //! the visitors' requests waiting until the check has passed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::{Phase, ServiceProcess};
 use basic_agent_config::Settings;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::pages::Visitor;
-use super::{Baseline, POLL_INTERVAL, Proofs};
+use super::{Baseline, POLL_INTERVAL, Proofs, QUALIFY_MAX};
+use crate::rollout::Purpose;
 use crate::service::Service;
 use crate::supervisor::Restarting;
 
 /// A visitor's request waits for 60 s, within which the role must be able to return.
-const START_MAX: Duration = Duration::from_secs(45);
+pub(super) const START_MAX: Duration = Duration::from_secs(45);
+/// The pages may take this many times as long as on the writer, whose caches are warm, and `PAGES_MIN` in any case.
+const PAGES_FACTOR: u32 = 5;
+const PAGES_MIN: Duration = Duration::from_secs(3);
 /// How long everything must keep running, because a service without a health check counts as ready at once.
 const SETTLING_TIME: Duration = Duration::from_millis(1500);
 /// An app that responds with errors for this long is asked for the pages, which name the error.
@@ -24,6 +29,8 @@ const ERRING_MAX: Duration = Duration::from_secs(3);
 const OUTPUT_DELAY: Duration = Duration::from_millis(500);
 /// A service may open its port some time after its start.
 const PORT_MAX: Duration = Duration::from_secs(10);
+
+const RAISE: &str = "if this host only needs longer, raise [app] trial_timeout";
 
 impl Proofs {
     /// Returns why this node cannot stand in for the writer.
@@ -37,6 +44,12 @@ impl Proofs {
         let missing = self.services().filter_map(|it| it.part().missing);
         let mut causes = Vec::from_iter(causes.into_iter().chain(missing));
         causes.extend(self.parts.site.ensure_server_runs().await.err());
+        if let Some(on_writer) = &baseline.missing_files {
+            match self.missing_files().await {
+                Ok(own) => causes.extend(own.difference(on_writer).cloned()),
+                Err(cause) => causes.push(cause),
+            }
+        }
         if !causes.is_empty() {
             return Err(causes);
         }
@@ -47,8 +60,20 @@ impl Proofs {
 
         // An earlier failure keeps the role away from this node, and the operator may have repaired it since.
         supervisor.all().for_each(|it| it.forget_failure());
+        let _turn = self
+            .parts
+            .rollouts
+            .take_turn(Purpose::Update, QUALIFY_MAX)
+            .await;
         let previous = self.writer();
-        let mut waiting = Some(Restarting::new(supervisor));
+        // An app on all nodes goes on serving.
+        let hold = || {
+            supervisor
+                .context
+                .is_app_on_writer()
+                .then(|| Restarting::new(supervisor))
+        };
+        let mut waiting = hold();
         let before = supervisor.describe();
         let checking = async {
             let cannot_take = |cause| one(format!("it cannot become the writer: {cause}"));
@@ -64,7 +89,7 @@ impl Proofs {
         let Err(mut causes) = checking.await else {
             return Ok(());
         };
-        let _waiting = waiting.unwrap_or_else(|| Restarting::new(supervisor));
+        let _waiting = waiting.or_else(hold);
         if let Some(previous) = previous
             && let Err(cause) = self.move_writer(&previous).await
         {
@@ -76,7 +101,7 @@ impl Proofs {
     }
 
     /// The app and the services that keep running.
-    fn services(&self) -> impl Iterator<Item = &Service> {
+    fn services(&self) -> impl Iterator<Item = Arc<Service>> {
         let supervisor = &self.parts.supervisor;
         supervisor
             .kept(true)
@@ -92,12 +117,32 @@ impl Proofs {
     ) -> Result<(), Vec<String>> {
         let supervisor = &self.parts.supervisor;
         let app = Visitor::of_app(settings, &supervisor.context.app);
-        let (service, cause) = match self.await_start(before, SETTLING_TIME).await {
+        let limit = baseline
+            .trial_timeout
+            .map_or(START_MAX, |limit| limit.min(START_MAX));
+        let began = Instant::now();
+        let (service, cause) = match self.await_start(before, SETTLING_TIME, limit).await {
             Err(failure) => failure,
-            Ok(()) => match app.compare(&baseline.pages).await {
-                Ok(()) => return Ok(()),
-                Err(cause) => (supervisor.app(), cause),
-            },
+            Ok(()) => {
+                let usual = baseline.survey_time.unwrap_or_default() * PAGES_FACTOR;
+                let left = limit
+                    .saturating_sub(began.elapsed())
+                    .max(usual)
+                    .max(PAGES_MIN);
+                let too_slow = |_| {
+                    Err(format!(
+                        "its pages have not responded within {} s; {RAISE}",
+                        left.as_secs()
+                    ))
+                };
+                match timeout(left, app.compare(&baseline.pages))
+                    .await
+                    .unwrap_or_else(too_slow)
+                {
+                    Ok(()) => return Ok(()),
+                    Err(cause) => (supervisor.app().clone(), cause),
+                }
+            }
         };
         sleep(OUTPUT_DELAY).await;
         Err(vec![match &service.last_lines()[..] {
@@ -114,7 +159,8 @@ impl Proofs {
         &self,
         before: &[ServiceProcess],
         settling: Duration,
-    ) -> Result<(), (&Service, String)> {
+        limit: Duration,
+    ) -> Result<(), (Arc<Service>, String)> {
         let began = Instant::now();
         let mut unready_at = began;
         let mut silent_at = began;
@@ -129,28 +175,33 @@ impl Proofs {
                 let now = service.describe();
                 if has_failed(before.iter().find(|it| it.name == now.name), &now) {
                     let error = now.error.unwrap_or_else(|| "it has exited".to_owned());
-                    return Err((service, format!("{} fails: {error}", service.title())));
+                    return Err((
+                        service.clone(),
+                        format!("{} fails: {error}", service.title()),
+                    ));
                 } else if !matches!(now.phase, Phase::Ready | Phase::Busy) {
                     unready = Some(service);
                     unready_at = Instant::now();
                 }
             }
             let app = self.parts.supervisor.app();
-            if !app.part().life.checks.has_responded || unready.is_none_or(|it| !it.is_app()) {
+            if !app.part().life.checks.has_responded
+                || unready.as_ref().is_none_or(|it| !it.is_app())
+            {
                 silent_at = Instant::now();
             }
             if unready.is_none() && has_settled {
                 return Ok(());
             }
-            if let Some(service) = unready
-                .filter(|_| silent_at.elapsed() >= ERRING_MAX || began.elapsed() >= START_MAX)
+            if let Some(service) =
+                unready.filter(|_| silent_at.elapsed() >= ERRING_MAX || began.elapsed() >= limit)
             {
-                let cause = service.part().life.checks.error;
-                let cause = cause.unwrap_or_else(|| {
-                    format!("it has not started within {} s", START_MAX.as_secs())
-                });
+                let late = (began.elapsed() >= limit)
+                    .then(|| format!("it has not started within {} s; {RAISE}", limit.as_secs()));
+                let cause =
+                    Vec::from_iter(service.part().life.cause().into_iter().chain(late)).join("; ");
                 return Err((
-                    service,
+                    service.clone(),
                     format!("{} is not healthy: {cause}", service.title()),
                 ));
             }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_api_types::candidacy::Symptom;
 use basic_agent_config::Config;
+use basic_agent_config::WebhookUrl;
 use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
@@ -30,7 +31,8 @@ const UNCACHED_INTERVAL: Duration = Duration::from_secs(4);
 /// What the checks of one service keep between them.
 #[derive(Default)]
 struct Checker {
-    /// It is resolved once.
+    /// A service's URL, which is resolved once.
+    url: Option<WebhookUrl>,
     target: Option<Target>,
     prober: Prober,
     /// When the last request past the cache was sent, unless it has failed.
@@ -42,16 +44,60 @@ struct Checker {
 }
 
 impl Service {
-    /// Returns only if it has no health check.
+    /// Replaces its health check. With `must_pass`, a running service keeps the old one unless it passes the new one.
+    pub(crate) async fn set_health(
+        &self,
+        url: Option<&WebhookUrl>,
+        must_pass: bool,
+    ) -> Result<(), String> {
+        if self.health.lock().as_ref() == url {
+            return Ok(());
+        }
+        if url.is_some() && must_pass && self.phase() == Phase::Ready {
+            let failed = |fault: Fault| {
+                format!(
+                    "{} fails its new health check: {}",
+                    self.title(),
+                    fault.message
+                )
+            };
+            self.try_health(url).await.map_err(failed)?;
+        }
+        *self.health.lock() = url.cloned();
+        self.update(|state| state.life.set_checked(url.is_some(), Instant::now()));
+        Ok(())
+    }
+
+    async fn try_health(&self, url: Option<&WebhookUrl>) -> Result<(), Fault> {
+        let config = self.context.settings.borrow().clone();
+        let probe = self.probe(&config, url, &mut None).await?;
+        let options = ProbeOptions::default();
+        let limit = self.context.busy_timeout();
+        let response = timeout(limit, Prober::default().request(&probe, &options)).await;
+        match response.map_err(|_| Fault::timed_out(limit))?? {
+            Some(head) if !options.accepts(head.status()) => Err(Fault::rejected(&head)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns only on a node that runs no app.
     pub(super) async fn keep_checking(&self) {
         let mut settings = self.context.settings.clone();
         let node = settings.borrow().node.clone();
-        if !self.is_checked() || node.is_witness() || node.is_dormant() {
+        if node.is_witness() || node.is_dormant() {
             return;
         }
         let mut checker = Checker::default();
         loop {
-            self.until(|state| state.life.is_up()).await;
+            self.until(|state| state.life.is_up() && state.life.is_checked())
+                .await;
+            let url = self.health.lock().clone();
+            if checker.url != url {
+                checker = Checker {
+                    url,
+                    ..Checker::default()
+                };
+            }
             let life = self.state.borrow().life.clone();
             let config = settings.borrow_and_update().clone();
             tokio::select! {
@@ -81,9 +127,7 @@ impl Service {
                 result = self.check_page(is_fresh).await.and(result);
             }
             Err(fault)
-                if fault.symptom == Symptom::Unavailable
-                    && life.phase() == Phase::Starting
-                    && self.is_on_writer() =>
+                if fault.symptom == Symptom::Unavailable && life.phase() == Phase::Starting =>
             {
                 fault.is_own = fault.is_own || self.serves_page().await == Some(true);
             }
@@ -122,7 +166,9 @@ impl Service {
         checker: &mut Checker,
     ) -> Result<Duration, Fault> {
         let began = Instant::now();
-        let probe = self.probe(config, &mut checker.target).await?;
+        let probe = self
+            .probe(config, checker.url.as_ref(), &mut checker.target)
+            .await?;
         logs::omit_checks(self.source(), probe.path.as_str());
         let options = if self.is_app() {
             config.app.probe_options()
@@ -171,9 +217,10 @@ impl Service {
     async fn probe(
         &self,
         config: &Config,
+        url: Option<&WebhookUrl>,
         target: &mut Option<Target>,
     ) -> Result<ProbeConfig, Fault> {
-        let Some(url) = &self.health else {
+        let Some(url) = url else {
             return Ok(settings::probe(config, self.context.app.clone()));
         };
         if target.is_none() {

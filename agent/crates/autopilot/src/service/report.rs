@@ -75,7 +75,7 @@ impl Service {
         described.kind = self.kind;
         described.unit = self.unit().map(str::to_owned);
         described.on_writer = self.is_on_writer();
-        described.is_checked = self.is_checked();
+        described.is_checked = self.is_checked() || self.state.borrow().life.opening().is_some();
         described.phase = self.phase();
         described.pid = status.pid;
         described.restarts = status.restarts;

@@ -1,5 +1,6 @@
 //! Gathers the evidence about a failure of the writer's app, for its [`Diagnosis`].
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::Phase;
@@ -37,7 +38,7 @@ impl Supervisor {
 
     /// Forgets a failure on this host that has turned out to belong to none.
     pub(super) fn forget_shared_failures(&self, now: Instant) {
-        for service in &self.services {
+        for service in self.services() {
             let life = service.part().life;
             let Some(failure) = life.recent_failure(now) else {
                 continue;
@@ -52,13 +53,12 @@ impl Supervisor {
     }
 
     /// The part that fails, or else one whose start may be stuck.
-    fn trouble(&self) -> Option<(&Service, Symptom)> {
+    fn trouble(&self) -> Option<(Arc<Service>, Symptom)> {
         let checked = self
-            .services
-            .iter()
+            .all()
             .filter(|service| service.is_checked() && self.context.is_app_on_writer());
         let troubled =
-            checked.filter_map(|service| Some((&**service, service.part().life.trouble()?)));
+            checked.filter_map(|service| Some((service.clone(), service.part().life.trouble()?)));
         troubled.min_by_key(|(service, _)| service.phase() != Phase::Failing)
     }
 

@@ -1,18 +1,27 @@
-//! Brings a change to the nodes, one at a time, and takes it back on all of them if one fails.
+//! Has every node check a change, and performs the steps with which the rollout machine applies it or takes it back.
+//! The command does that and not an agent, because the agents may restart.
 //!
 //! The writer comes last, so that it hands over only once, and to a node that has the new settings.
 
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use basic_agent_autopilot::rollout::command::{Next, Sequence};
+use basic_agent_autopilot::rollout::{
+    Cover, END_TURN, Kind, Purpose, Step, TAKE_TURN, TurnRequest,
+};
+use basic_agent_control::rpc;
 use basic_agent_peer::Connector;
 use basic_agent_setup::configure::change::{Change, Phase, Records};
 use basic_agent_setup::configure::local;
 use basic_agent_setup::configure::remote::{self, Ability, Request, Response};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::client::Target;
+use crate::installed::POLL_INTERVAL;
 use crate::installed::{Installed, failure, is_running, peer_address, wait};
 use crate::output::{Output, shown};
 use crate::user::user;
@@ -20,8 +29,8 @@ use crate::{CliError, block_on};
 
 /// A node's own waits end sooner, unless it is copying a large directory.
 const APPLY_MAX: Duration = Duration::from_secs(1800);
-/// How long a restarted node may take to be an in-sync standby again.
-const SYNC_MAX: Duration = Duration::from_secs(120);
+/// How long a node waits for another one to serve, before it is changed anyway.
+const COVER_MAX: Duration = Duration::from_secs(120);
 const SETTLE_MAX: Duration = Duration::from_secs(15);
 const HANDOVER_MAX: Duration = Duration::from_secs(150);
 
@@ -37,6 +46,9 @@ pub(super) struct Rollout<'a> {
     nodes: Vec<Node>,
     /// What the operator must do on the nodes that will not follow.
     left_out: Vec<String>,
+    /// `None` if this host's agent does not run.
+    connector: Option<Connector>,
+    turn: TurnRequest,
     /// Whether any running node lacks the change.
     has_work: bool,
 }
@@ -67,7 +79,13 @@ impl<'a> Rollout<'a> {
         shared: Option<Change>,
         output: &mut Output,
     ) -> Result<Self, CliError> {
-        let (own_id, mut others) = match (agent.others(), &shared) {
+        let members = agent.others();
+        // A node that has never had a peer has no secret, and nobody to take turns with.
+        let connector = members
+            .as_ref()
+            .ok()
+            .and_then(|(own_id, _)| agent.connector(own_id).ok());
+        let (own_id, mut others) = match (members, &shared) {
             // A change of this node alone may be what lets its agent start.
             (Err(_), None) => ("this node".to_owned(), Vec::new()),
             (known, _) => known?,
@@ -91,6 +109,8 @@ impl<'a> Rollout<'a> {
             nodes: Vec::new(),
             left_out: Vec::new(),
             has_work: false,
+            connector,
+            turn: TurnRequest::new(Purpose::Settings, COVER_MAX),
         };
         let mut refusals = Vec::new();
         if let Some(own) = &this.own {
@@ -142,36 +162,29 @@ impl<'a> Rollout<'a> {
     }
 
     pub(super) fn run(self, output: &mut Output) -> Result<(), CliError> {
-        for (index, node) in self.nodes.iter().enumerate() {
-            if self.has_work {
-                output.remark(format_args!("changing {}", shown(&node.id)));
-            }
-            let Err(error) = self.apply(node, output) else {
-                self.await_standby(node, output);
-                continue;
-            };
-            self.await_standby(node, output);
-            for earlier in self.nodes[..index].iter().rev() {
-                output.remark(format_args!(
-                    "taking the change back on {}",
-                    shown(&earlier.id)
-                ));
-                if let Err(error) = self.revert(earlier) {
-                    output.remark(format_args!(
-                        "warning: {} keeps the change: {error}",
-                        shown(&earlier.id)
-                    ));
+        let ids = Vec::from_iter(self.nodes.iter().map(|node| node.id.clone()));
+        let writer = self
+            .roles
+            .as_ref()
+            .map(|roles| roles.writer.clone())
+            .filter(|writer| ids.contains(writer));
+        let mut sequence = Sequence::new(Kind::Settings { writer }, ids);
+        loop {
+            match sequence.advance() {
+                Next::Show(line) => output.remark(shown(&line)),
+                Next::Call(id, step) => sequence.returned(self.take_step(&id, step, output)),
+                Next::HandOver(id) => {
+                    sequence.returned(self.hand_over(&id).map_err(|error| error.to_string()));
                 }
-                self.await_standby(earlier, output);
+                Next::Observe => {
+                    std::thread::sleep(POLL_INTERVAL);
+                    // While this host's agent restarts, no node is known to be fit.
+                    let (writer, fit) = self.observe().unwrap_or_default();
+                    sequence.observed(writer, &fit);
+                }
+                Next::End(outcome) => break outcome.map_err(failure)?,
             }
-            self.restore_writer(output);
-            return Err(failure(format!(
-                "the change has failed on {}, and is taken back: {error}",
-                shown(&node.id)
-            )));
         }
-        self.commit(output);
-        self.restore_writer(output);
         for line in &self.left_out {
             output.remark(shown(line));
         }
@@ -183,6 +196,75 @@ impl<'a> Rollout<'a> {
             false => "no running node had anything to change",
         });
         Ok(())
+    }
+
+    fn take_step(&self, id: &str, step: Step, output: &mut Output) -> Result<(), String> {
+        let node = self
+            .nodes
+            .iter()
+            .find(|node| node.id == id)
+            .expect("the plan has only these");
+        let name = shown(id);
+        let outcome = match step {
+            Step::Withdraw => self.call_about_turn::<Cover>(node, TAKE_TURN).map(drop),
+            Step::Install => {
+                if self.has_work {
+                    output.remark(format_args!("changing {name}"));
+                }
+                self.apply(node, output)
+            }
+            Step::Activate => {
+                let ended = self.call_about_turn::<Option<String>>(node, END_TURN);
+                ended.and_then(|cause| cause.flatten().map(failure).map_or(Ok(()), Err))
+            }
+            Step::Revert => {
+                output.remark(format_args!("taking the change back on {name}"));
+                return self
+                    .revert(node)
+                    .map_err(|error| format!("{name} keeps the change: {error}"));
+            }
+            Step::Commit => {
+                self.commit(output);
+                Ok(())
+            }
+            Step::AwaitMigration | Step::Migrate | Step::Visit => {
+                unreachable!("a change of the settings has no such step")
+            }
+        };
+        outcome
+            .map_err(|error| format!("the change has failed on {name}, and is taken back: {error}"))
+    }
+
+    /// `None` if the node takes no turn. An earlier release takes none, and a change of this node alone may be what makes
+    /// its peer port work.
+    fn call_about_turn<R: DeserializeOwned>(
+        &self,
+        node: &Node,
+        method: &str,
+    ) -> Result<Option<R>, CliError> {
+        let Some(connector) = self.connector.as_ref().filter(|_| self.has_work) else {
+            return Ok(None);
+        };
+        let mut own = self.agent.loaded.config.peer.listen;
+        if own.ip().is_unspecified() {
+            own.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+        }
+        block_on(async {
+            let calling = rpc::call_at(connector, node.address.unwrap_or(own), method, &self.turn);
+            match tokio::time::timeout(APPLY_MAX, calling)
+                .await
+                .map_err(io::Error::from)
+                .flatten()
+            {
+                Ok(response) => Ok(Some(response)),
+                Err(error)
+                    if error.kind() == io::ErrorKind::Unsupported || self.cluster.is_none() =>
+                {
+                    Ok(None)
+                }
+                Err(error) => Err(failure(error.to_string())),
+            }
+        })
     }
 
     fn apply(&self, node: &Node, output: &mut Output) -> Result<(), CliError> {
@@ -248,81 +330,42 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// The next node must not stop before this one can stand in for it again.
-    fn await_standby(&self, node: &Node, output: &mut Output) {
+    /// The writer, and the nodes that run and are in sync if they were before the change.
+    fn observe(&self) -> Result<(Option<String>, Vec<String>), CliError> {
         if self.cluster.is_none() && self.roles.is_none() {
-            return;
-        }
-        let was_in_sync = self.roles.as_ref().is_some_and(|it| {
-            it.standbys.contains(&node.id) || it.writer == node.id && !it.standbys.is_empty()
-        });
-        let is_back = || {
-            let is_active =
-                |(own_id, others): (String, Vec<basic_agent_api_types::members::Member>)| {
-                    own_id == node.id
-                        || others.iter().any(|it| {
-                            it.id == node.id && is_running(it) && it.state != "catching-up"
-                        })
-                };
-            self.agent.others().is_ok_and(is_active)
-                && self.agent.writer().is_ok_and(|it| {
-                    !was_in_sync
-                        || it.status.failover.standbys.contains(&node.id)
-                        || it.status.report.writer.as_ref() == Some(&node.id)
-                })
-        };
-        if !wait(Duration::from_secs(3), is_back) {
-            output.remark(format_args!(
-                "waiting until {} is in sync again",
-                shown(&node.id)
+            return Ok((
+                None,
+                self.nodes.iter().map(|node| node.id.clone()).collect(),
             ));
-            if !wait(SYNC_MAX, is_back) {
-                output.remark(format_args!(
-                    "warning: {} is not in sync; see `basic-agent status`",
-                    shown(&node.id)
-                ));
-            }
         }
+        let (own_id, others) = self.agent.others()?;
+        let status = self.agent.writer()?.status;
+        let active = others
+            .into_iter()
+            .filter(|member| is_running(member) && member.state != "catching-up");
+        let was_in_sync = |id: &String| {
+            self.roles.as_ref().is_some_and(|roles| {
+                roles.standbys.contains(id) || roles.writer == *id && !roles.standbys.is_empty()
+            })
+        };
+        let mut fit = Vec::from_iter(active.map(|member| member.id).chain([own_id]));
+        fit.retain(|id| {
+            !was_in_sync(id)
+                || status.failover.standbys.contains(id)
+                || status.report.writer.as_ref() == Some(id)
+        });
+        Ok((status.report.writer, fit))
     }
 
-    /// A restart moves the writer, and the visitors may reach only its host.
-    fn restore_writer(&self, output: &mut Output) {
-        let writer = self.roles.as_ref().map(|it| &it.writer);
-        let Some(writer) = writer.filter(|it| self.nodes.iter().any(|node| node.id == **it)) else {
-            return;
-        };
-        let is_restored = || {
-            let known = self.agent.writer();
-            known.is_ok_and(|it| it.status.report.writer.as_ref() == Some(writer))
-        };
-        if is_restored() {
-            return;
-        }
-        output.remark(format_args!("making {} the writer again", shown(writer)));
-        let body = json!({ "node": writer, "by": user(), "why": "configure" }).to_string();
+    fn hand_over(&self, node: &str) -> Result<(), CliError> {
+        let body = json!({ "node": node, "by": user(), "why": "configure" }).to_string();
         let client = self.agent.client().with_timeout(HANDOVER_MAX);
-        let mut outcome = Ok(());
-        // A node that has just started needs a moment until it qualifies.
-        wait(Duration::from_secs(20), || {
-            outcome = block_on(async {
-                Ok(client
-                    .post(Target::new("/v1/writer/handover"), body.clone().into())
-                    .await
-                    .map(drop)?)
-            });
-            outcome.is_ok()
-        });
-        if let Err(error) = outcome {
-            output.remark(format_args!(
-                "warning: another node stays the writer: {error}"
-            ));
-            return;
-        }
-        // The standbys now have to follow another writer. Until they do, the operator's next command could be refused.
-        wait(SETTLE_MAX, is_restored);
-        for node in &self.nodes {
-            self.await_standby(node, output);
-        }
+        block_on(async {
+            Ok(client
+                .post(Target::new("/v1/writer/handover"), body.into())
+                .await
+                .map(drop)?)
+        })
     }
 }
 

@@ -73,3 +73,29 @@ fn no_file_or_command_can_be_set_cluster_wide() {
         }
     }
 }
+
+#[test]
+fn deployments_jobs_and_services_change_in_place_unless_the_agent_was_built_for_them() {
+    let needs_restart = |before: &str, after: &str| {
+        let given = Given::nothing().file(before);
+        let first = LiveConfig::new(given.load().unwrap());
+        let _given = given.file(&format!("{before}\n{after}"));
+        let second = first.reread().unwrap();
+        assert_ne!(
+            second.changed_since(&first).is_empty(),
+            second.restart_required().is_empty()
+        );
+        !second.restart_required().is_empty()
+    };
+    let job = "[jobs.a]\ncommand = ['true']";
+    let service = "[services.s]\ncommand = ['true']";
+    assert!(!needs_restart(job, "schedule = '@daily'"));
+    assert!(!needs_restart(job, service));
+    assert!(!needs_restart(service, "health = 'http://127.0.0.1:7000/'"));
+    assert!(!needs_restart(
+        "[app]\ncommand = ['true']",
+        "[deploy]\nupdate = ['true']"
+    ));
+    assert!(needs_restart(service, "ports = ['7000']"));
+    assert!(needs_restart("", job));
+}

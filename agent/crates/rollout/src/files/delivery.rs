@@ -34,6 +34,9 @@ const EDIT_POLL: Duration = Duration::from_secs(10);
 /// How long a node waits for the restarts of the others.
 const RESTARTS_MAX: Duration = Duration::from_secs(600);
 
+/// How often a trial is repeated that a failover has interrupted. More would mean that the version causes them.
+const REPEATS_MAX: u32 = 2;
+
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// The delivery of one file to this node's app.
@@ -53,6 +56,8 @@ pub struct Delivery {
 /// Restarts the app and its services, for a file with `restart = true`.
 #[doc(hidden)]
 pub struct Restart {
+    /// Waits until no deployment runs. A later one waits in turn, until the result is dropped.
+    pub enter: Box<dyn Fn() -> BoxFuture<'static, Box<dyn Send>> + Send + Sync>,
     /// This node's place in the order of the restarts.
     pub turn: Box<dyn Fn() -> Turn + Send + Sync>,
     /// Returns once the app serves again, or has failed. For a new version, it gets the time for which to watch the app.
@@ -68,6 +73,9 @@ pub enum RestartFailure {
     /// It has not started, or has exited.
     #[error("{0}")]
     Crashed(String),
+    /// The app has moved to another node meanwhile, so nothing is known about the version.
+    #[error("{0}")]
+    Interrupted(String),
     /// Clearly more of its responses are errors than before.
     #[error("{0}")]
     Erring(String),
@@ -109,6 +117,8 @@ enum Failure {
     Reload(Cause),
     #[error("the app was unhealthy after the reload: {0}")]
     Unhealthy(String),
+    #[error("{0}")]
+    Interrupted(String),
     #[error("{0}")]
     Erring(String),
 }
@@ -214,21 +224,21 @@ impl Courier {
             return follower.acknowledge();
         }
         let mut newer = follower.released.clone();
-        let (is_first, applying) = tokio::select! {
-            biased;
-            _ = newer.changed() => return,
-            turn = async {
-                (follower.is_fresh() && self.wait_for_turn(&released.version).await, self.files.0.applying.lock().await)
-            } => turn,
+        let entered = match self.restart.as_ref().filter(|_| follower.is_fresh()) {
+            Some(restart) => Some((restart.enter)().await),
+            None => None,
         };
-        let drained = is_first && self.settings.drain && self.drain().await;
-        let outcome = self.apply(&released, follower.is_fresh()).await;
-        if drained {
-            self.announce(AnnouncedState::Draining, AnnouncedState::Active)
-                .await;
-            sleep(self.drain_delay).await;
-        }
-        drop(applying);
+        let mut repeats = 0;
+        let outcome = loop {
+            match self.apply_in_turn(&released, follower).await {
+                None => return,
+                Some(Err(Failure::Interrupted(cause))) if repeats < REPEATS_MAX => {
+                    info!(file = %self.id, cause, "the trial of a shared file is repeated");
+                    repeats += 1;
+                }
+                Some(outcome) => break outcome,
+            }
+        };
         let retry = outcome.as_ref().is_err_and(|failure| {
             matches!(failure, Failure::Write(..)) || self.files.phase() == Phase::Applying
         });
@@ -244,6 +254,7 @@ impl Courier {
         if retry && timeout(RETRY_INTERVAL, newer.changed()).await.is_err() {
             follower.released.mark_changed();
         } else if deferred {
+            drop(entered);
             // An app that was starting may have read the old file.
             let probe = self.start_probe();
             let is_up = async {
@@ -262,6 +273,32 @@ impl Courier {
         }
     }
 
+    /// `None` if a newer version has been released before this node's turn.
+    async fn apply_in_turn(
+        &self,
+        released: &Released,
+        follower: &Follower,
+    ) -> Option<Result<bool, Failure>> {
+        let mut newer = follower.released.clone();
+        let waiting = async {
+            let is_first = follower.is_fresh() && self.wait_for_turn(&released.version).await;
+            (is_first, self.files.0.applying.lock().await)
+        };
+        let (is_first, _applying) = tokio::select! {
+            biased;
+            _ = newer.changed() => return None,
+            turn = waiting => turn,
+        };
+        let drained = is_first && self.settings.drain && self.drain().await;
+        let outcome = self.apply(released, follower.is_fresh()).await;
+        if drained {
+            self.announce(AnnouncedState::Draining, AnnouncedState::Active)
+                .await;
+            sleep(self.drain_delay).await;
+        }
+        Some(outcome)
+    }
+
     /// Waits while a node with a smaller id tries the version. Returns whether this node has to try it.
     async fn wait_for_turn(&self, version: &str) -> bool {
         let Delivery {
@@ -270,7 +307,8 @@ impl Courier {
             settings,
             ..
         } = &self.delivery;
-        let turn = self.restart.as_ref().map(|restart| (restart.turn)());
+        // The writer may change during the wait.
+        let turn = || self.restart.as_ref().map(|restart| (restart.turn)());
         let waiting = async {
             loop {
                 let mut others = files.witnesses(id, ListenerKind::File).await;
@@ -283,7 +321,7 @@ impl Courier {
                 let has_applied = |other: &FileListener| other.version.as_deref() == Some(version);
                 let is_later = |other: &FileListener| other.node.as_str() > files.node();
                 // A restart takes its node out of rotation by itself.
-                match turn {
+                match turn() {
                     None | Some(Turn::AfterAnother) if others.iter().any(has_applied) => {
                         return false;
                     }
@@ -301,8 +339,8 @@ impl Courier {
         };
         // Long enough for every step of a trial and of its reversal.
         let limit = settings.timeout * 5 + (settings.observe + self.drain_delay) * 3;
-        let limit = limit + turn.map_or(Duration::ZERO, |_| RESTARTS_MAX);
-        timeout(limit, waiting).await.unwrap_or(turn.is_none())
+        let limit = limit + turn().map_or(Duration::ZERO, |_| RESTARTS_MAX);
+        timeout(limit, waiting).await.unwrap_or(turn().is_none())
     }
 
     /// Takes this node out of rotation, if another can serve. Returns whether it did.
@@ -427,6 +465,14 @@ impl Courier {
         // A restart has watched a new version already.
         let is_watched = is_new && self.restart.is_some();
         let observe = if is_watched { Duration::ZERO } else { observe };
+        // A node that has stopped being the writer has no app to probe.
+        if self
+            .restart
+            .as_ref()
+            .is_some_and(|restart| (restart.turn)() == Turn::AfterAnother)
+        {
+            return Ok(());
+        }
         let probe = self.start_probe();
         let began = Instant::now();
         let mut healthy_since = began;
@@ -458,6 +504,7 @@ impl Courier {
                 .map_err(|failure| match failure {
                     RestartFailure::Crashed(cause) => Failure::Reload(cause.into()),
                     RestartFailure::Erring(cause) => Failure::Erring(cause),
+                    RestartFailure::Interrupted(cause) => Failure::Interrupted(cause),
                 })?;
         }
         self.notify().await.map_err(Failure::Reload)

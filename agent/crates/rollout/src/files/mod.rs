@@ -161,6 +161,21 @@ impl Files {
         self.0.markers.get_or_init(|| data_dir.join("delivered"));
     }
 
+    /// The paths to which this node delivers a file that has a released or a gray version.
+    #[doc(hidden)]
+    pub fn managed_paths(&self) -> Vec<PathBuf> {
+        // A history that cannot be read excuses no difference between the hosts.
+        let has_version = |id: &FileId| {
+            self.load(id)
+                .is_ok_and(|history| history.current().or(history.gray()).is_some())
+        };
+        let delivered = self.0.delivered.iter();
+        delivered
+            .filter(|file| has_version(file.key()))
+            .map(|file| file.value().clone())
+            .collect()
+    }
+
     /// Keeps a delivery in progress from returning a stopping node to rotation.
     pub fn stop(&self) {
         self.0.phase.send_replace(Phase::Stopping);

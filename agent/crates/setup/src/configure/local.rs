@@ -10,6 +10,7 @@ use toml_edit::{DocumentMut, Value};
 
 use super::change::{Change, NamedFile, Phase, Records};
 use super::edits::{self, Edit};
+use super::restarts;
 use crate::apply::check_unchanged;
 use crate::apply::facts::Facts;
 use crate::apply::intent::{NewDirectory, future_owners};
@@ -161,11 +162,11 @@ fn plan(change: &Change) -> Result<Planned> {
                 .unwrap_or_default(),
         );
     }
-    // The agent reads a key or a file of variables when it starts, and a script whenever it runs that.
+    // The agent reads a key or a file of variables when it starts or that setting changes, and a script whenever it runs that.
     let has_new_input = change
         .edits
         .iter()
-        .filter(|it| it.names_file())
+        .filter(|edit| edit.names_file() && !changed.iter().any(|other| other.key == edit.key))
         .flat_map(Edit::texts)
         .any(|named| files.iter().any(|it| it.path == Path::new(&named)));
     let mut directories = Vec::new();
@@ -189,7 +190,7 @@ fn plan(change: &Change) -> Result<Planned> {
     obstacles.check()?;
     let service = Service::plan_with(&node.settings, &future_owners(&directories), None)?;
 
-    let has_new_sandbox = lacks_lines(&service.files.drop_in)?;
+    let has_new_sandbox = lacks_lines(&service.files.drop_in, !node.settings.jobs.is_empty())?;
     if has_new_sandbox {
         // `uninstall` deletes the drop-in, whatever it has been.
         files.push(HostFile {
@@ -248,6 +249,13 @@ fn plan(change: &Change) -> Result<Planned> {
     let restarts = needs_restart || has_new_sandbox || has_new_input;
     let mut site = site_steps(change, &changed, &node)?;
     let mut notes = std::mem::take(&mut site.notes);
+    if !steps.is_empty() {
+        notes.push(if restarts {
+            restarts::with_agent(&node.settings)
+        } else {
+            restarts::in_place(&changed, &old, &new)
+        });
+    }
     if change.replaced.is_empty() {
         notes.extend(merged_directories(&mut host, &changed)?);
     }
@@ -483,16 +491,16 @@ fn copies_of(host: &mut dyn Host, file: &NamedFile, replaces: bool) -> Result<Ve
 }
 
 /// Whether the installed drop-in lacks a setting that this one has. Settings that are no longer needed do no harm.
-fn lacks_lines(drop_in: &HostFile) -> Result<bool> {
+fn lacks_lines(drop_in: &HostFile, has_jobs: bool) -> Result<bool> {
     let Content::Whole(wanted) = &drop_in.content else {
         return Ok(false);
     };
     let installed = host_file::read(DROP_IN)?.unwrap_or_default();
-    let mut settings = wanted
-        .text
-        .lines()
-        .filter(|it| !it.starts_with('#') && it.contains('='));
-    Ok(settings.any(|wanted| !installed.lines().any(|it| it == wanted)))
+    Ok(restarts::needs_new_sandbox(
+        &installed,
+        &wanted.text,
+        has_jobs,
+    ))
 }
 
 /// The units that the agent runs from now on, each after its sockets.

@@ -1,5 +1,6 @@
 //! The sockets of this network namespace, from proc_pid_net(5) and sock_diag(7).
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io::{self, Read as _};
@@ -13,8 +14,12 @@ use procfs_core::net::TcpNetEntries;
 use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
 use socket2::{Domain, Protocol, Type};
 
+use super::process::{Descriptor, Process};
+
 /// The state of a listening socket, as the kernel numbers it.
 const LISTENING: u8 = 10;
+/// From here on, the kernel chooses a port anew at each start, so no client relies on it.
+pub(crate) const EPHEMERAL_MIN: u16 = 32768;
 
 /// One end of a socket.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,6 +97,38 @@ pub(crate) fn tcp_of(process: i32) -> Vec<Socket> {
         ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{process}/net/{name}")));
     let lines = texts.iter().flatten().flat_map(|text| text.lines());
     lines.filter_map(parse_any).collect()
+}
+
+/// The TCP ports on which a process, its descendants and the rest of its `unit` listen. Of the `expected` ports, it also
+/// has those that another process of the same network namespace holds, as a container engine does for its client.
+#[doc(hidden)]
+pub fn listening_ports(
+    pid: i32,
+    unit: Option<&str>,
+    expected: &BTreeSet<u16>,
+) -> io::Result<BTreeSet<u16>> {
+    let all = Process::all();
+    let mut own = Process::family(pid.unsigned_abs(), &all);
+    own.extend(
+        all.iter()
+            .filter(|process| unit.is_some() && process.unit().as_deref() == unit),
+    );
+    let mut inodes = BTreeSet::new();
+    for process in own {
+        match process.descriptors() {
+            Ok(descriptors) => inodes.extend(descriptors.iter().filter_map(Descriptor::socket)),
+            Err(error) if process.is_alive() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    let port = |socket: Socket| match socket.local {
+        Some(Address::Ip(address)) if socket.is_listening => {
+            let is_own = inodes.contains(&socket.inode) && address.port() < EPHEMERAL_MIN;
+            (is_own || expected.contains(&address.port())).then_some(address.port())
+        }
+        _ => None,
+    };
+    Ok(tcp_of(pid).into_iter().filter_map(port).collect())
 }
 
 /// All UDP sockets.

@@ -14,10 +14,8 @@ use super::site::leads_to_app;
 use crate::inspect::front::local_address;
 use crate::inspect::names;
 use crate::inspect::process::Process;
+use crate::inspect::sockets::EPHEMERAL_MIN;
 use crate::inspect::sockets::{Address, Socket};
-
-/// From here on, the kernel chooses a port anew at each start, so no client relies on it.
-const EPHEMERAL_MIN: u16 = 32768;
 
 /// A port of the app or of a service.
 #[derive(Clone, Debug, PartialEq)]

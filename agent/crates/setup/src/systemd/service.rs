@@ -52,6 +52,8 @@ const PRIMARY_DROP_IN: &str = include_str!("../../deploy/primary.conf");
 /// What [`PRIMARY_DROP_IN`] allows a database server, for a node that runs only Redis.
 const REDIS_SANDBOX: &str =
     "ProtectSystem=yes\nProtectHome=no\nPrivateTmp=no\nReadWritePaths=-/usr/local\n";
+/// As under cron, a job may write its log or a report anywhere, and send mail through a setgid program.
+pub(crate) const JOB_SANDBOX: &str = "ProtectSystem=yes\nProtectHome=no\nNoNewPrivileges=no\n";
 /// The engine's socket gives all of root's rights anyway. The servers' images need mounts, and the relays the
 /// containers' networks. If the agent is killed, so are the processes that hold the containers' leases.
 const COMPOSE_DROP_IN: &str = "
@@ -223,9 +225,11 @@ impl Service {
         if server.is_some() {
             drop_in += &format!("\n{PRIMARY_DROP_IN}");
         }
-        if !settings.jobs.is_empty() && user == "root" {
-            // As under cron, a job may write its log or a report anywhere, and send mail through a setgid program.
-            drop_in += "ProtectSystem=yes\nProtectHome=no\nNoNewPrivileges=no\n";
+        // A sandbox changes only with a restart, which the first job must not cost a database server.
+        let expects_jobs =
+            settings.needs_writer() && (server.is_some() || settings.redis.is_some());
+        if (expects_jobs || !settings.jobs.is_empty()) && user == "root" {
+            drop_in += JOB_SANDBOX;
         }
         if compose.is_some() {
             drop_in += COMPOSE_DROP_IN;

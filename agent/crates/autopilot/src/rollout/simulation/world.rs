@@ -5,16 +5,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
+use basic_agent_api_types::candidacy::Rank;
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::host::Others;
 use super::host::{Caller, Code, Effect, Host, START_TIMEOUT};
 use crate::deploy::admission::{Candidate, Response, admit};
 use crate::deploy::history;
-use crate::deploy::machine::{Action, CallError, Event, Machine, Migration, Plan, Seen, View};
-use crate::deploy::protocol::{Decision, Request, Step};
 use crate::error_rate::Responses;
+use crate::rollout::machine::{Action, CallError, Event, Machine, Migration, Plan, Seen, View};
+use crate::rollout::protocol::{Decision, Request, Step};
+use crate::rollout::{Cover, Kind};
 
 pub(super) const TICK: Duration = Duration::from_millis(250);
 const ELECTION_TIME: Duration = Duration::from_secs(1);
@@ -42,6 +45,7 @@ pub(super) struct World {
     migrated: BTreeSet<String>,
     /// How long no good version has served.
     pub(super) outage: Duration,
+    term: u64,
 }
 
 /// What is wrong with a host's connections, and until when.
@@ -61,6 +65,7 @@ pub(super) struct Coordinator {
     pub(super) began: Instant,
     pub(super) ended: Option<Instant>,
     nodes: Vec<usize>,
+    is_settings: bool,
     events: Vec<Event>,
 }
 
@@ -107,6 +112,7 @@ impl World {
             in_flight: Vec::new(),
             began_migration: BTreeSet::new(),
             outage: Duration::ZERO,
+            term: 0,
         }
     }
 
@@ -142,7 +148,6 @@ impl World {
             ..Deployment::default()
         };
         let plan = Plan {
-            nodes: admission.nodes,
             is_app_on_writer: self.is_app_on_writer,
             migration: self.migration,
             pauses,
@@ -152,18 +157,60 @@ impl World {
             observe: OBSERVE,
             start_timeout: START_TIMEOUT,
             trial_timeout: admission.trial_timeout,
+            ..Plan::of(Kind::Deployment, admission.nodes)
         };
         self.store.insert(0, record.clone());
+        self.coordinate(on, Machine::new(plan, record, self.now, self.time()), false);
+        true
+    }
+
+    /// Starts a rollout that is no deployment, on the hosts that are up. For a shared file, each has one of its own.
+    pub(super) fn roll_out(&mut self, on: usize, kind: &Kind) {
+        let mut hosts =
+            Vec::from_iter((0..self.hosts.len()).filter(|host| self.hosts[*host].is_started));
+        hosts.sort_by_key(|host| self.is_writer(*host));
+        let mut nodes = Vec::from_iter(hosts.iter().map(|host| self.hosts[*host].name.clone()));
+        if let Kind::Test { writer } = kind {
+            nodes.retain(|node| node != writer);
+        }
+        for nodes in nodes.chunks(if *kind == Kind::File { 1 } else { usize::MAX }) {
+            let is_standby = self.is_app_on_writer && !self.is_writer(self.index(&nodes[0]));
+            let kind = if *kind == Kind::File && is_standby {
+                Kind::Restart
+            } else {
+                kind.clone()
+            };
+            let is_settings = matches!(kind, Kind::Settings { .. });
+            let plan = Plan {
+                is_app_on_writer: self.is_app_on_writer,
+                observe: OBSERVE,
+                start_timeout: START_TIMEOUT,
+                ..Plan::of(kind, nodes.to_vec())
+            };
+            self.coordinate(on, Machine::unrecorded(plan, self.now), is_settings);
+        }
+    }
+
+    fn coordinate(&mut self, host: usize, machine: Machine, is_settings: bool) {
+        let nodes = machine
+            .watched()
+            .iter()
+            .map(|node| self.index(node))
+            .collect();
         self.coordinators.push(Coordinator {
-            host: on,
-            nodes: plan.nodes.iter().map(|it| self.index(it)).collect(),
-            machine: Machine::new(plan, record, self.now, self.time()),
+            host,
+            nodes,
+            is_settings,
+            machine,
             is_dead: false,
             began: self.now,
             ended: None,
             events: Vec::new(),
         });
-        true
+    }
+
+    fn runs_app(&self, host: usize) -> bool {
+        !self.is_app_on_writer || self.is_writer(host)
     }
 
     pub(super) fn decide(&mut self, coordinator: usize, decision: Decision) {
@@ -293,17 +340,37 @@ impl World {
         let has_arrived = |it: &mut InFlight| {
             it.host == index
                 && it.arrival <= self.now
-                && host
-                    .history
-                    .iter()
-                    .any(|known| known.id == it.request.deployment)
+                && (it.request.deployment.is_empty()
+                    || host
+                        .history
+                        .iter()
+                        .any(|known| known.id == it.request.deployment))
         };
         let arrived = Vec::from_iter(self.in_flight.extract_if(.., has_arrived));
         host.requests
             .extend(arrived.into_iter().map(|it| (it.caller, it.request)));
-        let runs_app = !self.is_app_on_writer || self.is_writer(index);
-        for effect in self.hosts[index].tick(runs_app, self.now) {
+        let runs_app = self.runs_app(index);
+        let rest = Vec::from_iter((0..self.hosts.len()).filter(|other| *other != index));
+        let others = Others {
+            presences: rest
+                .iter()
+                .map(|other| self.hosts[*other].presence(self.runs_app(*other), self.now))
+                .collect(),
+            is_app_on_writer: self.is_app_on_writer,
+            may_ask: self.rng.random_bool(0.5),
+        };
+        for effect in self.hosts[index].tick(runs_app, &others, self.now) {
             match effect {
+                Effect::Left(cover) => {
+                    let is_covered = rest
+                        .iter()
+                        .any(|other| self.hosts[*other].can_serve(self.runs_app(*other), self.now));
+                    assert!(
+                        is_covered || cover == Cover::Held,
+                        "the last node that serves has stopped, and its visitors are not held"
+                    );
+                }
+                Effect::Visits => self.appoint(index),
                 Effect::Responded(caller, mut result) => {
                     if self.rng.random_bool(self.loss) {
                         result = Err("the response was lost".to_owned());
@@ -343,7 +410,7 @@ impl World {
             for action in self.coordinators[index].machine.step(event, self.now) {
                 self.perform(index, action);
             }
-            if was_active {
+            if was_active && self.coordinators[index].machine.deployment().is_some() {
                 self.check_outcome(index);
             }
         }
@@ -357,7 +424,14 @@ impl World {
             nodes: BTreeMap::new(),
             responses: BTreeMap::new(),
             named_writer: self.writer.map(|(host, _)| self.hosts[host].name.clone()),
-            is_superseded: self.store[0].id != self.coordinators[index].machine.record().id,
+            is_superseded: self.coordinators[index]
+                .machine
+                .deployment()
+                .is_some_and(|id| id != self.store[0].id),
+            term: self
+                .writer
+                .filter(|(host, _)| self.is_writer(*host))
+                .map(|_| self.term),
         };
         for node in self.coordinators[index].nodes.clone() {
             let seen = match self.call(self.coordinators[index].host, node) {
@@ -370,7 +444,10 @@ impl World {
             let version = self.serving(node);
             let responses = Responses {
                 all: u64::from(version.is_some()),
-                errors: u64::from(version == Some("errors")),
+                // Every version fails while the database has no writer.
+                errors: u64::from(
+                    version.is_some_and(|version| version == "errors" || view.term.is_none()),
+                ),
             };
             view.nodes.insert(self.hosts[node].name.clone(), seen);
             view.responses
@@ -383,7 +460,8 @@ impl World {
         let fails = self.rng.random_bool(self.loss);
         let lost = || Err(CallError::of("the call was lost"));
         let record = self.coordinators[index].machine.record();
-        let is_advancing = record.error.is_none();
+        let is_deployment = !record.id.is_empty();
+        let is_advancing = is_deployment && record.error.is_none();
         let event = match action {
             Action::Store(_) if fails => Event::Stored(Err("the disk is full".to_owned())),
             Action::Store(record) => {
@@ -405,7 +483,7 @@ impl World {
             }
             Action::Call(call, node, request) => {
                 let host = self.index(&node);
-                let changes_code = request.step == Step::Install;
+                let changes_code = is_deployment && request.step == Step::Install;
                 assert!(
                     !(changes_code && self.hosts[host].job.is_some()),
                     "an update changes a job's code"
@@ -419,6 +497,7 @@ impl World {
                 let caller = Caller {
                     coordinator: index,
                     call,
+                    is_settings: self.coordinators[index].is_settings,
                 };
                 self.in_flight.push(InFlight {
                     arrival: self.now + TICK * delay,
@@ -477,7 +556,11 @@ impl World {
         Candidate {
             node: self.hosts[index].name.clone(),
             is_witness: false,
-            is_last_resort: false,
+            rank: if self.hosts[index].is_drained {
+                Rank::LastResort
+            } else {
+                Rank::Fit
+            },
             is_serving: self.serving(index).is_some(),
             response,
         }
@@ -499,13 +582,14 @@ impl World {
     /// The old writer's job ends with its role.
     fn appoint(&mut self, host: usize) {
         self.writer = Some((host, self.now + ELECTION_TIME));
+        self.term += 1;
         self.hosts.iter_mut().for_each(|it| it.job = None);
     }
 
     fn coordinates(&self, host: usize) -> bool {
         self.coordinators
             .iter()
-            .any(|it| it.host == host && it.is_active())
+            .any(|it| it.host == host && it.is_active() && it.machine.deployment().is_some())
     }
 
     fn is_writer(&self, host: usize) -> bool {

@@ -5,25 +5,27 @@ use std::time::Instant;
 
 use basic_agent_api_types::autopilot::ServiceProcess;
 
-use crate::deploy::protocol::Fitness;
 use crate::error_rate::Responses;
+use crate::rollout::protocol::Fitness;
 
 #[derive(Clone, Debug)]
-pub(in crate::deploy) struct View {
+pub(crate) struct View {
     /// When the nodes were asked. A view says nothing about what has ended after this.
-    pub(in crate::deploy) asked: Instant,
+    pub(crate) asked: Instant,
     /// Every node of the plan.
-    pub(in crate::deploy) nodes: BTreeMap<String, Seen>,
+    pub(crate) nodes: BTreeMap<String, Seen>,
     /// What each node's app has responded since the previous view.
-    pub(in crate::deploy) responses: BTreeMap<String, Responses>,
+    pub(crate) responses: BTreeMap<String, Responses>,
     /// The node that the writer record names. It may not accept writes yet.
-    pub(in crate::deploy) named_writer: Option<String>,
+    pub(crate) named_writer: Option<String>,
+    /// The writer's term, as it was after the nodes had been asked. `None` if a store lacks a working writer.
+    pub(crate) term: Option<u64>,
     /// A later deployment has begun, because its coordinator took this one's for dead.
-    pub(in crate::deploy) is_superseded: bool,
+    pub(crate) is_superseded: bool,
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::deploy) enum Seen {
+pub(crate) enum Seen {
     Up(Box<Report>),
     /// It seems to be up, and a call has failed. Nothing follows from that about its state.
     Silent,
@@ -31,14 +33,16 @@ pub(in crate::deploy) enum Seen {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::deploy) struct Report {
-    pub(in crate::deploy) fitness: Fitness,
+pub(crate) struct Report {
+    pub(crate) fitness: Fitness,
     /// Its app, services and jobs.
-    pub(in crate::deploy) services: Vec<ServiceProcess>,
-    /// By its candidacy, the election would let it keep the writer's role.
-    pub(in crate::deploy) is_eligible: bool,
+    pub(crate) services: Vec<ServiceProcess>,
+    /// Why the election would not let it keep the writer's role, by its candidacy.
+    pub(crate) obstacle: Option<String>,
+    /// The same without the conditions that a new version may end.
+    pub(crate) lasting_obstacle: Option<String>,
     /// The coordinator's proxy sends it requests, or an operator has taken it out of rotation.
-    pub(in crate::deploy) is_in_rotation: bool,
+    pub(crate) is_in_rotation: bool,
 }
 
 impl View {
@@ -47,6 +51,13 @@ impl View {
             Seen::Up(report) => Some(report),
             Seen::Silent | Seen::Down => None,
         }
+    }
+
+    pub(super) fn has_other_rollout(&self) -> bool {
+        self.nodes
+            .keys()
+            .filter_map(|node| self.report(node))
+            .any(|report| report.fitness.has_other_rollout)
     }
 
     pub(super) fn is_down(&self, node: &str) -> bool {

@@ -5,15 +5,19 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::condition::{Condition, Observer};
 
-use super::plan::Plan;
+use super::disturbance::Disturbance;
+use super::plan::{Kind, Plan};
 use super::view::{Seen, View};
 use super::{HANDOVER_TIMEOUT, SILENCE_MAX};
 use crate::error_rate::Responses;
 
 #[derive(Debug)]
 pub(super) struct Trial {
-    /// The id of the deployment.
-    deployment: String,
+    /// The id of the deployment, if the new version is one.
+    deployment: Option<String>,
+    pub(super) disturbance: Disturbance,
+    /// The node with the old version to which the writer's role has gone.
+    pub(super) displaced_by: Option<String>,
     is_app_on_writer: bool,
     start_limit: Duration,
     /// The limit is shorter than `[app] start_timeout`.
@@ -44,7 +48,9 @@ struct Node {
 impl Trial {
     pub(super) fn new(deployment: &str, plan: &Plan, now: Instant) -> Self {
         Self {
-            deployment: deployment.to_owned(),
+            deployment: (plan.kind == Kind::Deployment).then(|| deployment.to_owned()),
+            disturbance: Disturbance::default(),
+            displaced_by: None,
             is_app_on_writer: plan.is_app_on_writer,
             start_limit: plan.start_limit(),
             is_limit_short: plan.start_limit() < plan.start_timeout,
@@ -52,7 +58,7 @@ impl Trial {
             has_writer_since: (plan.nodes.len() == 1).then_some(now),
             lacks_writer_since: None,
             counted_until: None,
-            baseline: Responses::default(),
+            baseline: plan.baseline,
             responses: Responses::default(),
             is_serving: false,
         }
@@ -78,6 +84,13 @@ impl Trial {
         self.has_writer_since = Some(now);
     }
 
+    /// Begins anew with the next handover.
+    pub(super) fn repeat(&mut self) {
+        self.has_writer_since = None;
+        self.lacks_writer_since = None;
+        self.disturbance = Disturbance::default();
+    }
+
     /// Whether the last view showed the new version ready wherever it must run.
     pub(super) fn is_serving(&self) -> bool {
         self.is_serving
@@ -95,8 +108,20 @@ impl Trial {
 
     /// Fails with the cause if the new version has failed.
     pub(super) fn judge(&mut self, view: &View, is_paused: bool) -> Result<(), String> {
-        self.count(view, is_paused);
-        self.is_serving = true;
+        self.displaced_by = None;
+        // The rollout's own handover disturbs nothing.
+        let is_planned =
+            self.is_app_on_writer && self.has_writer_since.is_none_or(|since| view.asked < since);
+        if !is_planned {
+            let has_rival =
+                self.deployment.is_some() && !self.nodes.is_empty() && view.has_other_rollout();
+            self.disturbance
+                .observe(view.term.filter(|_| !has_rival), view.asked);
+        }
+        if !self.disturbance.is_ongoing {
+            self.count(view, is_paused);
+        }
+        self.is_serving = !self.disturbance.is_ongoing;
         let is_due = |node: &Node| node.confirmed.is_some_and(|at| at <= view.asked);
         let due = self.nodes.iter().filter(|(_, node)| is_due(node));
         let due = Vec::from_iter(due.map(|(name, _)| name.clone()));
@@ -123,6 +148,10 @@ impl Trial {
         let since = self.counted_until.replace(view.asked);
         for (name, responses) in &view.responses {
             match self.nodes.get(name) {
+                // A node that restarts for a file serves with the old one until it has drained.
+                Some(node)
+                    if self.deployment.is_none()
+                        && node.confirmed.is_none_or(|at| since < Some(at)) => {}
                 Some(node) if since >= Some(node.started) => {
                     self.responses = self.responses.plus(*responses);
                 }
@@ -149,8 +178,13 @@ impl Trial {
         };
         node.silent_since = None;
         // A node that has lost contact with the coordinator returns to the previous version by itself.
-        if report.fitness.installed.as_ref() != Some(&self.deployment) {
+        if self.deployment.is_some() && report.fitness.installed != self.deployment {
             return Err(format!("{name} no longer has the new version"));
+        }
+        if self.disturbance.is_ongoing {
+            node.observer = Observer::default();
+            node.starting_since = None;
+            return Ok(false);
         }
         let condition = node.observer.observe(&report.services);
         if condition != Condition::Starting {
@@ -185,7 +219,14 @@ impl Trial {
             self.lacks_writer_since = None;
             Ok(true)
         } else if let Some(writer) = writers.first() {
+            self.displaced_by = Some((*writer).clone());
             Err(format!("{writer} has become the writer before its update"))
+        } else if let Some(writer) = view
+            .named_writer
+            .as_ref()
+            .filter(|writer| !view.nodes.contains_key(*writer))
+        {
+            Err(format!("{writer} has become the writer"))
         } else if has_lasted(&mut self.lacks_writer_since, view, HANDOVER_TIMEOUT) {
             Err("no node with the new version is the writer".to_owned())
         } else {

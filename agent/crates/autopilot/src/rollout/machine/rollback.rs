@@ -1,16 +1,17 @@
 //! The stages after a failure.
 //!
-//! The coordinator only moves the visitors to a node that still has the previous version. Once the record says that
+//! For a deployment, the coordinator only moves the visitors to a node that still has the previous version. Once the record says that
 //! the deployment is being rolled back, each node installs that version by itself, as it would if the coordinator died.
+//! The nodes take turns for that, as they do when a shared file is taken back.
 
 use std::time::Instant;
 
 use basic_agent_api_types::deploy::DeploymentState;
 use tracing::debug;
 
-use super::plan::{Migration, Stage};
+use super::plan::{Kind, Migration, Plan, Stage};
 use super::{Machine, Poll, Progress};
-use crate::deploy::protocol::Step;
+use crate::rollout::protocol::Step;
 
 impl Machine {
     /// Replaces the remaining stages with the rollback's, unless it has failed already.
@@ -18,18 +19,47 @@ impl Machine {
         if !self.is_advancing() {
             return;
         }
-        debug!(cause, "a deployment turns back");
+        debug!(cause, "a rollout turns back");
         self.record.error = Some(cause);
         self.record.is_paused = false;
         self.note_change(now);
         self.stages.clear();
         self.progress = None;
+        match self.plan.kind {
+            Kind::Deployment => self.undo_deployment(now),
+            Kind::Settings { .. } => self.undo_settings(),
+            Kind::File | Kind::Restart | Kind::Test { .. } => self.stages.push_back(Stage::End),
+        }
+    }
+
+    fn undo_settings(&mut self) {
+        for node in self.touched.iter().rev() {
+            // A node that fails to apply a change takes it back by itself, and only has to end its turn.
+            let skipped = if self.last_steps[node] == Step::Install {
+                2
+            } else {
+                0
+            };
+            self.stages
+                .extend(Plan::change(node, Step::Revert).into_iter().skip(skipped));
+        }
+        self.stages.extend(self.plan.return_role());
+        self.stages.push_back(Stage::End);
+    }
+
+    fn undo_deployment(&mut self, now: Instant) {
         let is_untouched = |node: &&String| {
             !self.touched.contains(node) && self.require_contact(node, now).is_ok()
         };
         let untouched = self.plan.nodes.iter().filter(is_untouched);
         // After a failover, the role stays where it is. Otherwise the last node is the one that had it.
-        let fallback = untouched.max_by_key(|it| self.is_writer(it)).cloned();
+        let is_candidate = |node: &str| {
+            self.report(node)
+                .is_none_or(|report| report.lasting_obstacle.is_none())
+        };
+        let fallback = untouched
+            .max_by_key(|node| (self.is_writer(node), is_candidate(node)))
+            .cloned();
         if let Some(node) = &fallback {
             if self.last_steps.contains_key(node) {
                 self.stages
@@ -54,9 +84,13 @@ impl Machine {
 
     pub(super) fn announce_rollback(&mut self, has_fallback: bool, now: Instant) {
         let Some(previous) = self.record.previous.clone() else {
-            if has_fallback && !self.plan.has_own_image {
-                self.record.held.clone_from(&self.touched);
-            }
+            // Without a fallback, the nodes that have the whole new version serve.
+            let is_half_installed =
+                |node: &String| self.touched.len() > 1 && self.last_steps[node] == Step::Install;
+            let is_held = |node: &&String| {
+                !self.plan.has_own_image && (has_fallback || is_half_installed(node))
+            };
+            self.record.held = self.touched.iter().filter(is_held).cloned().collect();
             return self.end(DeploymentState::Failed, now);
         };
         self.record.state = DeploymentState::RollingBack;
@@ -69,7 +103,9 @@ impl Machine {
             return Poll::Pending;
         };
         // A node may have to end the new version's script before it can run the old one's.
-        let limit = 2 * self.plan.script_timeout + self.plan.start_timeout;
+        let turns = u32::try_from(self.touched.len()).unwrap_or(u32::MAX);
+        let limit =
+            self.plan.script_timeout + turns * (self.plan.script_timeout + self.plan.start_timeout);
         let mut missing = Vec::new();
         for node in &self.touched {
             let fitness = view.report(node).map(|it| &it.fitness);
@@ -108,7 +144,7 @@ impl Machine {
         let is_offered = |node: &&String| match self.last_steps[*node] {
             Step::AwaitMigration | Step::Activate => true,
             Step::Migrate => self.plan.migration == Migration::OnWriter,
-            Step::Withdraw | Step::Install => false,
+            Step::Withdraw | Step::Install | Step::Revert | Step::Commit | Step::Visit => false,
         };
         self.touched.iter().filter(is_offered).cloned().collect()
     }

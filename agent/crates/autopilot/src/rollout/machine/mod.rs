@@ -1,4 +1,4 @@
-//! The coordinator of one deployment, as a state machine. No IO.
+//! The coordinator of one rollout of any kind, as a state machine. No IO.
 //!
 //! [`Machine::step`] takes an event and returns the actions that follow from it. The driver performs those, and
 //! supplies a new [`View`] of the nodes several times a second. Views also carry the passing of time.
@@ -12,9 +12,12 @@
 //! - The writer's role is never given to a node between its withdrawal and the step that ends it.
 //! - The outcome rests on what the nodes report of their disks, and never on the calls that have succeeded.
 //! - Every stage but the pause has a time limit.
+//! - A `disturbance` is not held against the new version, whose trial begins anew after it.
 
+mod disturbance;
 mod plan;
 mod rollback;
+mod stages;
 mod trial;
 mod view;
 
@@ -26,22 +29,29 @@ use basic_agent_api_types::deploy::{Deployment, DeploymentState, DeploymentStep}
 use basic_agent_api_types::rfc3339;
 use tracing::debug;
 
+pub use self::plan::Kind;
 use self::plan::Stage;
-pub(super) use self::plan::{Migration, Plan};
+pub(crate) use self::plan::{Migration, Plan};
 use self::trial::Trial;
-pub(super) use self::view::{Report, Seen, View};
+pub(crate) use self::view::{Report, Seen, View};
 use super::protocol::{Decision, Request, Step};
 
 /// A standby that has just returned to the rotation may need this long to qualify as the writer.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that is busy with a build may miss calls. After this long without a response, it counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How long a node that has restarted or given up the writer's role may take to be an in-sync standby again.
+const SYNC_MAX: Duration = Duration::from_secs(120);
+/// A longer wait for that gets a line in the record.
+const SYNC_NOTICE: Duration = Duration::from_secs(3);
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A site may have no visitors just then, or only ports whose connections are forwarded unread.
 const UNSEEN: &str = "note: the proxy saw no response of this version, so only its health checks were judged; try the site yourself";
 
 #[derive(Debug)]
-pub(super) enum Event {
+pub(crate) enum Event {
+    /// For a driver that observes only when the machine waits.
+    Started,
     Observed(View),
     /// The result of [`Action::Call`] or [`Action::HandOver`].
     Returned(CallId, Result<(), CallError>),
@@ -52,7 +62,7 @@ pub(super) enum Event {
 
 /// The driver reports the result of each as an event, within a bounded time.
 #[derive(Debug)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Call(CallId, String, Request),
     /// Makes this node the writer, by a vote.
     HandOver(CallId, String),
@@ -60,17 +70,17 @@ pub(super) enum Action {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct CallId(u64);
+pub(crate) struct CallId(u64);
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct CallError {
-    pub(super) cause: String,
+pub(crate) struct CallError {
+    pub(crate) cause: String,
     /// The last lines of a script that has failed.
-    pub(super) output: Vec<String>,
+    pub(crate) output: Vec<String>,
 }
 
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(crate) struct Machine {
     plan: Plan,
     record: Deployment,
     /// One moment on both clocks, from which the times in the record are derived.
@@ -87,6 +97,10 @@ pub(super) struct Machine {
     last_steps: BTreeMap<String, Step>,
     /// The nodes whose code may have changed, in order.
     touched: Vec<String>,
+    /// A start or a trial has been repeated because of a disturbance. That happens only once.
+    has_repeated: bool,
+    /// Why the first writer has not got its role back.
+    pub(crate) return_error: Option<String>,
     last_call: CallId,
     actions: Vec<Action>,
 }
@@ -96,6 +110,8 @@ pub(super) struct Machine {
 struct Progress {
     began: Instant,
     call: Call,
+    /// When the call returned.
+    returned: Instant,
     /// A handover or a pause has added its line to the record.
     is_noted: bool,
     /// Why the last attempt at a handover has failed.
@@ -127,7 +143,7 @@ enum Poll {
 
 impl Machine {
     /// `record` has been stored. It is `time` at `now`.
-    pub(super) fn new(plan: Plan, record: Deployment, now: Instant, time: SystemTime) -> Self {
+    pub(crate) fn new(plan: Plan, record: Deployment, now: Instant, time: SystemTime) -> Self {
         Self {
             stages: plan.stages(&record.version),
             trial: Trial::new(&record.id, &plan, now),
@@ -141,21 +157,52 @@ impl Machine {
             last_steps: BTreeMap::new(),
             touched: Vec::new(),
             last_call: CallId::default(),
+            has_repeated: false,
+            return_error: None,
             actions: Vec::new(),
         }
     }
 
-    pub(super) fn record(&self) -> &Deployment {
+    /// For the kinds whose record only collects the lines for the operator.
+    pub(crate) fn unrecorded(plan: Plan, now: Instant) -> Self {
+        let record = Deployment {
+            state: DeploymentState::Running,
+            ..Deployment::default()
+        };
+        Self::new(plan, record, now, SystemTime::UNIX_EPOCH)
+    }
+
+    /// The id of its deployment, if it is one.
+    pub(crate) fn deployment(&self) -> Option<&str> {
+        (self.plan.kind == Kind::Deployment).then_some(&self.record.id)
+    }
+
+    /// The nodes that its views must have.
+    pub(crate) fn watched(&self) -> Vec<String> {
+        let mut nodes = self.plan.nodes.clone();
+        if let Kind::Test { writer } = &self.plan.kind {
+            nodes.push(writer.clone());
+        }
+        nodes
+    }
+
+    /// Whether clearly more of the new version's responses were errors than of the old one's.
+    pub(crate) fn has_more_errors(&self) -> bool {
+        self.trial.judge_responses().is_err()
+    }
+
+    pub(crate) fn record(&self) -> &Deployment {
         &self.record
     }
 
     /// Whether the outcome is stored.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         !self.record.state.is_active() && self.store == Store::Clean
     }
 
-    pub(super) fn step(&mut self, event: Event, now: Instant) -> Vec<Action> {
+    pub(crate) fn step(&mut self, event: Event, now: Instant) -> Vec<Action> {
         match event {
+            Event::Started => {}
             Event::Observed(view) => self.observe(view, now),
             Event::Returned(id, result) => {
                 // The response to a stage that a failure has cut short is of no interest.
@@ -163,6 +210,7 @@ impl Machine {
                     && matches!(progress.call, Call::Outstanding(awaited) if awaited == id)
                 {
                     progress.call = Call::Returned(result);
+                    progress.returned = now;
                 }
             }
             Event::Stored(result) => self.note_stored(result, now),
@@ -193,9 +241,37 @@ impl Machine {
             let cause = || "a later deployment has replaced it".to_owned();
             self.record.error.get_or_insert_with(cause);
             self.end(DeploymentState::Interrupted, now);
-        } else if let Err(cause) = verdict {
+        } else if let Err(cause) = verdict
+            && !self.repeat_trial(now)
+        {
             self.fail(cause, now);
         }
+    }
+
+    /// Hands the role to the first node again, if a failover or an operator has taken it away during the trial.
+    fn repeat_trial(&mut self, now: Instant) -> bool {
+        let is_watching = matches!(
+            self.stages.front(),
+            Some(Stage::Watch(_) | Stage::AwaitRotation(_))
+        );
+        let first = self.plan.nodes[0].clone();
+        let may_repeat = is_watching && !self.has_repeated && self.report(&first).is_some();
+        let Some(writer) = self.trial.displaced_by.clone().filter(|_| may_repeat) else {
+            return false;
+        };
+        self.has_repeated = true;
+        self.trial.repeat();
+        self.progress = None;
+        self.note(
+            format!("{writer} has become the writer meanwhile, so the trial begins again"),
+            now,
+        );
+        self.prepend([
+            Stage::AwaitJobs(writer),
+            Stage::HandOver(first.clone()),
+            Stage::AwaitRotation(first),
+        ]);
+        true
     }
 
     fn note_stored(&mut self, result: Result<(), String>, now: Instant) {
@@ -237,14 +313,16 @@ impl Machine {
             }
             let Some(stage) = self.stages.pop_front() else {
                 assert!(self.is_advancing(), "a rollback ends with an outcome");
-                assert_eq!(self.touched, self.plan.nodes);
-                if !self.trial.has_responses() {
-                    self.note(UNSEEN.to_owned(), now);
+                if self.plan.kind == Kind::Deployment {
+                    assert_eq!(self.touched, self.plan.nodes);
+                    if !self.trial.has_responses() {
+                        self.note(UNSEEN.to_owned(), now);
+                    }
                 }
                 return self.end(DeploymentState::Succeeded, now);
             };
             let mut progress = self.progress.take().unwrap_or_else(|| {
-                debug!(?stage, "a deployment enters a stage");
+                debug!(?stage, "a rollout enters a stage");
                 Progress::new(now)
             });
             match self.poll(&stage, &mut progress, now) {
@@ -254,218 +332,23 @@ impl Machine {
                     self.progress = Some(progress);
                     return;
                 }
-                Err(cause) if self.is_advancing() => self.fail(cause, now),
+                Err(cause) if matches!(stage, Stage::ReturnRole(_)) => {
+                    self.note(
+                        format!("warning: another node stays the writer: {cause}"),
+                        now,
+                    );
+                    self.return_error = Some(cause);
+                }
+                // A standby that fails its test is a result, and the others are still tested.
+                Err(cause)
+                    if self.is_advancing() && !matches!(stage, Stage::Call(_, Step::Visit)) =>
+                {
+                    self.fail(cause, now);
+                }
                 // A rollback goes on. Its outcome shows what the nodes have in the end.
                 Err(cause) => self.note(format!("warning: {cause}"), now),
             }
         }
-    }
-
-    /// A stage that is done may put further ones at the front.
-    fn poll(
-        &mut self,
-        stage: &Stage,
-        progress: &mut Progress,
-        now: Instant,
-    ) -> Result<Poll, String> {
-        match stage {
-            Stage::Note(text) => self.note(text.clone(), now),
-            Stage::NoteMigration(node) => {
-                self.record.migrated_at = Some(self.time(now));
-                self.note(format!("migrating on {node}"), now);
-            }
-            Stage::Call(node, step) => return self.call(node, *step, progress, now),
-            Stage::AwaitJobs(node) => return self.await_jobs(node, progress, now),
-            Stage::HandOver(node) => return self.hand_over(node, progress, now),
-            Stage::AwaitRotation(node) => {
-                let report = self.fresh(progress).and_then(|it| it.report(node));
-                // After a failover, the writer is another node.
-                let has_moved = self.plan.is_app_on_writer && !self.is_writer(node);
-                let is_used = has_moved || report.is_some_and(|it| it.is_in_rotation);
-                return self.await_serving(is_used, Duration::ZERO, progress, now);
-            }
-            Stage::Watch(time) => {
-                let is_over = self
-                    .fresh(progress)
-                    .is_some_and(|it| it.asked >= progress.began + *time);
-                if is_over {
-                    self.trial.judge_responses()?;
-                }
-                return self.await_serving(is_over, *time, progress, now);
-            }
-            Stage::Pause => return Ok(self.pause(progress, now)),
-            Stage::DivertRequests(node) if self.trial.lacks_requests() => {
-                self.prepend(self.plan.watch(&self.record.version));
-                self.prepend([Stage::Call(node.clone(), Step::Withdraw)]);
-            }
-            Stage::WatchWorkers(node) if self.runs_workers(node) => {
-                self.prepend(self.plan.watch(&self.record.version));
-            }
-            Stage::DivertRequests(_) | Stage::WatchWorkers(_) => {}
-            Stage::FallBack(node) => self.fall_back(node.as_deref(), now),
-            Stage::AnnounceRollback { has_fallback } => self.announce_rollback(*has_fallback, now),
-            Stage::AwaitReturn => return Ok(self.await_return(progress, now)),
-        }
-        Ok(Poll::Done)
-    }
-
-    fn call(
-        &mut self,
-        node: &str,
-        step: Step,
-        progress: &mut Progress,
-        now: Instant,
-    ) -> Result<Poll, String> {
-        match &progress.call {
-            Call::Idle => {
-                // A node that is lost keeps the code that it has, and must not count as changed.
-                self.require_contact(node, now)?;
-                progress.call = Call::Outstanding(self.request(node, step, now));
-                Ok(Poll::Pending)
-            }
-            // A host that has died does not close its connection.
-            Call::Outstanding(_) => self.require_contact(node, now).map(|()| Poll::Pending),
-            Call::Returned(Ok(())) => {
-                self.record.is_migrated |= step == Step::Migrate;
-                if step == Step::Activate && self.is_advancing() {
-                    self.trial.confirm(node, now);
-                }
-                Ok(Poll::Done)
-            }
-            Call::Returned(Err(error)) => {
-                if self.is_advancing() {
-                    self.record.output.clone_from(&error.output);
-                }
-                Err(format!("{node}: {}", error.cause))
-            }
-        }
-    }
-
-    fn request(&mut self, node: &str, step: Step, now: Instant) -> CallId {
-        let last = self.last_steps.insert(node.to_owned(), step);
-        match step {
-            Step::Install => {
-                assert!(last == Some(Step::Withdraw) || self.plan.nodes.len() == 1);
-                self.touched.push(node.to_owned());
-                self.record.changed_by_hand.retain(|it| it != node);
-            }
-            Step::Migrate => {
-                assert!(matches!(last, Some(Step::Install | Step::AwaitMigration)));
-                assert!(!self.record.is_migrated && self.touched.len() == 1);
-            }
-            Step::Activate if self.is_advancing() => {
-                assert!(self.record.is_migrated || self.plan.migration == Migration::None);
-                self.trial.start(node, now);
-            }
-            Step::Activate | Step::Withdraw | Step::AwaitMigration => {}
-        }
-        let request = Request {
-            deployment: self.record.id.clone(),
-            step,
-            start_timeout: self.is_advancing().then(|| self.plan.start_limit()),
-        };
-        let id = self.next_call();
-        self.actions
-            .push(Action::Call(id, node.to_owned(), request));
-        id
-    }
-
-    /// A handover would interrupt the writer's scheduled runs, and an update would change their code. Only each job's
-    /// first run is awaited, because jobs that overlap may never leave a pause.
-    fn await_jobs(
-        &mut self,
-        node: &str,
-        progress: &mut Progress,
-        now: Instant,
-    ) -> Result<Poll, String> {
-        self.require_contact(node, now)?;
-        // A node that does not respond may be in the middle of a job.
-        let Some(report) = self.fresh(progress).and_then(|it| it.report(node)) else {
-            return Ok(Poll::Pending);
-        };
-        let mut is_over = true;
-        for (job, run) in report.fitness.runs.clone() {
-            if !progress.runs.contains_key(&job) {
-                self.note(format!("waiting for the job {job} on {node}"), now);
-            }
-            is_over &= *progress.runs.entry(job).or_insert(run) != run;
-        }
-        Ok(Poll::when(
-            is_over || now >= progress.began + self.plan.script_timeout,
-        ))
-    }
-
-    fn hand_over(
-        &mut self,
-        node: &str,
-        progress: &mut Progress,
-        now: Instant,
-    ) -> Result<Poll, String> {
-        // A rollback also comes here if it has failed to reach the node for its activation.
-        self.require_contact(node, now)?;
-        let last_step = self.last_steps.get(node);
-        assert!(matches!(
-            last_step,
-            None | Some(Step::Activate | Step::AwaitMigration)
-        ));
-        let Some(view) = self.fresh(progress) else {
-            return Ok(Poll::Pending);
-        };
-        let is_named = view.named_writer.as_deref() == Some(node);
-        let is_eligible = view.report(node).is_some_and(|it| it.is_eligible);
-        if view.is_writer(node) {
-            self.trial.note_handover(now);
-            return Ok(Poll::Done);
-        } else if now > progress.began + HANDOVER_TIMEOUT {
-            let cause = progress
-                .refusal
-                .as_deref()
-                .unwrap_or("it has not taken over");
-            return Err(format!("cannot make {node} the writer: {cause}"));
-        } else if !std::mem::replace(&mut progress.is_noted, true) {
-            self.note(format!("handing over to {node}"), now);
-        }
-        match &progress.call {
-            Call::Idle if is_eligible && !is_named => {
-                let id = self.next_call();
-                progress.call = Call::Outstanding(id);
-                self.actions.push(Action::HandOver(id, node.to_owned()));
-            }
-            // The next view decides about another attempt.
-            Call::Returned(result) => {
-                progress.refusal = result.clone().err().map(|it| it.cause);
-                progress.call = Call::Idle;
-            }
-            Call::Idle | Call::Outstanding(_) => {}
-        }
-        Ok(Poll::Pending)
-    }
-
-    /// Waits for `condition`, which is expected after `time`, and for a view in which the new version serves.
-    fn await_serving(
-        &self,
-        condition: bool,
-        time: Duration,
-        progress: &Progress,
-        now: Instant,
-    ) -> Result<Poll, String> {
-        // The trial has limits for a single start. This one ends a series of them.
-        let limit = self.plan.start_timeout + self.plan.start_limit();
-        if condition && self.fresh(progress).is_some() && self.trial.is_serving() {
-            Ok(Poll::Done)
-        } else if now > progress.began + time + limit {
-            Err(format!("the new version does not serve after {limit:?}"))
-        } else {
-            Ok(Poll::Pending)
-        }
-    }
-
-    fn pause(&mut self, progress: &mut Progress, now: Instant) -> Poll {
-        if !std::mem::replace(&mut progress.is_noted, true) {
-            self.record.is_paused = true;
-            self.note(format!("paused after {}", self.plan.nodes[0]), now);
-        }
-        Poll::when(!self.record.is_paused)
     }
 
     fn end(&mut self, state: DeploymentState, now: Instant) {
@@ -519,6 +402,10 @@ impl Machine {
         }
     }
 
+    fn report(&self, node: &str) -> Option<&Report> {
+        self.view.as_ref()?.report(node)
+    }
+
     fn is_down(&self, node: &str) -> bool {
         self.view.as_ref().is_some_and(|it| it.is_down(node))
     }
@@ -556,6 +443,7 @@ impl Machine {
 
     fn note_change(&mut self, now: Instant) {
         self.store = match self.store {
+            _ if self.plan.kind != Kind::Deployment => Store::Clean,
             Store::Clean => Store::Due(now),
             Store::Due(due) => Store::Due(due),
             Store::Writing { .. } => Store::Writing { has_changed: true },
@@ -571,6 +459,7 @@ impl Progress {
     fn new(now: Instant) -> Self {
         Self {
             began: now,
+            returned: now,
             call: Call::Idle,
             is_noted: false,
             refusal: None,
@@ -586,7 +475,7 @@ impl Poll {
 }
 
 impl CallError {
-    pub(super) fn of(cause: impl ToString) -> Self {
+    pub(crate) fn of(cause: impl ToString) -> Self {
         Self {
             cause: cause.to_string(),
             output: Vec::new(),

@@ -9,9 +9,11 @@ use basic_agent_api_types::autopilot::{Phase, ServiceKind, ServiceProcess};
 use basic_agent_api_types::condition::Condition;
 use basic_agent_api_types::deploy::Deployment;
 
-use crate::deploy::history::{self, Duty};
-use crate::deploy::machine::{CallId, Report};
-use crate::deploy::protocol::{Fitness, Request, Step};
+use super::turns::Turn;
+use crate::deploy::history::{self, Disk, Duty};
+use crate::rollout::cover::{Cover, Presence};
+use crate::rollout::machine::{CallId, Report};
+use crate::rollout::protocol::{Fitness, Request, Step};
 
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,6 +36,8 @@ pub(super) struct Code {
 pub(super) struct Caller {
     pub(super) coordinator: usize,
     pub(super) call: CallId,
+    /// It is a change of the settings, whose turn lasts for several steps.
+    pub(super) is_settings: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +55,12 @@ pub(super) struct Host {
     pub(super) is_withdrawn: bool,
     /// The scheduled run that is in progress: when it began, and when it ends.
     pub(super) job: Option<(SystemTime, Instant)>,
+    pub(super) is_drained: bool,
+    /// Its update script fails for every version but the first, and so does a change of its settings.
+    pub(super) is_faulty: bool,
+    /// How many changes of the settings it has.
+    pub(super) settings: i32,
+    pub(super) turn: Turn,
     holds_launches: bool,
     crashes: u64,
     work: Option<Work>,
@@ -71,12 +81,24 @@ struct Work {
     ends: Instant,
 }
 
+/// What a host learns of the cluster when it asks for its turn.
+pub(super) struct Others {
+    pub(super) presences: Vec<Presence>,
+    pub(super) is_app_on_writer: bool,
+    /// Its backoff has ended.
+    pub(super) may_ask: bool,
+}
+
 /// What a host has done in one tick.
 pub(super) enum Effect {
     Responded(Caller, Result<(), String>),
     BeganMigration(Code),
     Migrated(Code),
     Launched(Code),
+    /// It was serving, and stops on purpose.
+    Left(Cover),
+    /// It takes the writer's role for a test.
+    Visits,
 }
 
 impl Code {
@@ -101,6 +123,10 @@ impl Host {
             is_withdrawn: false,
             job: None,
             holds_launches: false,
+            is_drained: false,
+            is_faulty: false,
+            settings: 0,
+            turn: Turn::default(),
             crashes: 0,
             work: None,
         }
@@ -114,6 +140,9 @@ impl Host {
             is_up: false,
             is_started: false,
             disk: self.disk.take(),
+            is_drained: self.is_drained,
+            is_faulty: self.is_faulty,
+            settings: self.settings,
             ..Self::new(self.name.clone(), placeholder, history)
         };
     }
@@ -125,7 +154,28 @@ impl Host {
     }
 
     pub(super) fn is_eligible(&self) -> bool {
-        self.is_up && self.is_started && !self.is_withdrawn
+        self.is_up && self.is_started && !self.is_withdrawn && !self.is_drained
+    }
+
+    /// A standby without an app counts if it could become the writer.
+    pub(super) fn can_serve(&self, runs_app: bool, now: Instant) -> bool {
+        if runs_app {
+            self.serving(now).is_some()
+        } else {
+            self.is_eligible()
+        }
+    }
+
+    pub(super) fn presence(&self, runs_app: bool, now: Instant) -> Presence {
+        if self.turn.is_declared() {
+            Presence::Stopping
+        } else if !self.is_up || self.is_drained {
+            Presence::Absent
+        } else if self.can_serve(runs_app, now) && self.work.is_none() {
+            Presence::Serving
+        } else {
+            Presence::Returning
+        }
     }
 
     /// The version whose app takes requests here now.
@@ -147,6 +197,11 @@ impl Host {
             is_busy: self.is_migrating(),
             is_writer,
             is_withdrawn: self.is_withdrawn,
+            has_other_rollout: self.turn.is_lent()
+                || self
+                    .work
+                    .as_ref()
+                    .is_some_and(|work| work.code.id.is_empty()),
             is_settled: !self.is_withdrawn && self.work.is_none(),
             installed: self.disk.as_ref().map(|it| it.id.clone()),
             runs: self
@@ -160,13 +215,16 @@ impl Host {
         Report {
             fitness,
             services: vec![self.process(now)],
-            is_eligible: self.is_eligible(),
-            is_in_rotation: self.serving(now).is_some(),
+            obstacle: (!self.is_eligible()).then(|| "it is unfit".to_owned()),
+            lasting_obstacle: self.is_drained.then(|| "it is drained".to_owned()),
+            is_in_rotation: self.serving(now).is_some()
+                || self.is_drained
+                || self.app.is_none() && self.is_eligible() && !is_writer,
         }
     }
 
     /// With `runs_app`, the app is meant to run here now.
-    pub(super) fn tick(&mut self, runs_app: bool, now: Instant) -> Vec<Effect> {
+    pub(super) fn tick(&mut self, runs_app: bool, others: &Others, now: Instant) -> Vec<Effect> {
         let mut effects = Vec::new();
         if !runs_app || !self.is_started {
             self.stop_app(now);
@@ -182,14 +240,84 @@ impl Host {
             });
         }
         self.job.take_if(|(_, ends)| *ends <= now);
+        self.turn.expire(now);
         if self.work.is_some() {
             self.finish_work(now, &mut effects);
-        } else if let Some((caller, request)) = self.requests.pop_front() {
-            self.begin_step(caller, &request, now, &mut effects);
-        } else {
-            self.follow_history(now);
+            if self.work.is_none() {
+                self.turn.end_work();
+            }
+            return effects;
+        }
+        let next = self
+            .requests
+            .iter()
+            .position(|(caller, request)| self.turn.admits(caller, request.step));
+        let needs_turn = match next.map(|index| &self.requests[index]) {
+            Some((caller, request)) if caller.is_settings => request.step == Step::Withdraw,
+            Some((_, request)) => {
+                matches!(request.step, Step::Withdraw | Step::Activate | Step::Visit)
+            }
+            None => matches!(self.duty(), Duty::Install(_)),
+        };
+        let mut leaves = true;
+        if needs_turn {
+            let is_serving = self.can_serve(runs_app, now);
+            let is_urgent = next
+                .map(|index| &self.requests[index].1)
+                .is_some_and(|request| {
+                    !request.deployment.is_empty() && request.start_timeout.is_none()
+                });
+            let Some(cover) = self.turn.ask(is_serving, is_urgent, others) else {
+                return effects;
+            };
+            effects.extend(is_serving.then_some(Effect::Left(cover)));
+            leaves = cover == Cover::Another || !is_serving;
+        }
+        match next.and_then(|index| self.requests.remove(index)) {
+            Some((caller, request)) if request.deployment.is_empty() => {
+                self.begin_other(caller, request.step, now, &mut effects)
+            }
+            Some((caller, request)) => {
+                self.begin_step(caller, &request, now, &mut effects);
+                self.is_withdrawn &= leaves || others.is_app_on_writer;
+            }
+            None => self.follow_history(leaves, now),
+        }
+        if self.work.is_none() {
+            self.turn.end_work();
         }
         effects
+    }
+
+    /// A step of a rollout that is no deployment. Its work has a code without an id.
+    fn begin_other(&mut self, caller: Caller, step: Step, now: Instant, effects: &mut Vec<Effect>) {
+        match step {
+            Step::Withdraw => self.turn.lend(&caller, now),
+            Step::Activate if caller.is_settings => self.turn.end_loan(&caller),
+            Step::Commit => {}
+            Step::Visit => effects.extend(self.is_eligible().then_some(Effect::Visits)),
+            _ => {
+                self.stop_app(now);
+                self.work = Some(Work {
+                    caller: Some(caller),
+                    step,
+                    code: Code::of(&Deployment::default()),
+                    ends: now + 2 * START_TIME,
+                });
+                return;
+            }
+        }
+        effects.push(Effect::Responded(caller, Ok(())));
+    }
+
+    fn duty(&self) -> Duty<'_> {
+        let disk = self
+            .disk
+            .as_ref()
+            .map_or(Disk::Partial(String::new()), |code| {
+                Disk::Complete(code.id.clone())
+            });
+        history::duty(&self.history, &self.name, &disk, self.is_started)
     }
 
     pub(super) fn stop_app(&mut self, now: Instant) {
@@ -237,6 +365,9 @@ impl Host {
                 SCRIPT_TIME
             }
             Step::Migrate => MIGRATION_TIME,
+            Step::Revert | Step::Commit | Step::Visit => {
+                unreachable!("a deployment has no such step")
+            }
             Step::Activate => {
                 self.stop_app(now);
                 start_timeout
@@ -259,8 +390,13 @@ impl Host {
             return;
         };
         let is_good = match work.step {
-            Step::Withdraw | Step::AwaitMigration => true,
-            Step::Install => work.code.version != "bad-script",
+            Step::Withdraw | Step::AwaitMigration | Step::Revert | Step::Commit | Step::Visit => {
+                true
+            }
+            Step::Install => {
+                work.code.version != "bad-script"
+                    && (!self.is_faulty || work.code.version == "first")
+            }
             Step::Migrate => work.code.version != "bad-migration",
             Step::Activate => matches!(
                 Condition::of(&process),
@@ -268,6 +404,9 @@ impl Host {
             ),
         };
         match work.step {
+            Step::Install if work.code.id.is_empty() => self.settings += i32::from(is_good),
+            Step::Revert => self.settings -= 1,
+            Step::Activate if work.code.id.is_empty() => {}
             Step::Install if is_good => self.disk = Some(work.code.clone()),
             Step::Migrate if is_good => effects.push(Effect::Migrated(work.code.clone())),
             Step::Activate => self.is_withdrawn = false,
@@ -287,13 +426,12 @@ impl Host {
         }
     }
 
-    fn follow_history(&mut self, now: Instant) {
-        let installed = self.disk.as_ref().map(|it| it.id.as_str());
-        match history::duty(&self.history, &self.name, installed, self.is_started) {
+    fn follow_history(&mut self, leaves: bool, now: Instant) {
+        match self.duty() {
             Duty::Wait => {}
             Duty::Install(current) => {
-                self.is_withdrawn = true;
                 self.begin_work(None, Step::Install, Code::of(current), START_TIMEOUT, now);
+                self.is_withdrawn |= leaves;
             }
             Duty::Serve => {
                 self.is_started = true;

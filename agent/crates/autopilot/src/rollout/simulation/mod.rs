@@ -1,9 +1,11 @@
-//! Seeded runs of whole deployments, with failing calls, failovers and dying nodes.
+//! Seeded runs of whole rollouts, with failing calls, failovers and dying nodes.
 //!
 //! The admission, the machine and the nodes' rules are the product's. `DEPLOY_SEED=N` repeats one run, and
 //! `DEPLOY_SEEDS=N` sets how many there are.
 
 mod host;
+mod kinds;
+mod turns;
 mod world;
 
 use std::collections::BTreeSet;
@@ -14,8 +16,8 @@ use basic_agent_api_types::deploy::DeploymentState;
 use rand::RngExt as _;
 
 use self::world::{Coordinator, World};
-use super::history;
 use super::protocol::Decision;
+use crate::deploy::history;
 
 const SEEDS: u64 = 500;
 /// The faults last for this many ticks.
@@ -57,15 +59,18 @@ fn run_until(world: &mut World, limit: Duration, condition: impl Fn(&World) -> b
 fn is_settled(world: &World) -> bool {
     let current = history::current(&world.store).unwrap();
     let mut hosts = world.hosts.iter();
+    let drained = hosts.clone().filter(|host| host.is_drained).count();
     let serving = (0..world.hosts.len()).filter(|it| world.serving(*it) == Some(&current.version));
     let expected = if world.is_app_on_writer {
         1
     } else {
-        world.hosts.len()
+        world.hosts.len() - drained
     };
     !world.coordinators.iter().any(Coordinator::is_active)
-        && hosts
-            .all(|it| it.is_eligible() && it.disk.as_ref().is_some_and(|it| it.id == current.id))
+        && hosts.all(|it| {
+            (it.is_eligible() || it.is_drained && it.is_started && !it.is_withdrawn)
+                && it.disk.as_ref().is_some_and(|it| it.id == current.id)
+        })
         && serving.count() == expected
 }
 
@@ -94,6 +99,10 @@ fn disturb(world: &mut World) {
             world.deploy(host, bad.get(choice).unwrap_or(&"good"), pauses);
         }
         80..120 => end_pauses(world),
+        120..124 => {
+            let kind = kinds::any(world);
+            world.roll_out(host, &kind);
+        }
         _ => {}
     }
 }

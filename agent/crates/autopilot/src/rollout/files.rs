@@ -1,0 +1,99 @@
+//! Restarts what this node runs after one of its shared files has changed, and judges the result like a release.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use basic_agent_control::operations::Actor;
+use basic_agent_rollout::files::RestartFailure;
+use futures_util::FutureExt as _;
+use tokio::time::sleep;
+
+use super::driver::Driver;
+use super::machine::{Action, CallError, Event, Kind, Machine, Plan};
+use super::turns::Turn;
+use super::{Cover, POLL_INTERVAL, Purpose, Rollouts};
+use crate::error_rate::Responses;
+use crate::proxies::Tally;
+
+impl Rollouts {
+    /// With `observe`, the file is new. The app must then start promptly, and serve as well as before for that long.
+    pub async fn restart_for_file(
+        &self,
+        actor: &Actor,
+        observe: Option<Duration>,
+    ) -> Result<(), RestartFailure> {
+        let _entered = self.entries.clone();
+        let Some(turn) = self.take_turn_after_update().await else {
+            return Ok(());
+        };
+        let context = self.context();
+        let before = self.parts.writer.status();
+        let mut plan = Plan::of(Kind::Restart, vec![context.node.clone()]);
+        plan.is_app_on_writer = context.is_app_on_writer();
+        plan.start_timeout = context.start_timeout();
+        if let Some(observe) = observe.filter(|_| before.is_writer || !plan.is_app_on_writer) {
+            plan.kind = Kind::File;
+            plan.observe = observe;
+            plan.baseline = self.baseline(observe).await;
+            plan.trial_timeout =
+                (turn.cover == Cover::Held).then(|| self.parts.apps.supervisor().trial_timeout());
+        }
+        let is_on_writer = plan.kind == Kind::File && plan.is_app_on_writer;
+        let limit = plan.start_limit();
+        let cover = turn.cover;
+        let perform = |action| {
+            let Action::Call(id, ..) = action else {
+                unreachable!("a restart in place has only calls")
+            };
+            let restarting = self.parts.apps.restart_here(actor, limit, cover);
+            restarting
+                .map(move |outcome| Event::Returned(id, outcome.map_err(CallError::of)))
+                .boxed()
+        };
+        let machine = Driver::new(Machine::unrecorded(plan, Instant::now()))
+            .run(self, &perform)
+            .await;
+        let Some(cause) = machine.record().error.clone() else {
+            return Ok(());
+        };
+        Err(
+            if is_on_writer && self.working_term().await != Some(before.status.failover.term) {
+                RestartFailure::Interrupted(cause)
+            } else if machine.has_more_errors() {
+                RestartFailure::Erring(cause)
+            } else {
+                RestartFailure::Crashed(cause)
+            },
+        )
+    }
+
+    /// `None` if nothing may be launched here for now. The launch that ends this state reads the file.
+    async fn take_turn_after_update(&self) -> Option<Turn> {
+        while self.parts.apps.supervisor().is_started() {
+            if !*self.context().is_updating.borrow() {
+                let turn = self.take_turn(Purpose::Restart, self.restart_max()).await;
+                if !*self.context().is_updating.borrow() {
+                    return Some(turn);
+                }
+            } else if self.turns.is_stuck.load(SeqCst) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    /// How the app has responded so far, or lately if that is worse. The new file may be the repair of a recent fault.
+    async fn baseline(&self, time: Duration) -> Responses {
+        let nodes = [self.context().node.clone()];
+        let proxies = &self.parts.apps.proxies;
+        let mut tally = Tally::default();
+        tally.advance(proxies, &nodes).await;
+        let all = tally.total();
+        if all.errors == 0 {
+            return all;
+        }
+        sleep(time).await;
+        all.worse(tally.advance(proxies, &nodes).await[&nodes[0]])
+    }
+}

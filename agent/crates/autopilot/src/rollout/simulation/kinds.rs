@@ -1,0 +1,147 @@
+//! Each kind of rollout with its undo, beside drained and faulty nodes, and beside another rollout.
+
+use std::time::Duration;
+
+use basic_agent_api_types::deploy::DeploymentState;
+use rand::RngExt as _;
+
+use super::world::World;
+use super::{DURATION_MAX, SEEDS, deploy, for_each_seed, is_settled, run_until};
+use crate::rollout::Kind;
+
+/// A random kind other than a deployment.
+pub(super) fn any(world: &mut World) -> Kind {
+    let writer = world.writer.map(|(host, _)| world.hosts[host].name.clone());
+    match (world.rng.random_range(0..4), writer) {
+        (0, Some(writer)) => Kind::Test { writer },
+        (1, writer) => Kind::Settings { writer },
+        (2, _) => Kind::File,
+        _ => Kind::Restart,
+    }
+}
+
+/// Drains a standby, if two nodes remain.
+fn drain_one(world: &mut World) {
+    let count = world.hosts.len();
+    if count > 2 {
+        let standby = (world.writer.unwrap().0 + world.rng.random_range(1..count)) % count;
+        world.hosts[standby].is_drained = true;
+    }
+}
+
+fn break_one(world: &mut World) {
+    let host = world.rng.random_range(0..world.hosts.len());
+    world.hosts[host].is_faulty = true;
+}
+
+/// Visitors wait for the restarts of an app on the writer, and of the only node.
+#[track_caller]
+fn assert_no_outage(world: &World) {
+    assert!(
+        world.outage.is_zero() || world.is_app_on_writer || world.hosts.len() == 1,
+        "no node has served for {:?}",
+        world.outage
+    );
+}
+
+#[test]
+fn a_deployment_passes_over_a_drained_node() {
+    for_each_seed(SEEDS / 5, |world| {
+        drain_one(world);
+        assert_eq!(deploy(world, "good"), DeploymentState::Succeeded);
+        assert_no_outage(world);
+    });
+}
+
+#[test]
+fn the_nodes_return_in_turn_after_a_script_has_failed_on_any_of_them() {
+    for_each_seed(SEEDS / 5, |world| {
+        drain_one(world);
+        break_one(world);
+        assert_eq!(deploy(world, "good"), DeploymentState::RolledBack);
+        assert_no_outage(world);
+    });
+}
+
+#[test]
+fn the_nodes_return_in_turn_without_a_coordinator() {
+    for_each_seed(SEEDS / 5, |world| {
+        assert!(world.deploy(0, "good", false));
+        (0..world.rng.random_range(0..100)).for_each(|_| world.tick());
+        if world.store[0].state.is_active() {
+            world.coordinators[0].is_dead = true;
+            world.store[0].state = DeploymentState::Interrupted;
+        }
+        run_until(world, DURATION_MAX, is_settled);
+        assert_no_outage(world);
+    });
+}
+
+#[test]
+fn a_change_of_the_settings_reaches_all_nodes_or_none() {
+    for_each_seed(SEEDS / 5, |world| {
+        drain_one(world);
+        let succeeds = world.rng.random_bool(0.3);
+        if !succeeds {
+            break_one(world);
+        }
+        world.roll_out(0, &Kind::Settings { writer: None });
+        run_until(world, DURATION_MAX, is_settled);
+        assert_eq!(
+            world.coordinators[0].machine.record().error.is_none(),
+            succeeds
+        );
+        assert!(
+            world
+                .hosts
+                .iter()
+                .all(|host| host.settings == i32::from(succeeds))
+        );
+        assert_no_outage(world);
+    });
+}
+
+#[test]
+fn two_rollouts_at_once_keep_a_node_serving_and_do_not_fail_each_other() {
+    for_each_seed(SEEDS, |world| {
+        drain_one(world);
+        let writer = world.writer.unwrap().0;
+        let deploys = world.rng.random_bool(0.4) && world.deploy(0, "good", false);
+        for _ in usize::from(deploys)..2 {
+            let kind = any(world);
+            world.roll_out(0, &kind);
+        }
+        run_until(world, DURATION_MAX, is_settled);
+        assert_no_outage(world);
+        assert!(
+            deploys || world.writer.unwrap().0 == writer,
+            "the role was not given back"
+        );
+        // On the writer, a delivery repeats a trial that a handover has cut short. The model has no deliveries.
+        for coordinator in world
+            .coordinators
+            .iter()
+            .filter(|_| !world.is_app_on_writer)
+        {
+            assert_eq!(coordinator.machine.record().error, None);
+        }
+    });
+}
+
+#[test]
+fn a_failover_during_the_trial_is_not_held_against_the_version() {
+    for_each_seed(SEEDS / 5, |world| {
+        assert!(world.deploy(0, "good", false));
+        run_until(world, DURATION_MAX, |world| {
+            world.store[0]
+                .steps
+                .iter()
+                .any(|step| step.text.starts_with("watching"))
+        });
+        let until = world.now + Duration::from_secs(world.rng.random_range(0..4));
+        run_until(world, DURATION_MAX, |world| world.now >= until);
+        world.elect();
+        run_until(world, DURATION_MAX, is_settled);
+        assert_eq!(world.store[0].state, DeploymentState::Succeeded);
+    });
+}
