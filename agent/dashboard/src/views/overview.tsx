@@ -2,6 +2,7 @@
 import { ERROR_RATE_HIGH, LAG_HIGH_MS, LATENCY_HIGH_MS, type ClusterNode, type ClusterProps } from "../cluster";
 import { duration, number, percent } from "../format";
 import { t } from "../i18n";
+import { useApi } from "../resource";
 import { Stat } from "../ui/basics";
 import { latest } from "../ui/chart";
 import { Loaded } from "../ui/states";
@@ -29,6 +30,10 @@ export function Overview({ cluster }: ClusterProps) {
   const lag = latest(total?.lag_seconds);
   const errorRate = requests ? (latest(total?.errors) ?? 0) / requests : null;
   const latency = requests ? latest(total?.latency_p99_ms) : null;
+  const addresses = useApi<{ connections?: number }>("addresses", 10_000);
+  const connections = addresses.data?.connections;
+  // The agents do not parse forwarded connections, so a busy site would seem to have no requests.
+  const showsRequests = connections === undefined || total?.requests.some(Boolean);
   return (
     <>
       {report?.site === "serving" && <SiteServing />}
@@ -43,20 +48,27 @@ export function Overview({ cluster }: ClusterProps) {
           <NodesReady nodes={nodes} />
           <WriterStats cluster={cluster} />
           <JobStat />
-          <Stat label="Requests per second">{number(requests)}</Stat>
-          <Stat label="Error rate" warn={(errorRate ?? 0) >= ERROR_RATE_HIGH}>
-            {percent(errorRate)}
-          </Stat>
-          <Stat label="Latency, p99" warn={(latency ?? 0) >= LATENCY_HIGH_MS}>
-            {duration(latency)}
-          </Stat>
+          {connections !== undefined && (
+            <Stat label="Open connections">{number(addresses.error ? null : connections)}</Stat>
+          )}
+          {showsRequests && (
+            <>
+              <Stat label="Requests per second">{number(requests)}</Stat>
+              <Stat label="Error rate" warn={(errorRate ?? 0) >= ERROR_RATE_HIGH}>
+                {percent(errorRate)}
+              </Stat>
+              <Stat label="Latency, p99" warn={(latency ?? 0) >= LATENCY_HIGH_MS}>
+                {duration(latency)}
+              </Stat>
+            </>
+          )}
           <Stat label="Replication lag" warn={(lag ?? 0) * 1000 >= LAG_HIGH_MS}>
             {duration(lag && lag * 1000)}
           </Stat>
         </div>
-        <Topology cluster={{ ...cluster, nodes }} flowing={!!requests} />
+        <Topology cluster={{ ...cluster, nodes }} flowing={!!requests || !!connections} />
       </div>
-      <Loaded from={series}>{(data) => <SeriesCharts series={data} brief />}</Loaded>
+      {showsRequests && <Loaded from={series}>{(data) => <SeriesCharts series={data} brief />}</Loaded>}
     </>
   );
 }
