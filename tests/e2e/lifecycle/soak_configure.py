@@ -81,9 +81,11 @@ def test_a_failure_takes_the_change_back_and_an_absent_node_follows(stack):
     before = settings_of(stack)
     # The writer comes last, and cannot replace its file.
     first.sh(f"mount --bind {CONFIG} {CONFIG}")
-    with no_failed_request(stack.hosts):
-        assert "taken back" in configure(second, JOB, 1)
-    assert settings_of(stack) == before
+    # A job applies in place, and the other key restarts the agents.
+    for flags in JOB, "--set api.watches_max=777":
+        with no_failed_request(stack.hosts):
+            assert "taken back" in configure(second, flags, 1)
+        assert settings_of(stack) == before
     first.sh(f"umount {CONFIG}")
     stack.wait_well()
 
