@@ -23,6 +23,7 @@ import redis
 DATABASE = urlsplit(os.environ["DATABASE_URL"])
 UPLOADS = Path(os.environ["UPLOADS"])
 SETTINGS = Path("/srv/shop/settings.ini")
+RELEASE = Path("/srv/shop/release.py").read_text().strip("# \n")
 # The test creates files here to change the app's behaviour.
 FLAGS = Path("/mnt/flags")
 WORKERS = 8
@@ -82,6 +83,10 @@ def route(method: str, path: list[str], body: bytes) -> tuple[int, str]:
         case "GET" | "HEAD", [""] | ["read", _]:
             execute("SELECT MAX(id) FROM orders")
             return 200, CATALOGUE
+        case "GET", ["release"]:
+            return 200, RELEASE
+        case "GET", ["secret"]:
+            return 200, os.environ["API_KEY"]
         case "POST", ["order", number]:
             execute(f"INSERT INTO orders (id) VALUES ({int(number)})")
         case "POST", ["cart", number]:
@@ -142,6 +147,10 @@ def work() -> None:
 
 
 if sys.argv[1] == "web":
+    while (FLAGS / "start-hangs").exists():
+        time.sleep(0.1)
     PooledServer(("127.0.0.1", 8080), Handler).serve_forever()
+elif (FLAGS / "worker-exits").exists():
+    sys.exit("cannot start")
 else:
     work()

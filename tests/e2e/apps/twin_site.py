@@ -45,6 +45,7 @@ server {{
 """
 FILES = {
     "/srv/shop/shop.py": (APPS / "twin_app.py").read_text(),
+    "/srv/shop/release.py": "# v0\n",
     SETTINGS: "installed = yes\n",
     f"/srv/shop{STATIC_FILE}": "body { color: black }\n",
     "/etc/nginx/sites-enabled/shop": NGINX_SITE,

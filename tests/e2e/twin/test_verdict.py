@@ -47,6 +47,12 @@ def test_each_address_and_kind_may_fail_ten_seconds_longer_than_the_twin():
     check(record, "upload: no service for 11.0 s at n2")
 
 
+def test_during_a_command_no_request_may_fail_even_if_the_twins_does():
+    planned = replace(STAYS, is_planned=True)
+    check(round_with(replace(PAGE, seconds=8), during=[10]), limits=planned)
+    check(round_with(ERROR, ERROR, during=[10], kinds=["cart"]), "2 requests", limits=planned)
+
+
 def test_scattered_failures_add_up():
     check(round_with(ERROR, during=SECONDS[::4], kinds=["cart"]), "15.0 s")
 

@@ -17,11 +17,11 @@ LOCK = {
 
 
 def health_fails(scene: Scene) -> Injection:
-    return on_each(scene.everyone, _flag, "outside-service-down")
+    return on_each(scene.everyone, flag, "outside-service-down")
 
 
 def health_slow(scene: Scene) -> Injection:
-    return on_each(scene.everyone, _flag, "outside-service-slow")
+    return on_each(scene.everyone, flag, "outside-service-slow")
 
 
 def table_locked(scene: Scene) -> Injection:
@@ -31,7 +31,8 @@ def table_locked(scene: Scene) -> Injection:
 
 def settings_missing(scene: Scene) -> Injection:
     """The app redirects every page to its installer."""
-    away = "/var/settings.ini"
+    # From another file system, `mv` would write a new file, which the agent may report as data.
+    away = "/srv/settings.ini"
     return on_each(scene.writers, changed, f"mv {SETTINGS} {away}", f"mv {away} {SETTINGS}")
 
 
@@ -47,7 +48,7 @@ def _cached_pages(host: SiteHost, scene: Scene) -> Iterator[None]:
     # The agent has moved nginx. Its proxy could pass these requests to another host.
     port = 80 if host is scene.twin else 9480
     try:
-        with _flag(host, "page-cache"):
+        with flag(host, "page-cache"):
             for path in ("/", "/health"):
                 host.request(path, port=port).expect(200)
             assert host.sh(f"find {PAGE_CACHE} -type f"), "nginx has cached nothing"
@@ -57,7 +58,7 @@ def _cached_pages(host: SiteHost, scene: Scene) -> Iterator[None]:
 
 
 @contextmanager
-def _flag(host: SiteHost, name: str) -> Iterator[None]:
+def flag(host: SiteHost, name: str) -> Iterator[None]:
     (host.flags / name).touch()
     try:
         yield

@@ -10,7 +10,8 @@ from harness.twin import app_faults as app
 from harness.twin import disk_faults as disk
 from harness.twin import host_faults as host
 from harness.twin import network_faults as network
-from harness.twin.record import Limits
+from harness.twin import operations
+from harness.twin.record import ALLOWANCE, Limits
 from harness.twin.scene import Injection, Scene
 
 
@@ -46,6 +47,22 @@ MAY_MOVE = Limits(writer_changes=1)
 
 def _recovers(seconds: float) -> Limits:
     return Limits(writer_changes=1, wait=seconds)
+
+
+def _planned(
+    operation: Callable[[Scene], Injection], pauses: int, writer_changes: int, trial: float = 0
+) -> Fault:
+    """A pause is a restart of the app or a handover, and has the allowance of one fault.
+
+    Visitors wait for a `trial` that fails, and for the handovers before and after it.
+    """
+    limits = Limits(
+        writer_changes,
+        wait=2 * ALLOWANCE + trial if trial else ALLOWANCE,
+        allowance=pauses * ALLOWANCE + trial,
+        is_planned=True,
+    )
+    return Fault(operation, Uses.EVERYTHING, limits, seconds=2)
 
 
 FAULTS = {
@@ -86,6 +103,19 @@ FAULTS = {
         host.only_standbys_return, Uses.WRITER_HOST, _recovers(60), 60
     ),
     "writer-power-loss": Fault(host.writer_off, Uses.WRITER_HOST, _recovers(15), 16),
+    "configure-in-place": _planned(operations.settings_in_place, pauses=0, writer_changes=0),
+    "configure-wrong-health": _planned(operations.wrong_health_url, pauses=0, writer_changes=0),
+    "configure-restart": _planned(operations.settings_with_restart, pauses=4, writer_changes=4),
+    "restart-rolling": _planned(operations.rolling_restart, pauses=1, writer_changes=0),
+    "config-rollback": _planned(operations.new_secret, pauses=2, writer_changes=0),
+    # Either of these two may have to deploy a first version.
+    "deploy-fails": _planned(operations.script_fails_on_last_node, pauses=3, writer_changes=3),
+    "deploy-rollback": _planned(operations.deployment, pauses=3, writer_changes=3),
+    "test-passes": _planned(operations.standbys_pass_test, pauses=3, writer_changes=3),
+    "test-lacks-program": _planned(operations.standby_lacks_program, pauses=2, writer_changes=2),
+    "test-fails": _planned(
+        operations.standby_fails_test, pauses=4, writer_changes=4, trial=operations.TRIAL_TIMEOUT
+    ),
 }
 
 

@@ -70,7 +70,7 @@ def _segmenting(host: SiteHost) -> Iterator[None]:
 @contextmanager
 def _losing(scene: Scene, host: SiteHost, packets: str) -> Iterator[None]:
     """The receivers drop the packets, because a sender's rule would return an error."""
-    peers = scene.sites.cluster.others(host)
+    peers = [other for other in scene.hosts if other is not host]
     with _dropping(host, peers, packets), on_each(peers, _dropping, [host], packets):
         yield
 

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -11,7 +11,7 @@ from harness.twin.record import INTERVAL, Sample
 
 
 @contextmanager
-def observing(hosts: list[Host], samples: list[Sample]) -> Iterator[None]:
+def observing(hosts: Sequence[Host], samples: list[Sample]) -> Iterator[None]:
     """Appends a sample before the block, then periodically, and after it."""
     closed = threading.Event()
 

@@ -13,6 +13,8 @@ INTERVAL = 1
 PROMPT = 3
 # How long an agent may take to notice a change.
 DETECTION = 10
+# The time without service that the cluster may have beyond the twin's.
+ALLOWANCE = 10
 
 
 @dataclass(frozen=True)
@@ -83,6 +85,9 @@ class Limits:
     # The longest wait for service. It is for faults that stop the twin, but only one host of the
     # cluster: there, the comparison alone would accept a cluster that does nothing.
     wait: float = math.inf
+    allowance: float = ALLOWANCE
+    # During an operator's command, requests may wait, but none may fail.
+    is_planned: bool = False
 
 
 @dataclass

@@ -66,7 +66,9 @@ class Rounds:
 
     def _observe(self, faults: list[Fault], record: Record, evidence: Evidence) -> None:
         scene = Scene(self._sites, record, self._report)
-        with observing(scene.hosts, record.samples), self._visitors.visiting(record.visits):
+        is_planned = limits_of(faults, self._sites.run_on).is_planned
+        visiting = self._visitors.visiting(record.visits, is_planned)
+        with observing(scene.hosts, record.samples), visiting:
             assert until(lambda: self._both_serve(record, 0)), "no service before the fault"
             _hold(faults, scene, evidence)
             self.is_well = self._settle(record, evidence)

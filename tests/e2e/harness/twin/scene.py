@@ -18,7 +18,7 @@ class Scene:
     def __init__(self, sites: Sites, record: Record, report: Report) -> None:
         self.sites = sites
         self.report = report
-        self.hosts = sites.cluster.roles()
+        self.hosts = sites.roles()
         self.writer, *self.standbys = self.hosts
         self.standby = self.standbys[0]
         self.twin = sites.twin

@@ -6,6 +6,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPException
 from pathlib import Path
+from typing import cast
 
 from apps import order_shop, twin_site
 from harness.cluster import Cluster
@@ -50,6 +51,10 @@ class Sites:
     outside: Port
     run_on: str
 
+    def roles(self) -> list[SiteHost]:
+        """The cluster's writer, and then its other hosts."""
+        return cast(list[SiteHost], self.cluster.roles())
+
     def request(
         self, host: Host, path: str, body: bytes | None = None, timeout: float = TIMEOUT
     ) -> Reply:
@@ -81,7 +86,7 @@ def twin_sites(
         yield Sites(_form_cluster(hosts, run_on, values), twin, outside, run_on)
 
 
-def _form_cluster(hosts: list[Host], run_on: str, values: Mapping[str, object]) -> Members:
+def _form_cluster(hosts: list[SiteHost], run_on: str, values: Mapping[str, object]) -> Members:
     first, *others = hosts
 
     def join(host: Host) -> None:
@@ -91,6 +96,6 @@ def _form_cluster(hosts: list[Host], run_on: str, values: Mapping[str, object]) 
     flags = f"--public --closed --run-on {run_on} {settings({**NO_DNS, **values})}"
     first.start(init(first, order_shop.PORT, flags)).expect()
     parallel(join, others)
-    cluster = Members(hosts)
+    cluster = Members([*hosts])
     cluster.wait_well()
     return cluster

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from harness.twin.record import (
+    ALLOWANCE,
     DETECTION,
     INTERVAL,
     PROMPT,
@@ -17,8 +18,6 @@ from harness.twin.record import (
     Visit,
 )
 
-# The seconds without service that the cluster may have beyond the twin's.
-ALLOWANCE = 10
 # An exemption outlasts its fault by this many seconds, in which the host's programs start.
 STARTUP = 10
 # An agent may report a change this long before visitors see it, as while the app starts.
@@ -32,7 +31,10 @@ AGENT_HEADERS = ("basic-", "x-request-id")
 def violations(record: Record, limits: Limits) -> list[str]:
     if not record.visits or not record.samples:
         return ["the round has no visits, or no agent has responded"]
-    found = [*_responses(record), *_service(record), *_exemptions(record), *_outages(record)]
+    found = [*_responses(record), *_service(record, limits.allowance)]
+    found += [*_exemptions(record), *_outages(record)]
+    if limits.is_planned:
+        found += _failures(record)
     if record.lost:
         found.append(f"{len(record.lost)} acknowledged writes are lost: {record.lost[:10]}")
     if (changes := writer_changes(record)) > limits.writer_changes:
@@ -97,11 +99,17 @@ def _responses(record: Record) -> Iterator[str]:
         yield f"{kind}: the cluster and the twin differ in the {difference}"
 
 
-def _service(record: Record) -> Iterator[str]:
+def _failures(record: Record) -> Iterator[str]:
+    if failed := [visit for visit in record.visits if not visit.cluster.is_success]:
+        first = min(failed, key=lambda visit: visit.began)
+        yield f"{len(failed)} requests failed, first {first.kind} at {first.host}: {first.cluster}"
+
+
+def _service(record: Record, allowance: float) -> Iterator[str]:
     excesses = defaultdict(list)
     for (kind, host), visits in sorted(_series(record).items()):
         cluster, twin = _downtimes(visits)
-        if cluster > twin + ALLOWANCE:
+        if cluster > twin + allowance:
             excesses[kind].append(f"{cluster:.1f} s at {host} (twin {twin:.1f} s)")
     for kind, texts in excesses.items():
         yield f"{kind}: no service for {', '.join(texts)}"

@@ -16,8 +16,10 @@ from harness.twin.record import INTERVAL, KINDS, WRITES, Visit
 from harness.twin.sites import Sites
 
 REQUEST_TIMEOUT = 10
+# A request that is held for a planned restart has not failed. The round's limits judge its wait.
+PLANNED_TIMEOUT = 40
 # Enough for every request to wait for its timeout.
-THREADS = 400
+THREADS = 600
 
 
 class Visitors:
@@ -30,11 +32,12 @@ class Visitors:
         self._acknowledged: set[tuple[str, int]] = set()
 
     @contextmanager
-    def visiting(self, visits: list[Visit]) -> Iterator[None]:
+    def visiting(self, visits: list[Visit], is_planned: bool) -> Iterator[None]:
         """Appends each visit when it ends. All have ended after the block."""
         turns = list(itertools.product(KINDS, self._sites.cluster.hosts))
         closed = threading.Event()
         futures = []
+        timeout = PLANNED_TIMEOUT if is_planned else REQUEST_TIMEOUT
 
         def arrive() -> None:
             due = time.monotonic()
@@ -46,7 +49,7 @@ class Visitors:
 
         def visit(host: Host, kind: str, number: int) -> None:
             path = STATIC_FILE if kind == "static" else f"/{kind}/{number}"
-            request = (path, _body(kind, number), REQUEST_TIMEOUT)
+            request = (path, _body(kind, number), timeout)
             began = time.time()
             twin = twin_pool.submit(self._sites.request, self._sites.twin, *request)
             reply = self._sites.request(host, *request)
