@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use basic_agent_api_types::app_reason::{AppReason, Cause};
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
@@ -288,9 +289,44 @@ impl Placement {
         }
     }
 
+    /// Where the code is in a replicated directory, another node's update script adds its files to this node's too.
+    ///
+    /// With the app on the writer, this does not wait: there the former writer's update follows every release's handover.
+    async fn await_updates_of_shared_code(&self) {
+        let context = &self.supervisor.context;
+        let is_shared = context.reloaded(|settings| {
+            let has_code = |directory| {
+                settings
+                    .working_dir
+                    .as_ref()
+                    .is_none_or(|code| code.starts_with(directory))
+            };
+            settings.directories.values().any(has_code)
+        });
+        if is_shared != Some(true) || context.is_app_on_writer() {
+            return;
+        }
+        let mut members = self.cluster.watch();
+        let ended = members.wait_for(|members| {
+            let others = members
+                .iter()
+                .filter(|member| member.live && !member.is_self);
+            let mut reasons = others
+                .filter_map(|member| AppReason::waiting(member.metadata.app.reason.as_deref()));
+            reasons.all(|reason| reason.cause != Cause::Update)
+        });
+        // A node whose script keeps failing stays in that state.
+        let _ = tokio::time::timeout(context.start_timeout(), ended).await;
+    }
+
     async fn run_services(&self, over: &CancellationToken, term: Version) {
         let run = |service: Arc<Service>, stop| async move {
             if is_kept(&service, true) {
+                // Visitors must not wait for this. A container has its code in its image.
+                if !service.is_app() && !service.delays_node() && service.container().is_none() {
+                    over.run_until_cancelled(self.await_updates_of_shared_code())
+                        .await;
+                }
                 // A service may empty a directory, as a job may.
                 let directories = self.jobs.directories.get().filter(|_| !service.is_app());
                 let _writing = directories.map(Directories::begin_job);

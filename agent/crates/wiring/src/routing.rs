@@ -33,6 +33,8 @@ mod returns;
 
 /// How often a returning node is checked until it has caught up.
 const LOOK: Duration = Duration::from_millis(50);
+/// For this long after the agent's start, requests wait while it has yet to learn whose database is current.
+const START_HOLD: Duration = Duration::from_secs(10);
 
 /// Keeps the balancer's endpoints in sync with the members and the servers without an agent.
 pub async fn feed_balancer(
@@ -78,6 +80,7 @@ pub async fn feed_placed(
     let replicated = replica.status();
     let mut returns = Returns::default();
     let mut registered = registry.watch();
+    let began = Instant::now();
     loop {
         let members = changes.borrow_and_update().clone();
         let known = registered.borrow_and_update().clone();
@@ -108,6 +111,11 @@ pub async fn feed_placed(
             &registry,
             &mut targets,
         ));
+        let is_accepting = |endpoint: &Endpoint| endpoint.admission == Admission::Accepting;
+        let is_starting = began.elapsed() < START_HOLD
+            && endpoints
+                .iter()
+                .any(|endpoint| is_accepting(endpoint) && !endpoint.local);
         if let Some(serving) = &*serving.borrow_and_update() {
             for endpoint in &mut endpoints {
                 if !serving.contains(endpoint.id.as_str())
@@ -117,10 +125,9 @@ pub async fn feed_placed(
                 }
             }
         }
-        let is_accepting = |endpoint: &Endpoint| endpoint.admission == Admission::Accepting;
         let is_holding = run_on == Some(RunOn::All)
             && !endpoints.iter().any(is_accepting)
-            && members.iter().any(is_restarting);
+            && (is_starting || members.iter().any(is_restarting));
         // No request may find the endpoints of a restart without the hold.
         if is_holding {
             balancer.set_holding(true);
@@ -136,7 +143,7 @@ pub async fn feed_placed(
             Ok(()) = registered.changed() => {}
             Ok(()) = serving.changed() => {}
             () = targets.resolved() => {}
-            () = sleep(LOOK), if returns.is_waiting() => {}
+            () = sleep(LOOK), if returns.is_waiting() || is_holding && is_starting => {}
         }
     }
 }

@@ -11,8 +11,7 @@
 //! - `history`: what a node must have, and which steps it may take.
 //!
 //! `driver` performs the coordinator's calls, and `node` a node's part, with its `commands` and its `disk`.
-//! `script` runs the user's commands, and `by_hand`
-//! keeps them from overwriting a person's changes.
+//! `script` runs the user's commands, and `by_hand` keeps them from overwriting a person's changes.
 //!
 //! A backup has only the installed version. A recovered node begins a new history with it.
 

@@ -35,6 +35,8 @@ pub(crate) struct Turns {
     working: Arc<tokio::sync::Mutex<()>>,
     /// The turn of a node that was serving holds a clone.
     declarations: Arc<()>,
+    /// Each wait for a turn to update holds a clone.
+    pending_updates: Arc<()>,
     /// The turn that was taken for another program, with that program's id for it.
     loan: Mutex<Option<(u64, Turn)>>,
     /// When each node last asked for cover for a change of its settings.
@@ -97,6 +99,7 @@ impl Rollouts {
     pub(crate) async fn take_turn(&self, purpose: Purpose, limit: Duration) -> Turn {
         let began = Instant::now();
         let mut has_waited = false;
+        let _pending = (purpose == Purpose::Update).then(|| self.turns.pending_updates.clone());
         loop {
             let working = self.turns.working.clone().lock_owned().await;
             let declaration = self.is_serving().then(|| self.turns.declarations.clone());
@@ -159,7 +162,11 @@ impl Rollouts {
             departures.insert(asker, Instant::now());
         }
         let supervisor = self.parts.apps.supervisor();
-        let is_working = turns.working.try_lock().is_err();
+        // A standby that is about to be updated would have to hand the writer's role over again.
+        let is_next = Arc::strong_count(&turns.pending_updates) > 1
+            && self.context().is_app_on_writer()
+            && !self.parts.writer.status().is_writer;
+        let is_working = is_next || turns.working.try_lock().is_err();
         let is_starting = !supervisor.is_started()
             || supervisor.withdrawal().is_some()
             || supervisor

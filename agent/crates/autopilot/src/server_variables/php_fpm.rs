@@ -28,7 +28,7 @@ pub(super) fn pools(
     let mut section = "global".to_owned();
     let mut lines = VecDeque::from_iter(
         read(files, &main)?
-            .lines()
+            .split(['\n', '\r'])
             .map(|line| (main.clone(), line.to_owned())),
     );
     let mut count = 0;
@@ -50,7 +50,7 @@ pub(super) fn pools(
                     return Err(format!("PHP-FPM has more than {FILES_MAX} files"));
                 }
                 read(files, &included)?
-                    .lines()
+                    .split(['\n', '\r'])
                     .rev()
                     .for_each(|line| lines.push_front((included.clone(), line.to_owned())));
             }

@@ -124,13 +124,13 @@ impl Options<'_> {
             return Err(format!("uwsgi has more than {FILES_MAX} files"));
         }
         let mut is_wanted = false;
-        for line in read(self.files, file)?.lines().map(str::trim) {
+        for line in read(self.files, file)?.lines().map(str::trim_ascii) {
             if let Some(header) = line.strip_prefix('[') {
                 is_wanted = header.strip_suffix(']') == Some(section);
             } else if is_wanted && !line.is_empty() && !line.starts_with([';', '#']) {
                 let (name, value) = line.split_once('=').unwrap_or((line, ""));
-                let value = magic(value, file).map(|value| value.trim().to_owned());
-                self.add(name.trim(), value, Some(file))?;
+                let value = magic(value, file).map(|value| value.trim_ascii().to_owned());
+                self.add(name.trim_ascii(), value, Some(file))?;
             }
         }
         Ok(())
@@ -227,7 +227,7 @@ impl Options<'_> {
                 self.files
                     .read(&self.server.start_directory.join(path))
                     .ok()?
-                    .trim_end()
+                    .trim_end_matches('\n')
                     .to_owned(),
             )
         };
