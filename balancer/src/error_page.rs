@@ -8,6 +8,8 @@ use arc_swap::ArcSwapOption;
 use crate::http1::Request;
 
 const BUILT_IN: &str = include_str!("error_page.html");
+pub(crate) const MAINTENANCE_MESSAGE: &str =
+    "This site is down for maintenance. Please try again later.";
 
 /// A proxy's error page and maintenance mode. Clones share them, and a change applies to the next request.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +37,17 @@ impl ErrorPage {
     /// Whether the maintenance mode is on.
     pub fn is_in_maintenance(&self) -> bool {
         self.0.is_in_maintenance.load(Relaxed)
+    }
+
+    /// The page of the maintenance mode, for a caller that responds without the proxy.
+    #[doc(hidden)]
+    pub fn maintenance_html(&self) -> String {
+        self.render(&[
+            ("{{status}}", "503"),
+            ("{{title}}", "Service Unavailable"),
+            ("{{message}}", MAINTENANCE_MESSAGE),
+            ("{{request_id}}", ""),
+        ])
     }
 
     /// Replaces each placeholder with its escaped value.

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use basic_agent_autopilot::site::{Presenter, ServerWatch};
+use basic_agent_autopilot::{network_helper, network_rules::Rules};
 use basic_agent_config::{HttpsConfig, Settings};
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver};
+use basic_agent_wiring::maintenance_page::MaintenancePage;
 use basic_agent_wiring::readiness;
 use basic_agent_wiring::writer::Writer;
 use basic_balancer::{EndpointId, ErrorPage, OwnResponses, Proxy, ServerTls};
@@ -31,6 +33,7 @@ pub(crate) struct Site {
     pub(crate) maintenance: Arc<MaintenanceMode>,
     pub(crate) error_page: ErrorPage,
     pub(crate) own_responses: OwnResponses,
+    resolver: Arc<Resolver>,
 }
 
 impl OpenedSite {
@@ -86,7 +89,7 @@ impl OpenedSite {
             rpc,
             ..
         } = core.clone();
-        let opened = (self.authority, resolver);
+        let opened = (self.authority, resolver.clone());
         let acme = Acme::open(
             self.config,
             opened,
@@ -127,6 +130,39 @@ impl OpenedSite {
             maintenance,
             error_page,
             own_responses: proxy.own_responses(),
+            resolver,
         }
+    }
+}
+
+impl Site {
+    /// For the visitors who do not pass the proxy.
+    pub(super) fn maintenance_page(&self) -> MaintenancePage {
+        MaintenancePage::new(
+            self.maintenance.since(),
+            self.error_page.clone(),
+            self.resolver.clone(),
+        )
+    }
+}
+
+/// Loads the kernel's rules for passthrough before the app can respond, or removes those of earlier settings.
+pub(super) async fn prepare_passthrough(settings: &Settings) {
+    settings
+        .diverted_ports()
+        .into_iter()
+        .for_each(basic_os::listeners::release_port);
+    let rules = Rules::of(settings);
+    // Only the host's service may have loaded any.
+    if rules.is_none() && std::env::var_os("STATE_DIRECTORY").is_none() {
+        return;
+    }
+    let preparing = tokio::task::spawn_blocking(move || {
+        rules
+            .as_ref()
+            .map_or_else(network_helper::remove, network_helper::keep)
+    });
+    if let Ok(Err(error)) = preparing.await {
+        tracing::warn!(%error, "cannot bring the kernel's rules for passthrough in line with the settings");
     }
 }

@@ -87,6 +87,7 @@ impl Traffic {
             app,
         } = opened;
         let config = settings.config();
+        super::site::prepare_passthrough(settings).await;
         let mut routes = Routes::new();
         let incoming_app = routes.serve(Protocol::App, INCOMING_APP_WAITING);
         let database = database::settings(config, node.identity.id.as_str())
@@ -166,14 +167,17 @@ impl Traffic {
             supervisor: supervisor.clone(),
             holds: holds.clone(),
             advertised: core.advertised.ip(),
+            rpc: core.rpc.clone(),
+            resources: budget.resources(),
         };
         let forwarder = Forwarder::new(settings, forwarding);
         tasks.spawn(PORTS_TASK, forwarder.clone().run(draining.clone()));
         let local = forwarder.clone();
         let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
-            .with_ports(Arc::new(move |port| {
-                Box::pin(local.clone().connect_here(port))
+            .with_ports(Arc::new(move |port, from| {
+                Box::pin(local.clone().connect_for_peer(port, from))
             }))
+            .with_passthrough(settings.public.is_passthrough())
             .with_resources(budget.resources())
             .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
             .with_holds(holds.clone());
@@ -215,6 +219,7 @@ impl Traffic {
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
         let site = site.start(settings, (&core, &roles.writer), &keys, &proxy, tasks);
+        forwarder.set_maintenance_page(site.maintenance_page());
         let links = start_links(settings, &core, &keys, audit, &database, link_port, tasks)?;
         if let Some(opened) = opened_primary {
             let running = opened.run(core.advertised, records.clone(), directories.clone());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basic_agent_autopilot::backup_service::{CurrentBackups, Flusher};
 use basic_agent_autopilot::inspection::Inspections;
+use basic_agent_autopilot::ports::sampling;
 use basic_agent_autopilot::proof::{self, Proofs};
 use basic_agent_autopilot::site::{self, SiteCertificate, SiteWatch};
 use basic_agent_https::Adopted;
@@ -33,6 +34,16 @@ pub(super) async fn start(
         site.refresh().await;
         tasks.spawn("the site's addresses", site.clone().run());
         features.monitored.push(site.clone());
+        if sampling::is_needed(context.settings) {
+            tasks.spawn(
+                "samples of responses",
+                sampling::run(
+                    context.settings.clone(),
+                    context.apps.supervisor().clone(),
+                    site.clone(),
+                ),
+            );
+        }
     }
     let proofs = Proofs::new(proof::Parts {
         settings: context.reloader.loaded(),
@@ -49,8 +60,12 @@ pub(super) async fn start(
     });
     features.monitored.push(proofs.clone());
     features.monitored.push(context.forwarder.clone());
-    let routes =
-        basic_agent_api::public::routes(site.clone(), proofs.clone(), context.audit.clone());
+    let routes = basic_agent_api::public::routes(
+        site.clone(),
+        context.forwarder.clone(),
+        proofs.clone(),
+        context.audit.clone(),
+    );
     features.routes.push(routes);
     (site, proofs)
 }

@@ -258,7 +258,7 @@ impl Problem {
 
     fn html(&self, page: &ErrorPage, to: &RequestInfo<'_>) -> String {
         let message = match (self.code, self.retry) {
-            (Some(MAINTENANCE), _) => "This site is down for maintenance. Please try again later.",
+            (Some(MAINTENANCE), _) => crate::error_page::MAINTENANCE_MESSAGE,
             (_, true) => "This site is temporarily unavailable. Please try again in a moment.",
             (_, false) => {
                 "The request did not complete. If you submitted a form, check whether it took \

@@ -8,8 +8,6 @@
 
 use std::time::{Duration, Instant};
 
-use http::Method;
-
 use super::buffer::Buffer;
 use super::headers::{Client, Hop};
 use super::request_options::{RequestOptions, RequestPolicy};
@@ -271,7 +269,7 @@ fn upgrade<'b>(request: &Request<'_, 'b>) -> Option<&'b [u8]> {
     let is_one = !protocol.is_empty() && !protocol.contains(&b',');
     let is_http = protocol.to_ascii_lowercase().starts_with(b"h2")
         || protocol.to_ascii_lowercase().starts_with(b"http");
-    let is_allowed = is_one && !is_http && request.method == Method::GET.as_str();
+    let is_allowed = is_one && !is_http && matches!(request.method, "GET" | "POST");
     (is_allowed && fields.has_connection_option("upgrade")).then_some(protocol)
 }
 
@@ -389,7 +387,8 @@ mod tests {
         };
         let websocket = "Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n";
         assert!(asks("GET", websocket));
-        assert!(!asks("POST", websocket));
+        assert!(asks("POST", websocket));
+        assert!(!asks("HEAD", websocket));
         assert!(!asks("GET", "Upgrade: websocket\r\n"));
         assert!(!asks("GET", &format!("{websocket}Content-Length: 1\r\n")));
         for protocol in ["h2c", "H2C", "HTTP/2.0", "websocket, h2c", ""] {

@@ -113,6 +113,12 @@ pub fn release(address: SocketAddr) {
     with_store(|store| store.release(&name_of(address)));
 }
 
+/// Closes the previous agent's sockets on this port, which another program is about to bind.
+#[doc(hidden)]
+pub fn release_port(port: u16) {
+    with_store(|store| store.release_inherited(|address| address.port() == port));
+}
+
 /// Closes the previous agent's ports that this one has no use for, so that their clients are refused and do not wait.
 pub fn release_unused() {
     with_store(|store| store.release_inherited(|_| true));

@@ -9,6 +9,9 @@ use utoipa::ToSchema;
 pub struct AddressList {
     /// In the order of their ports.
     pub items: Vec<AddressStatus>,
+    /// The open connections to the forwarded ports of all nodes that respond. Absent if no port is forwarded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connections: Option<usize>,
 }
 
 /// One TCP port.

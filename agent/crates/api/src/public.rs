@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use basic_agent_api_types::jobs::Handover;
 use basic_agent_api_types::public::{AddressList, ProofList};
+use basic_agent_autopilot::ports::Forwarder;
 use basic_agent_autopilot::proof::Proofs;
 use basic_agent_autopilot::site::SiteWatch;
 use basic_agent_control::operations::AuditLog;
@@ -18,18 +19,29 @@ use crate::extract::JsonBody;
 use crate::problem::Reply;
 
 /// The routes.
-pub fn routes(site: Arc<SiteWatch>, proofs: Arc<Proofs>, audit: AuditLog) -> OpenApiRouter {
+pub fn routes(
+    site: Arc<SiteWatch>,
+    forwarder: Arc<Forwarder>,
+    proofs: Arc<Proofs>,
+    audit: AuditLog,
+) -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(list_addresses))
-        .with_state(site)
+        .with_state((site, forwarder))
         .routes(routes!(list_proofs, test_standbys))
         .with_state((proofs, audit))
 }
 
 /// Lists the ports at which clients reach the app on this host, and whether each works on every node.
 #[utoipa::path(get, path = "/v1/addresses", responses((status = 200, body = AddressList)))]
-async fn list_addresses(State(site): State<Arc<SiteWatch>>) -> Json<AddressList> {
-    Json(site.addresses())
+async fn list_addresses(
+    State((site, forwarder)): State<(Arc<SiteWatch>, Arc<Forwarder>)>,
+) -> Json<AddressList> {
+    let connections = forwarder.cluster_connections().await;
+    Json(AddressList {
+        connections,
+        ..site.addresses()
+    })
 }
 
 /// Returns the result of each node's last test as the writer.

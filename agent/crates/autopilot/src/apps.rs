@@ -109,6 +109,7 @@ impl Apps {
             cluster: cluster.clone(),
             balancer,
             database,
+            sampled: supervisor.context.sampled.subscribe(),
         };
         let proxies = Proxies::new(rpc.clone(), &proxy);
         let _ = supervisor.context.proxies.set(proxies.clone());
@@ -451,6 +452,13 @@ impl Apps {
         };
         if !self.proxies.await_all(node, limit, is_idle).await {
             warn!(node, "stopping the app although it still has requests");
+        }
+        // By now the peers know, and do not send these connections' clients back here.
+        let context = &self.supervisor.context;
+        if node == context.node
+            && context.reloaded(|settings| settings.public.is_passthrough()) == Some(true)
+        {
+            drop(context.forwarded.drain().await);
         }
     }
 }

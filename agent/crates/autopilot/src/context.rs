@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use crate::error_rate::Responses;
 use crate::probing::diagnosis::Blame;
 use crate::process::{Lease, Options, User};
 use crate::proxies::Proxies;
@@ -71,6 +72,10 @@ pub(crate) struct Context {
     pub(crate) forwarded: crate::ports::relay::Connections,
     /// The app and the services of the agent's start, which include all containers.
     pub(crate) services: OnceLock<Vec<Weak<Service>>>,
+    /// Signals each time that a rollout asks how this node does.
+    pub(crate) watched: watch::Sender<()>,
+    /// The app's responses that were counted meanwhile, if no proxy sees them.
+    pub(crate) sampled: watch::Sender<Responses>,
     /// Signals a change of any service's state.
     pub(crate) changed: watch::Sender<()>,
 }

@@ -56,7 +56,9 @@ pub use basic_agent_backup::{
 };
 pub use basic_agent_setup::inspect::periodic as inspection;
 #[doc(hidden)]
-pub use basic_agent_setup::public::watch as site;
+pub use basic_agent_setup::public::{
+    helper as network_helper, rules as network_rules, watch as site,
+};
 #[doc(hidden)]
 pub use basic_primary::Primary;
 

@@ -36,6 +36,8 @@ pub(crate) struct LocalProxy {
     pub(crate) cluster: Cluster,
     pub(crate) balancer: Balancer,
     pub(crate) database: Option<Database>,
+    /// The responses of this node's app that have passed by all proxies.
+    pub(crate) sampled: tokio::sync::watch::Receiver<Responses>,
 }
 
 /// One proxy's use of one app.
@@ -177,6 +179,12 @@ impl LocalProxy {
             .find(|known| known.endpoint.id.as_str() == node);
         let handover_due = writer.as_deref() == Some(node) && endpoints.iter().any(accepts);
         let unused = app.is_none_or(|app| !accepts(app) && app.in_flight == 0);
+        let is_own = node == self.cluster.identity().id.as_str();
+        let sampled = if is_own {
+            *self.sampled.borrow()
+        } else {
+            Responses::default()
+        };
         let is_open = health::delay(&self.cluster, node).is_none();
         Traffic {
             serving: is_open && app.is_some_and(EndpointSnapshot::in_rotation),
@@ -184,7 +192,7 @@ impl LocalProxy {
             unused,
             in_flight: app.map_or(0, |app| app.in_flight),
             is_open,
-            responses: app.map(Responses::of).unwrap_or_default(),
+            responses: app.map(Responses::of).unwrap_or_default().plus(sampled),
         }
     }
 }

@@ -120,6 +120,8 @@ impl Supervisor {
             forwarded: crate::ports::relay::Connections::default(),
             services: OnceLock::new(),
             changed: watch::Sender::new(()),
+            watched: watch::Sender::default(),
+            sampled: watch::Sender::default(),
         });
         let mut services = vec![Arc::new(Service::app(context.clone()))];
         for (name, settings) in context
@@ -324,6 +326,7 @@ impl Supervisor {
 
     /// Stops everything for good.
     pub(crate) async fn stop(&self) {
+        let _drained = self.context.forwarded.drain().await;
         self.stopped.cancel();
         for service in self.kept(false) {
             service.stopped().await;

@@ -8,6 +8,7 @@ use basic_agent_setup::apply::{self, Chores};
 use basic_agent_setup::journal::Transaction;
 use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
 use basic_agent_setup::plan::{Origin, Request};
+use basic_agent_setup::public::Mode;
 use basic_agent_setup::reach::Contact;
 use basic_agent_setup::systemd::service::{self, Service};
 use basic_agent_setup::{platform, preflight};
@@ -15,6 +16,7 @@ use basic_agent_wiring::{database, primary};
 use basic_membership::Identity;
 use basic_sql::Topology;
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
 
 use super::backup::RecoveryArgs;
@@ -41,8 +43,12 @@ pub(super) struct SetupArgs {
     pub(super) detect: bool,
     /// With --detect and --service, keep the site's own addresses working on every node: ports 80 and 443 of its web
     /// server, with its certificates, and the other ports of the app and its services. `join` follows the cluster.
-    #[arg(long, requires_all = ["detect", "service"])]
-    public: bool,
+    ///
+    /// --public=passthrough leaves the web server as it is, and passes connections on from the client's own address.
+    /// --public alone moves the server to loopback, and puts the agent's proxy in its place.
+    #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = public_mode())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
+    public: Option<Mode>,
     /// With --detect or --recover, do not ask.
     #[arg(long, requires = "planned")]
     yes: bool,
@@ -150,7 +156,7 @@ impl SetupArgs {
             file,
             flags,
             is_service: self.service,
-            is_public: self.public,
+            public: self.public,
             is_confirmed: self.yes,
             checks: !self.no_check,
             origin,
@@ -355,4 +361,15 @@ pub(super) fn log_decisions() -> Result<(), CliError> {
     let flag = node::flag(basic_agent_config::SET, format!("log.level={level}"));
     let log = Config::of_flags(vec![flag])?.config.log;
     Ok(basic_agent_observe::telemetry::init(&log)?)
+}
+
+/// Reads the value of `--public`.
+pub(super) fn public_mode() -> impl TypedValueParser<Value = Mode> {
+    PossibleValuesParser::new(["proxy", "passthrough"]).map(|name| {
+        if name == "proxy" {
+            Mode::Proxy
+        } else {
+            Mode::Passthrough
+        }
+    })
 }

@@ -137,6 +137,9 @@ enum Command {
     /// Tell the agent at this socket which files the app writes.
     #[command(hide = true)]
     WatchWrites { socket: std::path::PathBuf },
+    /// Keep the kernel's rules for the agent, or report the firewall.
+    #[command(hide = true)]
+    NetworkHelper { request: String },
     /// Carry out a change of the settings for this host's agent.
     #[command(hide = true)]
     ApplySettings {
@@ -328,6 +331,10 @@ impl Cli {
             Command::AwaitUndo { guardian } => basic_agent_setup::journal::await_undo(guardian),
             Command::WatchWrites { socket } => {
                 Ok(basic_agent_setup::inventory::watch_writes(&socket)?)
+            }
+            Command::NetworkHelper { request } => {
+                basic_agent_setup::public::helper::serve(&request)
+                    .map_err(|error| CliError::Agent(error.into()))
             }
             Command::TryServer { config } => installed::try_server(config),
             Command::ApplySettings { data_dir, id } => Ok(

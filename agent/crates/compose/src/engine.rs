@@ -433,6 +433,52 @@ impl Container {
             .collect()
     }
 
+    /// The host's addresses at which the engine publishes its TCP ports, each with the port inside.
+    #[doc(hidden)]
+    pub fn published(&self) -> Vec<(std::net::SocketAddr, u16)> {
+        let mut published = Vec::new();
+        for (name, bindings) in self.network_settings["Ports"]
+            .as_object()
+            .into_iter()
+            .flatten()
+        {
+            let read = |binding: &Value| {
+                // podman leaves the address empty for all of IPv4.
+                let ip = binding["HostIp"]
+                    .as_str()
+                    .filter(|ip| !ip.is_empty())
+                    .unwrap_or("0.0.0.0");
+                let address = std::net::SocketAddr::new(
+                    ip.parse().ok()?,
+                    binding["HostPort"].as_str()?.parse().ok()?,
+                );
+                Some((address, name.strip_suffix("/tcp")?.parse::<u16>().ok()?))
+            };
+            published.extend(bindings.as_array().into_iter().flatten().filter_map(read));
+        }
+        published
+    }
+
+    /// Its addresses in the networks that have a gateway, through which it can respond to any client.
+    #[doc(hidden)]
+    pub fn routed_addresses(&self) -> Vec<std::net::IpAddr> {
+        let mut addresses = Vec::new();
+        for network in self.network_settings["Networks"]
+            .as_object()
+            .into_iter()
+            .flat_map(|all| all.values())
+        {
+            for (address, gateway) in [
+                ("IPAddress", "Gateway"),
+                ("GlobalIPv6Address", "IPv6Gateway"),
+            ] {
+                let read = |key: &str| network[key].as_str()?.parse::<std::net::IpAddr>().ok();
+                addresses.extend(read(gateway).and(read(address)));
+            }
+        }
+        addresses
+    }
+
     /// The innermost mount that holds a path of the container.
     pub fn mount_of(&self, path: &Path) -> Option<&MountPoint> {
         let holding = self

@@ -20,6 +20,18 @@ pub struct PublicConfig {
     pub names: Vec<String>,
     /// The web server whose ports 80 and 443 the agent has taken.
     pub server: Option<WebServerConfig>,
+    /// The web server that keeps its ports, with `passthrough`. `server` is `None` then.
+    pub front: Option<WebServerConfig>,
+    /// The ports whose connections reach their program unread, from the client's own address.
+    pub passthrough: Vec<u16>,
+    /// Those of `passthrough` that carry HTTP or HTTPS.
+    pub web_ports: Vec<u16>,
+    /// Those of `passthrough` for which the writer is tried first, where the app runs on all nodes.
+    pub writer_ports: Vec<u16>,
+    /// The site's ports that stay closed for IPv6.
+    pub ipv4_only: Vec<u16>,
+    /// The site's ports that every host's firewall must limit, because the first host's did.
+    pub limited: Vec<u16>,
 }
 
 /// A web server on the host that listens on loopback in place of ports 80 and 443.
@@ -48,6 +60,8 @@ pub enum WebServerKind {
     Apache,
     /// Caddy, with a Caddyfile.
     Caddy,
+    /// HAProxy, which works only with passthrough.
+    Haproxy,
 }
 
 /// A TCP port of the app or a service that every node accepts connections on.
@@ -62,6 +76,27 @@ pub struct ForwardedPort {
     pub local: Option<u16>,
 }
 
+impl PublicConfig {
+    /// Whether the cluster was set up with `--public=passthrough`.
+    pub fn is_passthrough(&self) -> bool {
+        !self.passthrough.is_empty()
+    }
+
+    /// The site's web server, in either mode.
+    pub fn web_server(&self) -> Option<&WebServerConfig> {
+        self.server.as_ref().or(self.front.as_ref())
+    }
+
+    /// The flag with which `configure` keeps the cluster's mode.
+    pub fn flag(&self) -> &'static str {
+        if self.is_passthrough() {
+            "--public=passthrough"
+        } else {
+            "--public"
+        }
+    }
+}
+
 impl WebServerKind {
     /// Its name in the settings.
     pub fn key(self) -> &'static str {
@@ -69,16 +104,18 @@ impl WebServerKind {
             Self::Nginx => "nginx",
             Self::Apache => "apache",
             Self::Caddy => "caddy",
+            Self::Haproxy => "haproxy",
         }
     }
 }
 
 impl Choice for WebServerKind {
-    const EXPECTED: &'static str = "\"nginx\", \"apache\" or \"caddy\"";
+    const EXPECTED: &'static str = "\"nginx\", \"apache\", \"caddy\" or \"haproxy\"";
     const CHOICES: &'static [(&'static str, Self)] = &[
         ("nginx", Self::Nginx),
         ("apache", Self::Apache),
         ("caddy", Self::Caddy),
+        ("haproxy", Self::Haproxy),
     ];
 }
 

@@ -36,7 +36,7 @@ fn scope(table: &str, key: &str) -> Scope {
         ("sinks", "token_file" | "secret_file") => Scope::Local,
         ("sinks", _) => Scope::Shared,
         ("node", "labels") | ("app", "weight") | ("alert_receivers", _) => Scope::Local,
-        ("backup" | "deploy", _) | ("public", "names") => Scope::Local,
+        ("backup" | "deploy", _) | ("public", "names" | "limited") => Scope::Local,
         ("app", "start_timeout" | "trial_timeout" | "busy_timeout") => Scope::Local,
         ("jobs" | "services", _) => Scope::Tasks,
         _ => Scope::Startup,

@@ -6,6 +6,7 @@
 //! each released function converts its arguments.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -182,7 +183,31 @@ impl Settings {
 
     /// Whether any of the site's own addresses works on every node.
     pub fn is_public(&self) -> bool {
-        !self.public.ports.is_empty() || self.forwarded_ports().any(|it| !it.is_loopback)
+        !self.public_ports().is_empty()
+    }
+
+    /// The site's own ports at which every node accepts clients of other hosts.
+    pub fn public_ports(&self) -> BTreeSet<u16> {
+        let forwarded = self
+            .forwarded_ports()
+            .filter(|own| !own.is_loopback)
+            .map(|own| &own.port);
+        forwarded
+            .chain(&self.public.ports)
+            .chain(&self.public.passthrough)
+            .copied()
+            .collect()
+    }
+
+    /// The ports of `[public] passthrough` that their programs keep, so that the kernel must divert them to the agent.
+    pub fn diverted_ports(&self) -> BTreeSet<u16> {
+        let is_bound = |port: &u16| self.forwarded_ports().any(|own| own.port == *port);
+        self.public
+            .passthrough
+            .iter()
+            .copied()
+            .filter(|port| !is_bound(port))
+            .collect()
     }
 
     /// The ports that the agent has taken from a Compose project, each with the loopback port that replaces it there.

@@ -52,6 +52,12 @@ impl MaintenanceMode {
         Arc::new(mode)
     }
 
+    /// Since when the mode is on, as this node follows it.
+    #[doc(hidden)]
+    pub fn since(&self) -> watch::Receiver<Option<u64>> {
+        self.since.subscribe()
+    }
+
     /// Applies each change. Never returns.
     pub async fn follow(self: Arc<Self>) {
         let mut changes = self.records.changes(TABLE);

@@ -93,10 +93,20 @@ impl PublicPorts {
         public: &PublicConfig,
         writer: Arc<dyn Fn() -> Option<EndpointId> + Send + Sync>,
     ) -> Self {
+        let main = self.ports.main();
+        let of_site = |port: u16| match public_address(main, port) {
+            own if own == main => own,
+            _ => addresses::public(port, &public.ipv4_only),
+        };
+        for port in [&mut self.http, &mut self.https] {
+            if !port.is_configured {
+                port.address = of_site(port.address.port());
+            }
+        }
         let address = |port: &u16| {
             let mut known = [self.http.address, self.https.address].into_iter();
             let known = known.find(|it| it.port() == *port);
-            known.unwrap_or_else(|| public_address(self.ports.main(), *port))
+            known.unwrap_or_else(|| of_site(*port))
         };
         self.site = public.ports.iter().map(address).collect();
         let server = public.server.as_ref();

@@ -51,17 +51,22 @@ impl Holds {
         self.directories.is_none() && self.pages.is_none()
     }
 
-    /// Waits until the other nodes have the files that this node has closed, and a standby its commits since then.
+    /// Holds the bytes of a connection that is passed on unread. They may acknowledge a write, so they wait as its response
+    /// would, for the files and the commits `since` the connection's previous bytes.
     ///
     /// # Errors
-    /// The commits may be lost.
+    /// Those may be lost.
     #[doc(hidden)]
-    pub async fn await_published(&self, since: Instant) -> Result<(), basic_sql::Error> {
-        if let Some(copying) = self.directories.as_ref().and_then(Directories::publish) {
-            copying.await;
+    pub async fn hold_unread(&self, since: Instant) -> Result<(), String> {
+        if self.is_released(since, true) {
+            return Ok(());
         }
-        match self.pages.as_ref().filter(|it| !it.is_durable(since)) {
-            Some(pages) => pages.hold(self.own.as_str(), since).await,
+        // An idle connection must not carry the memory of these waits.
+        Box::pin(self.hold_files(&self.own, since, true)).await?;
+        match self.pages.as_ref().filter(|pages| !pages.is_durable(since)) {
+            Some(pages) => Box::pin(pages.hold(self.own.as_str(), since))
+                .await
+                .map_err(crate::writer::for_client),
             None => Ok(()),
         }
     }

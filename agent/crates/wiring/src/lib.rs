@@ -50,6 +50,8 @@ pub mod health;
 pub mod hold;
 pub mod isolation;
 pub mod locality;
+#[doc(hidden)]
+pub mod maintenance_page;
 mod multiplex;
 pub mod namesake;
 #[doc(hidden)]

@@ -281,6 +281,15 @@ pub fn local_tls(port: u16, name: Option<&str>) -> Result<Target, RunError> {
     )?)
 }
 
+/// Like [`local_tls`], at another address of this host.
+///
+/// # Errors
+/// The name is invalid.
+#[doc(hidden)]
+pub fn own_tls(address: std::net::SocketAddr, name: Option<&str>) -> Result<Target, RunError> {
+    Ok(tls::on_loopback(address, name)?)
+}
+
 /// The address of a plain HTTP/1.1 app that has exactly one, which other nodes may use directly.
 pub async fn direct(app: &AppConfig) -> Option<Target> {
     let AppUrl::Http(url) = &app.url else {
@@ -306,6 +315,9 @@ async fn resolve(host: &HostPort) -> Result<Arc<Addresses>, RunError> {
 fn bytes(size: bytesize::ByteSize) -> usize {
     usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
 }
+
+#[doc(hidden)]
+pub use crate::upstream::tls::observe_tls;
 
 #[cfg(test)]
 mod tests {

@@ -99,6 +99,7 @@ impl Deployments {
         let replicated_writes = self.replicated_writes().await;
         let settings = &self.parts.settings;
         let supervisor = self.parts.apps.supervisor();
+        supervisor.context.watched.send_replace(());
         let is_withdrawn = supervisor.context.withdrawal.borrow().is_some();
         let runs = supervisor
             .all()
@@ -289,6 +290,10 @@ impl Deployments {
             let script = self
                 .config()
                 .map_or(Duration::ZERO, |config| config.timeout);
+            if self.is_app_on_writer() && self.parts.writer.status().is_writer {
+                // The standbys learn of their duty meanwhile, and go first. That saves a handover.
+                sleep(WATCH_INTERVAL).await;
+            }
             let is_needless = async {
                 while self.has_duty(|duty| matches!(duty, Duty::Install(_))).await {
                     sleep(WATCH_INTERVAL).await;

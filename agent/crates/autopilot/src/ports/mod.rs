@@ -5,9 +5,13 @@
 //! client waits while there is none, as during a handover.
 //!
 //! The bytes are not parsed, so TLS stays the service's own. `relay` copies them, and ends a connection between two
-//! exchanges when its service or this agent is about to stop.
+//! exchanges when its service or this agent is about to stop. With `passthrough`, the service also sees the client's own
+//! address, through a `transparent` socket. [`sampling`] judges a release whose responses the proxy does not see.
 
+mod passthrough;
 pub(crate) mod relay;
+pub mod sampling;
+mod transparent;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,19 +21,28 @@ use std::{fmt, io};
 
 use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_config::PublicConfig;
 use basic_agent_config::{ForwardedPort, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
+use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::PortTunnels;
 use basic_agent_wiring::hold::Holds;
+use basic_agent_wiring::maintenance_page::MaintenancePage;
+use basic_agent_wiring::relay::PORT_CONNECTIONS_MAX;
 use basic_agent_wiring::writer::Writer;
 use basic_balancer::Stream;
+use basic_balancer::{Claim, ResourceBudget};
 use basic_membership::Cluster;
+use basic_membership::Member;
 use basic_os::listeners;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::io::AsyncReadExt as _;
 use tokio::io::duplex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::SetOnce;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
@@ -37,8 +50,12 @@ use tracing::{debug, info, warn};
 use crate::service::Service;
 use crate::supervisor::Supervisor;
 
+/// Returns the number of a node's open connections.
+const CONNECTIONS: &str = "ports.connections.1";
 /// The clients of all ports together. Further ones wait in the kernel's queue.
-const CONNECTIONS_MAX: u32 = 2048;
+const CONNECTIONS_MAX: u32 = PORT_CONNECTIONS_MAX as u32;
+/// A node that has lacked a majority for this long during a client's wait lets its own web server respond.
+const NO_MAJORITY_WAIT: Duration = Duration::from_millis(500);
 /// How long a client waits for a node on which the service is up. A request to the proxy waits as long.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,6 +82,10 @@ pub struct Parts {
     pub holds: Option<Arc<Holds>>,
     /// This node's address for the others.
     pub advertised: IpAddr,
+    /// Reaches the other nodes' forwarders.
+    pub rpc: Rpc,
+    /// The descriptors that it shares with the proxy.
+    pub resources: Arc<ResourceBudget>,
 }
 
 /// This node's part in the forwarded ports.
@@ -72,8 +93,40 @@ pub struct Forwarder {
     parts: Parts,
     ports: Vec<(ForwardedPort, Arc<Service>)>,
     permits: Arc<Semaphore>,
+    public: PublicConfig,
+    began: Instant,
+    /// It needs the certificates, which are opened later.
+    maintenance: SetOnce<MaintenancePage>,
+    /// By public port.
+    containers: tokio::sync::Mutex<BTreeMap<u16, passthrough::Located>>,
     /// The ports that cannot be bound, each with the cause and since when.
     closed: Mutex<BTreeMap<u16, (String, Instant)>>,
+}
+
+/// What is known about a client's connection.
+#[derive(Clone, Copy)]
+struct Client {
+    port: u16,
+    /// An earlier release does not pass it on.
+    from: Option<IpAddr>,
+    /// The address at which it has arrived, if that is one of this host.
+    to: Option<IpAddr>,
+}
+
+/// A connection to a service of this node.
+struct Local {
+    server: TcpStream,
+    open: relay::Open,
+}
+
+/// Where a client's connection leads.
+enum Route {
+    Here(Local),
+    Peer(Box<dyn Stream>),
+    /// To this host's web server, which has only its static files, because no node may run the app.
+    WithoutApp(TcpStream),
+    /// The port is closed where the site runs.
+    Nowhere,
 }
 
 impl Forwarder {
@@ -89,12 +142,57 @@ impl Forwarder {
             ports.extend(own.iter().map(|port| (*port, service.clone())));
         }
         ports.retain(|_| !settings.node.is_witness());
-        Arc::new(Self {
+        let public = if settings.node.is_witness() {
+            PublicConfig::default()
+        } else {
+            settings.public.clone()
+        };
+        let this = Arc::new(Self {
             parts,
             ports,
+            public,
+            began: Instant::now(),
+            maintenance: SetOnce::new(),
+            containers: tokio::sync::Mutex::default(),
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
             closed: Mutex::default(),
-        })
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(passthrough::RETIRE, move |()| {
+            let this = crate::rollout::running(&asked);
+            async move {
+                this?.retire().await;
+                Ok(())
+            }
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(CONNECTIONS, move |()| {
+            std::future::ready(crate::rollout::running(&asked).map(|this| this.connections()))
+        });
+        this
+    }
+
+    /// The open connections of all nodes that respond. `None` if no port is forwarded.
+    pub async fn cluster_connections(&self) -> Option<usize> {
+        if self.ports.is_empty() && !self.public.is_passthrough() {
+            return None;
+        }
+        let counts = self
+            .parts
+            .rpc
+            .call_all::<usize>(CONNECTIONS, &(), Duration::from_secs(1))
+            .await;
+        Some(counts.into_iter().flat_map(|(_, count)| count).sum())
+    }
+
+    /// The clients of `[public] web_ports` wait until this is called.
+    pub fn set_maintenance_page(&self, page: MaintenancePage) {
+        let _ = self.maintenance.set(page);
+    }
+
+    /// The open connections of this node's clients.
+    pub fn connections(&self) -> usize {
+        CONNECTIONS_MAX as usize - self.permits.available_permits()
     }
 
     /// Returns once `stopping` is true and the connections have ended.
@@ -104,6 +202,15 @@ impl Forwarder {
         tokio::select! {
             () = has_stopped(stopping.clone()) => {}
             _ = join_all(serving), if !self.ports.is_empty() => {}
+            () = self.pass_through(&stopping) => {}
+        }
+        let served = self.parts.supervisor.context.forwarded.count();
+        if self.public.front.is_some() && self.connections() + served > 0 {
+            // Without a response, the connections are ended once they are silent.
+            self.parts
+                .rpc
+                .call_all::<()>(passthrough::RETIRE, &(), CONNECT_TIMEOUT)
+                .await;
         }
         let _ = timeout(STOP_MAX, self.permits.acquire_many(CONNECTIONS_MAX)).await;
     }
@@ -115,9 +222,66 @@ impl Forwarder {
             .map(|(it, service)| (it.port, service.title()))
     }
 
-    /// Connects to the service of this node that has `port`. It fails unless that service is up.
-    pub async fn connect_here(self: Arc<Self>, port: u16) -> io::Result<Box<dyn Stream>> {
-        let refusal = |text: &str| io::Error::new(io::ErrorKind::ConnectionRefused, text);
+    /// Connects a peer's client at `from` to the service of this node that has `port`.
+    pub async fn connect_for_peer(
+        self: Arc<Self>,
+        port: u16,
+        from: Option<IpAddr>,
+    ) -> io::Result<Box<dyn Stream>> {
+        let (near, mut far) = duplex(relay::CHUNK);
+        let ending = relay::Ending::default();
+        let failure = ending.0.clone();
+        if let Some(local) = self
+            .connect_client(Client {
+                port,
+                from,
+                to: None,
+            })
+            .await?
+        {
+            tokio::spawn(async move {
+                let outcome = self
+                    .relay_here(&mut far, local, port, std::future::pending())
+                    .await;
+                *failure.lock() = outcome.err();
+            });
+        }
+        let (responses, requests) = tokio::io::split(near);
+        Ok(Box::new(tokio::io::join(responses.chain(ending), requests)))
+    }
+
+    /// Fails unless the service of this node that has `port` accepts connections.
+    pub(crate) async fn check_here(&self, port: u16) -> io::Result<()> {
+        self.connect_here(port).await.map(drop)
+    }
+
+    async fn connect_client(&self, client: Client) -> io::Result<Option<Local>> {
+        if self.public.passthrough.contains(&client.port) {
+            self.connect_as(client).await
+        } else {
+            self.connect_here(client.port).await.map(Some)
+        }
+    }
+
+    async fn relay_here(
+        &self,
+        client: impl AsyncRead + AsyncWrite,
+        local: Local,
+        port: u16,
+        closing: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let Local { server, open } = local;
+        let closing = async {
+            tokio::select! {
+                () = closing => {}
+                () = open.closing() => self.await_retirement(port).await,
+            }
+        };
+        relay::run(client, server, closing, self.parts.holds.as_deref()).await
+    }
+
+    /// It fails unless the service is up.
+    async fn connect_here(&self, port: u16) -> io::Result<Local> {
         let found = self.ports.iter().find(|(it, _)| it.port == port);
         let (port, service) = found.ok_or_else(|| refusal("no setting names that port"))?;
         let supervisor = &self.parts.supervisor;
@@ -132,12 +296,7 @@ impl Forwarder {
         let server = self.socket_for(*port, service)?;
         let server = server.connect(local_address(*port)).await?;
         server.set_nodelay(true)?;
-        let (near, far) = duplex(relay::CHUNK);
-        let holds = self.parts.holds.clone();
-        tokio::spawn(
-            async move { relay::run(far, server, open.closing(), holds.as_deref()).await },
-        );
-        Ok(Box::new(near))
+        Ok(Local { server, open })
     }
 
     /// A client from elsewhere must not pass a rule that admits only loopback, so its connection gets this host's address.
@@ -162,48 +321,67 @@ impl Forwarder {
         service: &Service,
         stopping: &watch::Receiver<bool>,
     ) {
+        let address = if port.is_loopback {
+            (Ipv4Addr::LOCALHOST, port.port).into()
+        } else {
+            addresses::public(port.port, &self.public.ipv4_only)
+        };
         if port.local.is_some() {
-            return self.listen(port, stopping).await;
+            return self.listen(address, socket, stopping).await;
         }
         loop {
             let lent = service.lend_ports().await;
             tokio::select! {
-                () = self.listen(port, stopping) => {}
+                () = self.listen(address, socket, stopping) => {}
                 () = service.wants_ports() => {}
             }
             self.closed.lock().remove(&port.port);
-            release(public_address(port)).await;
+            release(address).await;
             drop(lent);
         }
     }
 
     /// Never returns.
-    async fn listen(self: &Arc<Self>, port: ForwardedPort, stopping: &watch::Receiver<bool>) {
-        let listener = self.bind(public_address(port)).await;
+    async fn listen(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        new_socket: NewSocket,
+        stopping: &watch::Receiver<bool>,
+    ) {
+        let listener = self.bind(address, new_socket).await;
         loop {
-            let Ok(permit) = self.permits.clone().acquire_owned().await else {
-                return;
+            // The stores must not run out of descriptors, so further clients wait in the kernel's queue.
+            let claim = || Claim::descriptor(self.parts.resources.clone());
+            let Some(descriptors) = claim().zip(claim()) else {
+                sleep(RETRY_INTERVAL).await;
+                continue;
             };
             let client = match listener.accept().await {
                 Ok((client, _)) => client,
                 Err(error) => {
-                    debug!(%error, port = port.port, "connection not accepted");
+                    debug!(%error, %address, "connection not accepted");
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
             };
+            let Ok(permit) = self.permits.clone().acquire_owned().await else {
+                return;
+            };
             let (this, stopping) = (self.clone(), stopping.clone());
             tokio::spawn(async move {
-                this.forward(client, port.port, stopping).await;
-                drop(permit);
+                if let Err(error) = this.forward(client, stopping).await {
+                    debug!(%error, "a forwarded connection has failed");
+                }
+                drop((permit, descriptors));
             });
         }
     }
 
-    async fn bind(&self, address: SocketAddr) -> TcpListener {
+    async fn bind(&self, address: SocketAddr, new_socket: NewSocket) -> TcpListener {
         let port = address.port();
         loop {
-            let bound = listeners::tcp(address, || bind(address)).and_then(TcpListener::from_std);
+            let bound = listeners::tcp(address, || bind(address, new_socket))
+                .and_then(TcpListener::from_std);
             match bound {
                 Ok(listener) => {
                     info!(%address, "forwarding a port");
@@ -222,16 +400,75 @@ impl Forwarder {
     }
 
     async fn forward(
-        self: Arc<Self>,
-        client: TcpStream,
-        port: u16,
+        &self,
+        mut stream: TcpStream,
         stopping: watch::Receiver<bool>,
-    ) {
-        let _ = client.set_nodelay(true);
-        let deadline = Instant::now() + WAIT_MAX;
-        while Instant::now() < deadline {
-            if let Some(server) = self.connect_anywhere(port).await {
-                return relay::run(client, server, has_stopped(stopping), None).await;
+    ) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        // A diverted connection keeps the address for which it was meant.
+        let to = stream.local_addr()?;
+        let port = to.port();
+        let from = stream.peer_addr()?.ip().to_canonical();
+        if !self.public.passthrough.contains(&port)
+            && self.ports.iter().all(|(own, _)| own.port != port)
+        {
+            return Err(refusal("no setting names that port"));
+        } else if self.public.web_ports.contains(&port) {
+            let page = self.maintenance.wait().await;
+            if page.since.borrow().is_some() {
+                return Box::pin(page.respond(stream)).await;
+            }
+        }
+        let closing = async {
+            tokio::select! {
+                () = has_stopped(stopping) => self.await_retirement(port).await,
+                () = self.maintenance_begins(port) => {}
+            }
+        };
+        // An idle connection must not carry the memory of this search.
+        let outcome = match Box::pin(self.await_route(from, to)).await {
+            Route::Here(local) => self.relay_here(&mut stream, local, port, closing).await,
+            Route::Peer(server) => relay::run(&mut stream, server, closing, None).await,
+            // It ends after a response, so that the client's next request can reach a new writer.
+            Route::WithoutApp(server) => {
+                relay::run(
+                    &mut stream,
+                    server,
+                    std::future::ready(()),
+                    self.parts.holds.as_deref(),
+                )
+                .await
+            }
+            Route::Nowhere => Err(refusal("its service accepts connections on no node")),
+        };
+        if outcome.is_err() {
+            // A reset keeps the client from taking a part of a response for the whole.
+            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
+        }
+        outcome
+    }
+
+    async fn await_route(&self, from: IpAddr, to: SocketAddr) -> Route {
+        let port = to.port();
+        let client = Client {
+            port,
+            from: Some(from),
+            to: Some(to.ip().to_canonical()),
+        };
+        let began = Instant::now();
+        let mut had_majority = began;
+        while began.elapsed() < WAIT_MAX {
+            if let Some(route) = self.connect_anywhere(client, from).await {
+                return route;
+            }
+            if !self.public.passthrough.contains(&port) || !self.lacks_majority() {
+                had_majority = Instant::now();
+            } else if had_majority.elapsed() >= NO_MAJORITY_WAIT {
+                let connecting = timeout(CONNECT_TIMEOUT, self.connect_unchecked(client)).await;
+                return connecting
+                    .ok()
+                    .and_then(Result::ok)
+                    .map_or(Route::Nowhere, Route::WithoutApp);
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -239,24 +476,65 @@ impl Forwarder {
             port,
             "closing a client's connection, because its service is up on no node"
         );
+        Route::Nowhere
+    }
+
+    /// An agent that is starting has yet to reach the others.
+    fn lacks_majority(&self) -> bool {
+        !self
+            .parts
+            .writer
+            .status()
+            .status
+            .failover
+            .waiting_for
+            .is_empty()
+            && self.began.elapsed() > BIND_GRACE
+    }
+
+    fn writer(&self) -> Option<String> {
+        self.parts.writer.status().status.report.writer
     }
 
     /// The writer comes first. A web server answers the challenges for its certificates there.
-    async fn connect_anywhere(self: &Arc<Self>, port: u16) -> Option<Box<dyn Stream>> {
-        let writer = self.parts.writer.status().status.report.writer;
-        let is_writer = |id: &str| writer.as_deref() == Some(id);
-        let only_writer =
-            (self.ports.iter()).any(|(it, service)| it.port == port && service.is_on_writer());
+    fn nodes_for(&self, port: u16) -> Vec<Member> {
+        let is_passed = self.public.passthrough.contains(&port);
+        if is_passed && !self.parts.supervisor.context.is_app_on_writer() {
+            return self.balanced(port);
+        }
+        let writer = self.writer();
+        let is_writer = |member: &Member| writer.as_deref() == Some(member.id.as_str());
+        let only_writer = is_passed
+            || self
+                .ports
+                .iter()
+                .any(|(own, service)| own.port == port && service.is_on_writer());
         let members = self.parts.cluster.members();
-        let live = members.iter().filter(|it| it.live);
-        let mut nodes = Vec::from_iter(live.filter(|it| !only_writer || is_writer(it.id.as_str())));
-        nodes.sort_by_key(|it| (!is_writer(it.id.as_str()), !it.is_self));
-        for node in nodes {
+        let mut nodes = Vec::from_iter(
+            members
+                .iter()
+                .filter(|member| member.live && (!only_writer || is_writer(member)))
+                .cloned(),
+        );
+        nodes.sort_by_key(|member| (!is_writer(member), !member.is_self));
+        nodes
+    }
+
+    async fn connect_anywhere(&self, client: Client, from: IpAddr) -> Option<Route> {
+        let port = client.port;
+        for node in self.nodes_for(port) {
             let connecting = async {
                 if node.is_self {
-                    self.clone().connect_here(port).await
+                    Ok(self
+                        .connect_client(client)
+                        .await?
+                        .map_or(Route::Nowhere, Route::Here))
                 } else {
-                    self.parts.tunnels.connect(node, port).await
+                    self.parts
+                        .tunnels
+                        .connect(&node, port, from)
+                        .await
+                        .map(Route::Peer)
                 }
             };
             match timeout(CONNECT_TIMEOUT, connecting)
@@ -298,11 +576,10 @@ impl Monitored for Forwarder {
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let free = u32::try_from(self.permits.available_permits()).unwrap_or(CONNECTIONS_MAX);
         encoder.gauge(
             "forwarded_connections",
             "Open connections of clients to this node's forwarded ports.",
-            CONNECTIONS_MAX.saturating_sub(free),
+            self.connections(),
         )
     }
 }
@@ -313,12 +590,20 @@ impl fmt::Debug for Forwarder {
     }
 }
 
-fn public_address(port: ForwardedPort) -> SocketAddr {
-    if port.is_loopback {
-        (Ipv4Addr::LOCALHOST, port.port).into()
+type NewSocket = fn(IpAddr) -> io::Result<TcpSocket>;
+
+fn socket(address: IpAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
     } else {
-        addresses::any(port.port)
-    }
+        TcpSocket::new_v6()?
+    };
+    socket.set_reuseaddr(true)?;
+    Ok(socket)
+}
+
+fn refusal(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionRefused, text)
 }
 
 fn local_address(port: ForwardedPort) -> SocketAddr {
@@ -326,14 +611,9 @@ fn local_address(port: ForwardedPort) -> SocketAddr {
 }
 
 /// The standard library's backlog is too short for the clients that arrive during a restart.
-fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
-    const BACKLOG: u32 = 1024;
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    socket.set_reuseaddr(true)?;
+fn bind(address: SocketAddr, new_socket: NewSocket) -> io::Result<std::net::TcpListener> {
+    const BACKLOG: u32 = 4096;
+    let socket = new_socket(address.ip())?;
     socket.bind(address)?;
     socket.listen(BACKLOG)?.into_std()
 }
@@ -342,7 +622,7 @@ fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 async fn release(address: SocketAddr) {
     listeners::release(address);
     let freed = async {
-        while bind(address).is_err() {
+        while bind(address, socket).is_err() {
             sleep(RETRY_INTERVAL / 5).await;
         }
     };

@@ -5,18 +5,23 @@
 //! browsers and libraries expect, and it connects again.
 
 use std::io;
+use std::pin::Pin;
 use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basic_agent_wiring::hold::Holds;
+use basic_agent_wiring::relay::read_chunk;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
+use tokio::io::ReadBuf;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::proxies::DRAIN_MAX;
 
-pub(super) const CHUNK: usize = 16 << 10;
+pub(super) const CHUNK: usize = 32 << 10;
 const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 /// How long a client may go on sending after the service has closed its side.
 const LINGER_MAX: Duration = Duration::from_secs(10);
@@ -27,6 +32,7 @@ const BUSY_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The forwarded connections to this node's services.
+/// A new connection notifies nobody, because all others wait for a drain.
 #[derive(Debug, Default)]
 pub(crate) struct Connections(watch::Sender<Counts>);
 
@@ -34,10 +40,15 @@ pub(crate) struct Connections(watch::Sender<Counts>);
 struct Counts {
     open: usize,
     drains: usize,
+    /// How many drains have begun.
+    generation: u64,
 }
 
 /// One connection, until it is dropped.
-pub(super) struct Open(watch::Sender<Counts>);
+pub(super) struct Open {
+    counts: watch::Sender<Counts>,
+    generation: u64,
+}
 
 /// No connection is admitted until this is dropped.
 pub(crate) struct Drained(watch::Sender<Counts>);
@@ -58,20 +69,63 @@ struct Progress {
     closing_since: Option<Instant>,
 }
 
+/// Follows the last byte of a relayed response. Reading it fails if the relay has, so that a part is not taken for the whole.
+#[derive(Clone, Default)]
+pub(super) struct Ending(pub(super) Arc<Mutex<Option<io::Error>>>);
+
+impl AsyncRead for Ending {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        _: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Poll::Ready(self.0.lock().take().map_or(Ok(()), Err))
+    }
+}
+
 impl Connections {
     /// `None` while they are drained.
     pub(super) fn admit(&self) -> Option<Open> {
-        let is_admitted = self.0.send_if_modified(|counts| {
-            counts.open += usize::from(counts.drains == 0);
-            counts.drains == 0
+        let mut open = None;
+        self.0.send_if_modified(|counts| {
+            if counts.drains == 0 {
+                counts.open += 1;
+                open = Some(Open {
+                    counts: self.0.clone(),
+                    generation: counts.generation,
+                });
+            }
+            false
         });
-        is_admitted.then(|| Open(self.0.clone()))
+        open
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.borrow().open
+    }
+
+    /// Tells the present connections to end.
+    pub(super) fn begin_drain(&self) -> Drained {
+        self.0.send_modify(|counts| {
+            counts.generation += u64::from(counts.drains == 0);
+            counts.drains += 1;
+        });
+        Drained(self.0.clone())
+    }
+
+    /// Returns when a drain begins.
+    pub(super) async fn next_drain(&self) {
+        let generation = self.0.borrow().generation;
+        let _ = self
+            .0
+            .subscribe()
+            .wait_for(|counts| counts.generation > generation)
+            .await;
     }
 
     /// Ends the connections, and waits for that as long as for the proxies' requests.
     pub(crate) async fn drain(&self) -> Drained {
-        self.0.send_modify(|counts| counts.drains += 1);
-        let drained = Drained(self.0.clone());
+        let drained = self.begin_drain();
         let mut counts = self.0.subscribe();
         let _ = timeout(DRAIN_MAX, counts.wait_for(|it| it.open == 0)).await;
         drained
@@ -81,13 +135,20 @@ impl Connections {
 impl Open {
     /// Returns once a drain has begun.
     pub(super) async fn closing(&self) {
-        let _ = self.0.subscribe().wait_for(|it| it.drains > 0).await;
+        let _ = self
+            .counts
+            .subscribe()
+            .wait_for(|counts| counts.generation > self.generation)
+            .await;
     }
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.0.send_modify(|counts| counts.open -= 1);
+        self.counts.send_if_modified(|counts| {
+            counts.open -= 1;
+            counts.open == 0
+        });
     }
 }
 
@@ -116,12 +177,13 @@ impl Progress {
 }
 
 /// With `holds`, the service's bytes wait until the files and the commits before them are on the other nodes.
+/// After an error, a response may be incomplete.
 pub(super) async fn run(
     client: impl AsyncRead + AsyncWrite,
     server: impl AsyncRead + AsyncWrite,
     closing: impl Future<Output = ()>,
     holds: Option<&Holds>,
-) {
+) -> io::Result<()> {
     let progress = Mutex::new(Progress {
         turn: Turn::Client,
         since: Instant::now(),
@@ -140,7 +202,8 @@ pub(super) async fn run(
             outcome = &mut responses => {
                 outcome?;
                 // Closing a socket with unread bytes would reset it, and could discard the response.
-                timeout(LINGER_MAX, requests).await?
+                let _ = timeout(LINGER_MAX, requests).await;
+                Ok(())
             }
         }
     };
@@ -161,10 +224,9 @@ pub(super) async fn run(
         }
     };
     tokio::select! {
-        // Either end sees a failure as the close of its connection.
-        _ = copying => {}
-        () = idle => {}
-        () = drained => {}
+        outcome = copying => outcome,
+        () = idle => Ok(()),
+        () = drained => Ok(()),
     }
 }
 
@@ -173,9 +235,10 @@ async fn copy_requests(
     mut server: impl AsyncWrite + Unpin,
     progress: &Mutex<Progress>,
 ) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(CHUNK);
     let mut is_writable = true;
-    while client.read_buf(&mut buffer).await? > 0 {
+    while let buffer = read_chunk::<CHUNK>(&mut client).await?
+        && !buffer.is_empty()
+    {
         {
             let mut progress = progress.lock();
             if progress.refuses_request() {
@@ -185,7 +248,6 @@ async fn copy_requests(
         }
         // A service that has stopped reading may have responded already.
         is_writable = is_writable && pass(&mut server, &buffer).await.is_ok();
-        buffer.clear();
     }
     let _ = server.shutdown().await;
     Ok(())
@@ -197,19 +259,16 @@ async fn copy_responses(
     progress: &Mutex<Progress>,
     holds: Option<&Holds>,
 ) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(CHUNK);
     let mut covered = std::time::Instant::now();
-    while server.read_buf(&mut buffer).await? > 0 {
+    while let buffer = read_chunk::<CHUNK>(&mut server).await?
+        && !buffer.is_empty()
+    {
         progress.lock().enter(Turn::Delivery);
         if let Some(holds) = holds {
             let since = std::mem::replace(&mut covered, std::time::Instant::now());
-            holds
-                .await_published(since)
-                .await
-                .map_err(io::Error::other)?;
+            holds.hold_unread(since).await.map_err(io::Error::other)?;
         }
         pass(&mut client, &buffer).await?;
-        buffer.clear();
         let mut progress = progress.lock();
         if progress.turn == Turn::Delivery {
             progress.enter(Turn::Client);
@@ -225,7 +284,7 @@ async fn pass(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use tokio::io::AsyncReadExt as _;
 
     use tokio::io::{DuplexStream, duplex};
 

@@ -7,7 +7,7 @@
 //! - `pages`: the pages that are compared afterwards.
 
 mod host;
-mod pages;
+pub(crate) mod pages;
 mod programs;
 mod visit;
 

@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use basic_agent_config::{AppUrl, Settings};
+use basic_agent_control::os::addresses;
 use basic_agent_observe::logs;
 use basic_agent_setup::fetch::{self, GetError, HttpResponse};
 use basic_agent_wiring::settings;
@@ -25,17 +26,17 @@ const TEXT_MAX: usize = 256 << 10;
 
 /// A page, as one node has served it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Page {
+pub(crate) struct Page {
     /// One of `[public] names`. Without it, the request is made as a health check is.
     name: Option<String>,
     path: String,
-    pub(super) status: u16,
+    pub(crate) status: u16,
     media_type: String,
     words: BTreeSet<String>,
 }
 
 /// A way to the site.
-pub(super) struct Visitor<'a> {
+pub(crate) struct Visitor<'a> {
     settings: &'a Settings,
     target: Target,
     /// Whether a request for a name is meant for the site with TLS.
@@ -44,7 +45,7 @@ pub(super) struct Visitor<'a> {
 
 impl<'a> Visitor<'a> {
     /// It reaches this node's `app`, even while the proxies keep other requests waiting.
-    pub(super) fn of_app(settings: &'a Settings, app: &Target) -> Self {
+    pub(crate) fn of_app(settings: &'a Settings, app: &Target) -> Self {
         Self {
             settings,
             target: app.clone(),
@@ -52,8 +53,41 @@ impl<'a> Visitor<'a> {
         }
     }
 
-    /// It enters where visitors enter this node: at the site's own port, or else at the proxy's.
-    pub(super) fn of_public_port(settings: &'a Settings) -> Result<Self, String> {
+    /// Surveys the site where visitors enter this node.
+    pub(super) async fn survey_public(settings: &'a Settings) -> Result<(Self, Vec<Page>), String> {
+        // A server that demands a client's certificate gives this one no response.
+        if let Some(visitor) = Self::of_passed_port(settings)
+            && let Ok(pages) = visitor.survey().await
+        {
+            return Ok((visitor, pages));
+        }
+        let visitor = Self::of_public_port(settings)?;
+        let pages = visitor.survey().await?;
+        Ok((visitor, pages))
+    }
+
+    /// Passthrough leaves loopback alone, so it uses the host's own address.
+    fn of_passed_port(settings: &'a Settings) -> Option<Self> {
+        let port = [443, 80]
+            .into_iter()
+            .find(|port| settings.public.web_ports.contains(port))?;
+        let own = addresses::outward(settings.peer.advertised(settings.peer.listen).ip())?;
+        let address = SocketAddr::from((own, port));
+        let is_secure = port == 443;
+        let target = if is_secure {
+            settings::own_tls(address, settings.public.names.first().map(String::as_str)).ok()?
+        } else {
+            address.into()
+        };
+        Some(Self {
+            settings,
+            target,
+            is_secure,
+        })
+    }
+
+    /// At the site's own port, or else at the proxy's.
+    fn of_public_port(settings: &'a Settings) -> Result<Self, String> {
         let own = settings.app.url.host_port().map(|it| it.port());
         let is_tls = matches!(settings.app.url, AppUrl::Https(_));
         let mut forwarded = settings.forwarded_ports();
@@ -87,7 +121,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// The health check, the front page with some of what it links to, and the front page of each of the site's names.
-    pub(super) async fn survey(&self) -> Result<Vec<Page>, String> {
+    pub(crate) async fn survey(&self) -> Result<Vec<Page>, String> {
         let front = self.get(None, "/").await?;
         let mut paths = links(&front);
         paths.push(self.settings.app.health.as_str().to_owned());

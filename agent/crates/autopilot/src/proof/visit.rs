@@ -54,9 +54,10 @@ impl Proofs {
             return Err(causes);
         }
         let one = |cause: String| vec![cause];
-        let public = Visitor::of_public_port(&settings).map_err(one)?;
         let at_public_port = |cause| one(format!("at its public port, {cause}"));
-        let through_public = public.survey().await.map_err(at_public_port)?;
+        let (public, through_public) = Visitor::survey_public(&settings)
+            .await
+            .map_err(at_public_port)?;
 
         // An earlier failure keeps the role away from this node, and the operator may have repaired it since.
         supervisor.all().for_each(|it| it.forget_failure());
@@ -173,7 +174,9 @@ impl Proofs {
                     service.look_at_unit().await;
                 }
                 let now = service.describe();
-                if has_failed(before.iter().find(|it| it.name == now.name), &now) {
+                // The handover itself delays the checks of what runs on all nodes, so that gets time to recover.
+                let is_failing = now.phase == Phase::Failing && service.is_on_writer();
+                if is_failing || has_crashed(before.iter().find(|it| it.name == now.name), &now) {
                     let error = now.error.unwrap_or_else(|| "it has exited".to_owned());
                     return Err((
                         service.clone(),
@@ -186,7 +189,9 @@ impl Proofs {
             }
             let app = self.parts.supervisor.app();
             if !app.part().life.checks.has_responded
-                || unready.as_ref().is_none_or(|it| !it.is_app())
+                || unready
+                    .as_ref()
+                    .is_none_or(|it| !it.is_app() || !it.is_on_writer())
             {
                 silent_at = Instant::now();
             }
@@ -213,7 +218,7 @@ impl Proofs {
         let forwarder = &self.parts.forwarder;
         let deadline = Instant::now() + PORT_MAX;
         for (port, owner) in Vec::from_iter(forwarder.ports()) {
-            while let Err(error) = forwarder.clone().connect_here(port).await {
+            while let Err(error) = forwarder.check_here(port).await {
                 if Instant::now() >= deadline {
                     return Err(format!(
                         "{owner} does not accept connections on port {port}: {error}"
@@ -226,7 +231,7 @@ impl Proofs {
     }
 }
 
-fn has_failed(before: Option<&ServiceProcess>, now: &ServiceProcess) -> bool {
+fn has_crashed(before: Option<&ServiceProcess>, now: &ServiceProcess) -> bool {
     let crashes = |it: &ServiceProcess| it.restarts + it.unit_crashes;
-    now.phase == Phase::Failing || crashes(now) > before.map_or(0, crashes)
+    crashes(now) > before.map_or(0, crashes)
 }

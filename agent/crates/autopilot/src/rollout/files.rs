@@ -90,10 +90,22 @@ impl Rollouts {
         let mut tally = Tally::default();
         tally.advance(proxies, &nodes).await;
         let all = tally.total();
-        if all.errors == 0 {
+        // Responses that pass by the proxies are counted only while somebody watches.
+        let watched = &self.context().watched;
+        if all.errors == 0 && watched.is_closed() {
             return all;
         }
-        sleep(time).await;
-        all.worse(tally.advance(proxies, &nodes).await[&nodes[0]])
+        let began = Instant::now();
+        while began.elapsed() < time {
+            watched.send_replace(());
+            sleep(POLL_INTERVAL).await;
+        }
+        let recent = tally.advance(proxies, &nodes).await[&nodes[0]];
+        // Earlier samples are those of other trials, which may have failed.
+        if watched.is_closed() {
+            all.worse(recent)
+        } else {
+            recent
+        }
     }
 }

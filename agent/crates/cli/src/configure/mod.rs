@@ -8,6 +8,7 @@ use basic_agent_config::Environment;
 use basic_agent_setup::configure::change::Change;
 use basic_agent_setup::configure::edits::{self, Edit, Operation};
 use basic_agent_setup::configure::local;
+use basic_agent_setup::public::Mode;
 use basic_os::program::Program;
 use clap::Args;
 use tempfile::TempDir;
@@ -36,9 +37,12 @@ pub(super) struct Configure {
     #[arg(long, value_name = "KEY")]
     copy: Vec<String>,
     /// Make the site's own addresses work on every node, as `init --detect --public` does, and give all nodes this
-    /// host's sites of the web server. Run it on the writer, also after a change of those sites.
+    /// host's sites of the web server. Run it on the writer, also after a change of those sites. With the other mode
+    /// than the cluster's, it moves the cluster to that one.
+    #[arg(value_name = "MODE", value_parser = crate::init::public_mode())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local"])]
-    public: bool,
+    public: Option<Mode>,
     /// Change only this node.
     #[arg(long)]
     local: bool,
@@ -53,7 +57,7 @@ impl Configure {
     /// `configure --public`, for another command that needs ports 80 and 443.
     pub(super) fn public(credentials: CredentialArgs) -> Self {
         Self {
-            public: true,
+            public: Some(Mode::Proxy),
             credentials,
             ..Self::default()
         }
@@ -66,8 +70,8 @@ impl Configure {
     ) -> Result<(), CliError> {
         crate::init::log_decisions()?;
         let text = local::read()?;
-        if self.public {
-            return self.make_public(environment, output);
+        if let Some(mode) = self.public {
+            return self.make_public(mode, environment, output);
         }
         if self
             .flags()
@@ -88,7 +92,12 @@ impl Configure {
         outcome
     }
 
-    fn make_public(&self, environment: &Environment, output: &mut Output) -> Result<(), CliError> {
+    fn make_public(
+        &self,
+        mode: Mode,
+        environment: &Environment,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
         let agent = Installed::open(&self.credentials, environment)?;
         let status = agent.writer()?;
         if let Some(writer) = status.status.report.writer.filter(|_| !status.is_writer) {
@@ -97,11 +106,18 @@ impl Configure {
                 shown(&writer)
             )));
         }
-        let Some(changes) = basic_agent_setup::public::changes(&agent.loaded, output)? else {
+        let Some(changes) = basic_agent_setup::public::changes(&agent.loaded, mode, output)? else {
             output.remark("the settings are unchanged");
             return Ok(());
         };
-        output.remark("note: while a host gives its ports to the agent, requests to that host fail for some seconds");
+        let settings = agent.loaded.settings();
+        if settings.is_public() && settings.public.is_passthrough() == (mode == Mode::Proxy) {
+            output.remark(
+                "note: until all hosts have the new mode, requests to some of them wait or fail",
+            );
+        } else if mode == Mode::Proxy {
+            output.remark("note: while a host gives its ports to the agent, requests to that host fail for some seconds");
+        }
         for change in changes.certificates.into_iter().chain([changes.addresses]) {
             let rollout = Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
             self.confirm(output)?;

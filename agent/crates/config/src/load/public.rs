@@ -32,10 +32,34 @@ impl Reader {
             (None, _) => None,
         };
         self.refuse_repeated_ports(&ports);
+        let passthrough = self.required(&keys::PASSTHROUGH);
+        if let Some(port) = passthrough
+            .iter()
+            .find(|port| **port == 0 || ports.contains(port))
+        {
+            self.refuse(
+                keys::PASSTHROUGH.id(),
+                port.to_string(),
+                "a port that [public] ports does not name",
+            );
+        }
+        if kind == Some(crate::WebServerKind::Haproxy) && passthrough.is_empty() {
+            self.refuse(
+                keys::SERVER.id(),
+                "haproxy".to_owned(),
+                "possible without passthrough",
+            );
+        }
         PublicConfig {
             ports,
             names: names.into_iter().map(|it| it.0).collect(),
-            server,
+            front: server.clone().filter(|_| !passthrough.is_empty()),
+            server: server.filter(|_| passthrough.is_empty()),
+            passthrough,
+            web_ports: self.required(&keys::WEB_PORTS),
+            writer_ports: self.required(&keys::WRITER_PORTS),
+            ipv4_only: self.required(&keys::IPV4_ONLY),
+            limited: self.required(&keys::LIMITED),
         }
     }
 

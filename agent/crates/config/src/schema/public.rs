@@ -15,6 +15,11 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &SERVER_CONFIGURATION,
     &HTTP_PORT,
     &HTTPS_PORT,
+    &PASSTHROUGH,
+    &WEB_PORTS,
+    &WRITER_PORTS,
+    &IPV4_ONLY,
+    &LIMITED,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -51,7 +56,7 @@ pub(crate) static NAMES: Key<Vec<Domain>> = Key::new(
 pub(crate) static SERVER: Key<WebServerKind> = Key::new(
     id("server"),
     Initial::Unset { example: "nginx" },
-    "The web server whose ports the agent has taken: nginx, apache or caddy.",
+    "The site's web server: nginx, apache or caddy, or with passthrough also haproxy.",
 );
 
 pub(crate) static SERVER_UNIT: Key<Unit> = Key::new(
@@ -83,3 +88,33 @@ pub(crate) static HTTPS_PORT: Key<u16> = Key::new(
     "The loopback port at which that server listens in place of port 443.",
 )
 .within(1, u16::MAX);
+
+pub(crate) static PASSTHROUGH: Key<Vec<u16>> = Key::new(
+    id("passthrough"),
+    Initial::Default(""),
+    "Ports whose connections every node passes on unread, from the client's own address. `--public=passthrough` sets it.",
+);
+
+pub(crate) static WEB_PORTS: Key<Vec<u16>> = Key::new(
+    id("web_ports"),
+    Initial::Default(""),
+    "Those of passthrough that carry HTTP or HTTPS. They get the maintenance page, and HTTP/3 is blocked on them.",
+);
+
+pub(crate) static WRITER_PORTS: Key<Vec<u16>> = Key::new(
+    id("writer_ports"),
+    Initial::Default(""),
+    "Those of passthrough that go to the writer first, although the app runs on all nodes.",
+);
+
+pub(crate) static IPV4_ONLY: Key<Vec<u16>> = Key::new(
+    id("ipv4_only"),
+    Initial::Default(""),
+    "Ports of the site that the agent does not open for IPv6, because their program did not.",
+);
+
+pub(crate) static LIMITED: Key<Vec<u16>> = Key::new(
+    id("limited"),
+    Initial::Default(""),
+    "Ports of the site that the first host's firewall limits. A host whose firewall does not is refused.",
+);

@@ -12,6 +12,30 @@ pub fn any(port: u16) -> SocketAddr {
     }
 }
 
+/// Like [`any`], unless the port is one of `ipv4_only`.
+#[doc(hidden)]
+pub fn public(port: u16, ipv4_only: &[u16]) -> SocketAddr {
+    if ipv4_only.contains(&port) {
+        (Ipv4Addr::UNSPECIFIED, port).into()
+    } else {
+        any(port)
+    }
+}
+
+/// The address from which this host would send to `destination`.
+#[doc(hidden)]
+pub fn source_for(destination: IpAddr) -> std::io::Result<IpAddr> {
+    let unspecified: IpAddr = if destination.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    // Connecting a UDP socket sends nothing.
+    let socket = UdpSocket::bind((unspecified, 0))?;
+    socket.connect((destination, 9))?;
+    Ok(socket.local_addr()?.ip())
+}
+
 /// Only this host's own addresses can be bound.
 pub fn is_own(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
@@ -21,14 +45,9 @@ pub fn is_own(address: IpAddr) -> bool {
 pub fn outward(near: IpAddr) -> Option<Ipv4Addr> {
     /// It is reserved for documentation (RFC 5737), and only selects the default route.
     const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-    let source = |destination: IpAddr| {
-        // Connecting a UDP socket sends nothing.
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-        socket.connect((destination, 9)).ok()?;
-        match socket.local_addr().ok()?.ip() {
-            IpAddr::V4(own) if !own.is_loopback() => Some(own),
-            _ => None,
-        }
+    let source = |destination: IpAddr| match source_for(destination).ok()? {
+        IpAddr::V4(own) if !own.is_loopback() => Some(own),
+        _ => None,
     };
     source(near).or_else(|| source(ELSEWHERE.into()))
 }

@@ -32,6 +32,7 @@ use crate::journal::Transaction;
 use crate::node::NewNode;
 use crate::plan::{self, Origin, Plan, Request};
 use crate::steps::{Entry, Goal, Stage};
+use crate::steps::{Step, Task};
 use crate::systemd::service::Service;
 use crate::takeover::Takeover;
 use crate::{Operator, preflight, recover, shown};
@@ -99,7 +100,19 @@ pub fn prepare(
     let facts = Facts::gather(&mut RealHost::default(), &intent)?;
     let sequence = obstacles.note(sequence::plan(&facts, &intent).map_err(Error::from_refusals));
     obstacles.check()?;
-    let sequence = sequence.unwrap_or_default();
+    let mut sequence = sequence.unwrap_or_default();
+    let visits = std::mem::take(&mut plan.site.visits);
+    // An app that the agent does not launch has yet to be started by then.
+    if !visits.is_empty()
+        && intent
+            .service
+            .as_ref()
+            .is_some_and(|service| matches!(service.goal, Goal::Serving { .. }))
+    {
+        sequence
+            .entries
+            .push(Step::Task(Task::CompareSites { visits }).at(Stage::Agent));
+    }
 
     confirm(&sequence.describe(), request.is_confirmed, output)?;
     check_unchanged(&sequence.entries)?;

@@ -41,6 +41,9 @@ pub struct Change {
     pub moved: Option<(String, String)>,
     /// The web server's files, for `configure --public`.
     pub(crate) site: Option<SiteFiles>,
+    /// How the site has responded on the node on which the change was made.
+    #[serde(skip)]
+    pub(crate) visits: Vec<crate::public::visits::Visit>,
     /// New directories whose files are not merged. A node sets its own aside, and gets those of the first node.
     pub(crate) replaced: Vec<PathBuf>,
     /// This copy is for the node on which the change was made.

@@ -213,7 +213,10 @@ fn digests(settings: BTreeMap<Key, String>) -> BTreeMap<String, String> {
             [.., last] if last.ends_with("_file") || last == "working_dir" => {}
             ["app", "directories", _] => drop(digests.insert(key.join("."), String::new())),
             ["services", _, "run_on" | "ports"]
-            | ["public", "ports" | "http_port" | "https_port"]
+            | [
+                "public",
+                "ports" | "http_port" | "https_port" | "passthrough" | "web_ports" | "writer_ports",
+            ]
             | ["app", "run_on" | "ignore" | "ports"]
             | ["database", "peer_authentication" | "exclude"]
             | ["gossip", "interval"]

@@ -269,7 +269,28 @@ fn plan(change: &Change) -> Result<Planned> {
 
 /// Checks the ports that the change takes, and plans the web server's files.
 fn site_steps(change: &Change, changed: &[Edit], node: &NewNode) -> Result<SiteSteps> {
-    if changed.iter().any(|it| it.field() == "ports") {
+    let mut notes = Vec::new();
+    if changed.iter().any(|edit| {
+        matches!(edit.field(), "ports" | "passthrough" | "limited")
+            || edit.name() == "proxy.listen" && !node.settings.proxy.listen.ip().is_loopback()
+    }) {
+        crate::public::passthrough::check_host(&node.settings)?;
+        if let Some(listen) = crate::public::access::check(&node.settings, &mut notes)? {
+            return Err(refuse(
+                format!(
+                    "the proxy at {} would lead around the web server or the firewall",
+                    node.settings.proxy.listen
+                ),
+                format!(
+                    "set proxy.listen={listen}. If that is intended, add proxy-port to [app] dismiss"
+                ),
+            ));
+        }
+    }
+    if changed
+        .iter()
+        .any(|edit| matches!(edit.field(), "ports" | "passthrough"))
+    {
         install::check_ports(&node.settings)?;
         if !node.settings.moved_ports().is_empty() {
             crate::public::project::check_override(&node.settings)?;
@@ -284,14 +305,28 @@ fn site_steps(change: &Change, changed: &[Edit], node: &NewNode) -> Result<SiteS
         .site
         .as_ref()
         .map(|it| install::plan(it, source, &node.settings));
-    Ok(site.transpose()?.unwrap_or_default())
+    let mut steps = site.transpose()?.unwrap_or_default();
+    steps.notes.extend(notes);
+    steps.visits.clone_from(&change.visits);
+    Ok(steps)
 }
 
 /// The web server gives its ports up before the agent starts with them, and after a failure gets them back last.
 fn around(site: SiteSteps, mut entries: Vec<Entry>) -> Vec<Entry> {
     let start = entries.iter().position(|it| it.stage == Stage::Agent);
     let start = start.unwrap_or(entries.len());
+    // Where it gets them back instead, the agent must have been told to stop.
+    let is_returned = matches!(site.reload, Some(Step::Task(Task::ReturnPorts { .. })));
+    let start = entries.len().min(start + usize::from(is_returned));
     entries.splice(start..start, site.reload.map(|it| it.at(Stage::Agent)));
+    if !site.visits.is_empty() {
+        entries.push(
+            Step::Task(Task::CompareSites {
+                visits: site.visits,
+            })
+            .at(Stage::Agent),
+        );
+    }
     entries.splice(
         ..0,
         site.early.into_iter().map(|it| it.at(Stage::Preparation)),

@@ -146,6 +146,10 @@ pub(super) fn perform(
             verify::service(settings, work.began, *goal, &work.known, work.output)
         }
         Task::ReloadAgent => activate(host, false),
+        Task::ReturnPorts { unit, public } => web_server::restore(host, unit, public),
+        Task::CompareSites { visits } => {
+            crate::public::visits::compare(visits, settings.public.is_passthrough())
+        }
         Task::ReloadWebServer {
             unit,
             local,
@@ -291,7 +295,10 @@ fn release_data(host: &mut RealHost<'_, '_>, data: &ManagedData) -> Result<()> {
         // In /tmp, Redis could not replace a socket of root's.
         redis.socket.iter().try_for_each(|it| host.remove(it))?;
     }
-    data.database.as_deref().map_or(Ok(()), release_database)
+    let removed = crate::public::helper::remove();
+    data.database.as_deref().map_or(Ok(()), release_database)?;
+    removed
+        .map_err(|error| Error::Failed(format!("cannot remove the rules of passthrough: {error}")))
 }
 
 /// Removes what the agent with this configuration file has added to the database.

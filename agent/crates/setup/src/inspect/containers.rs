@@ -96,7 +96,7 @@ pub(super) async fn examine(
     let own = BTreeSet::from_iter(running.iter().flat_map(|(_, it)| it.addresses()));
     let project = compose.project().await?;
     let mut report = Report {
-        listeners: Listener::of_project(&project, settings),
+        listeners: Listener::of_project(&project, settings, &running),
         ..Report::default()
     };
     let mut findings = mounted::uncovered_volumes(compose, settings).await?;

@@ -64,7 +64,7 @@ pub struct Request {
     pub file: PathBuf,
     pub flags: Vec<FlagValue>,
     pub is_service: bool,
-    pub is_public: bool,
+    pub public: Option<crate::public::Mode>,
     pub is_confirmed: bool,
     pub checks: bool,
     pub origin: Origin,

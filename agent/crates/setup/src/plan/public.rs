@@ -12,11 +12,12 @@ use crate::error::Error;
 use crate::node::{NewNode, flag};
 use crate::public::install::{self, Source};
 use crate::public::site::SiteFiles;
+use crate::public::{access, passthrough};
 use crate::public::{decide, project};
 
 /// With `init --public`, the site's own ports replace the default address of the app.
 pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
-    if !request.is_public || !matches!(request.origin, Origin::App) {
+    if request.public.is_none() || !matches!(request.origin, Origin::App) {
         return Ok(());
     }
     let port = |url: &str| HttpUrl::parse_api(url).map_or(0, |it| it.host_port().port());
@@ -29,10 +30,15 @@ pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
 
 /// Returns the node with its final settings.
 pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) -> Result<NewNode> {
-    let site = match &request.origin {
-        Origin::App if request.is_public => {
+    let mut visits = Vec::new();
+    if request.public.is_none() || !matches!(request.origin, Origin::App) {
+        node = check_access(request, plan, node)?;
+    }
+    let site = match (&request.origin, request.public) {
+        (Origin::App, Some(mode)) => {
             let file = edits::parse(&node.loaded.to_file())?;
-            let decided = decide::decide(&node.settings, &plan.installation, file)?;
+            let decided = decide::decide(&node.settings, &plan.installation, file, mode)?;
+            visits = decided.visits;
             for (topic, what, why) in decided.found {
                 if topic == "health" {
                     plan.forget(topic);
@@ -47,7 +53,7 @@ pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) ->
             node = NewNode::of_text(node.file, &decided.settings.to_string())?;
             decided.site.map(|it| (it, Source::Own))
         }
-        Origin::App => {
+        (Origin::App, None) => {
             if let Some(ports) = decide::left_behind(&node.settings, &plan.listeners) {
                 plan.note(format!(
                     "{ports}: visitors get errors there whenever another host is the writer. Send them to the proxy's port, or give --public to keep those ports working on every node"
@@ -55,10 +61,13 @@ pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) ->
             }
             None
         }
-        Origin::Cluster(choices) => followed(request, plan, choices, &node.settings)?,
-        Origin::Backup(recovery) => followed(request, plan, &recovery.choices, &node.settings)?,
+        (Origin::Cluster(choices), _) => followed(request, plan, choices, &node.settings)?,
+        (Origin::Backup(recovery), _) => {
+            followed(request, plan, &recovery.choices, &node.settings)?
+        }
     };
     install::check_ports(&node.settings)?;
+    passthrough::check_host(&node.settings)?;
     if let Some((site, source)) = site {
         plan.stores.clone_from(&site.stores);
         plan.site = install::plan(&site, source, &node.settings)?;
@@ -66,7 +75,25 @@ pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) ->
             .into_iter()
             .for_each(|it| plan.note(it));
     }
+    plan.site.visits = visits;
     Ok(node)
+}
+
+/// Refuses a host that would admit more clients than the first one, or closes its proxy's port.
+fn check_access(request: &Request, plan: &mut Plan, node: NewNode) -> Result<NewNode> {
+    // A cluster without `--public` has had the proxy's port open from its beginning, and `status` reports that.
+    if !matches!(request.origin, Origin::App) && !node.settings.is_public() {
+        return Ok(node);
+    }
+    let mut notes = Vec::new();
+    let listen = access::check(&node.settings, &mut notes)?;
+    notes.into_iter().for_each(|note| plan.note(note));
+    let Some(listen) = listen else {
+        return Ok(node);
+    };
+    let mut file = edits::parse(&node.loaded.to_file())?;
+    file["proxy"]["listen"] = toml_edit::value(listen);
+    NewNode::of_text(node.file, &file.to_string())
 }
 
 /// The cluster's web server, if this host is to get its files.
@@ -76,14 +103,14 @@ fn followed(
     choices: &Choices,
     settings: &Settings,
 ) -> Result<Option<(SiteFiles, Source)>> {
-    let has_server = settings.public.server.is_some();
-    if has_server && !request.is_service {
+    let has_server = settings.public.web_server().is_some();
+    if (has_server || settings.public.is_passthrough()) && !request.is_service {
         return Err(super::refuse(
             "the cluster has its web server's ports, which takes a change of this host's server",
             "add --service",
         ));
     } else if has_server && choices.site.is_none() && request.recovery().is_some() {
-        plan.note("the backup lacks the web server's files. Give this host's server the sites, and then run `sudo basic-agent configure --public`");
+        plan.note(format!("the backup lacks the web server's files. Give this host's server the sites, and then run `sudo basic-agent configure {}`", settings.public.flag()));
     } else if has_server && choices.site.is_none() {
         return Err(super::refuse(
             "the cluster has not sent its web server's files",
@@ -93,21 +120,12 @@ fn followed(
     if !settings.moved_ports().is_empty() {
         project::check_override(settings)?;
     }
-    let forwarded = settings.forwarded_ports().map(|it| it.port);
-    let ports = Vec::from_iter(
-        settings
-            .public
-            .ports
-            .iter()
-            .copied()
-            .chain(forwarded)
-            .map(|it| it.to_string()),
-    );
+    let ports = Vec::from_iter(settings.public_ports().iter().map(u16::to_string));
     if !ports.is_empty() {
         plan.found(
             "port",
             ports.join(" "),
-            "as in the cluster; open them in this host's firewall",
+            "as in the cluster; give this host's firewall the same rules for them",
         );
     }
     // With an address of its own, this host's app may be behind anything.

@@ -5,14 +5,22 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::WebServerKind;
 
+use super::rewrite::{is_loopback, split_address};
 use super::server::{HTTP, HTTPS, Moved, WebServer};
 use crate::inspect::front::directives::{self, Directive, Read, flatten};
+use crate::inspect::front::haproxy;
 use crate::inspect::front::text::Text;
 use crate::inspect::front::{Site, apache, caddy, nginx};
 use crate::inspect::names::file_name;
 
 /// The directives that name a key, a certificate or a list of passwords.
-const SECRETS: [&str; 11] = [
+const SECRETS: [&str; 17] = [
+    "ssl_client_certificate",
+    "ssl_crl",
+    "ssl_password_file",
+    "sslcarevocationfile",
+    "trusted_ca_cert_file",
+    "pem_file",
     "auth_basic_user_file",
     "authgroupfile",
     "authuserfile",
@@ -54,6 +62,7 @@ impl Configuration {
             WebServerKind::Nginx => nginx::parse,
             WebServerKind::Apache => apache::parse,
             WebServerKind::Caddy => caddy::parse,
+            WebServerKind::Haproxy => haproxy::parse,
         };
         let read = directives::read(&server.configuration, server.root(), parse);
         let all = &read.directives;
@@ -61,6 +70,7 @@ impl Configuration {
             WebServerKind::Nginx => with_blocks(nginx::sites_in(all)),
             WebServerKind::Apache => apache::sites_in(all, modules(all).contains("php_module")),
             WebServerKind::Caddy => with_blocks(caddy::sites_in(all)),
+            WebServerKind::Haproxy => with_blocks(haproxy::sites_in(all)),
         };
         let common = common(all);
         let hosted = |(block, site): (Option<&Directive>, Site)| {
@@ -78,6 +88,71 @@ impl Configuration {
             sites,
             read,
         }
+    }
+
+    pub(super) fn all(&self) -> Vec<&Directive> {
+        flatten(&self.read.directives, |_| false)
+    }
+
+    /// Every file, except those that belong to the host's own packages.
+    pub(super) fn all_files(&self) -> BTreeMap<&Path, &Text> {
+        let files = self.read.files.iter().map(|(path, text)| (&**path, text));
+        files.filter(|(path, _)| !is_of_modules(path)).collect()
+    }
+
+    /// The `listen` directives for TCP and for HTTP/3, each with its port.
+    pub(super) fn listens(&self) -> Vec<(u16, &Directive)> {
+        let listens = self.all().into_iter().filter(|directive| {
+            directive.name == "listen" && !directive.words.iter().any(|word| word == "udp")
+        });
+        listens
+            .filter_map(|listen| Some((split_address(listen.word(0)).1?, listen)))
+            .collect()
+    }
+
+    /// The ports at which its sites accept clients of other hosts.
+    pub(super) fn site_ports(&self) -> impl Iterator<Item = u16> {
+        let listens = self.listens();
+        let is_public = move |port: &u16| match self.server.kind {
+            WebServerKind::Nginx | WebServerKind::Apache => listens
+                .iter()
+                .any(|(own, listen)| own == port && !is_loopback(split_address(listen.word(0)).0)),
+            // These name their addresses in too many ways.
+            WebServerKind::Caddy | WebServerKind::Haproxy => false,
+        };
+        self.sites
+            .iter()
+            .flat_map(|hosted| hosted.site.ports.clone())
+            .filter(is_public)
+    }
+
+    /// Whether a `listen` directive names an IPv6 address for this port.
+    pub(super) fn listens_on_ipv6(&self, port: u16) -> bool {
+        self.listens()
+            .iter()
+            .any(|(own, listen)| *own == port && listen.word(0).starts_with("[::]"))
+    }
+
+    /// Whether one of its ports carries HTTP or HTTPS.
+    pub(super) fn is_web_port(&self, port: u16) -> bool {
+        [HTTP, HTTPS].contains(&port)
+            || self
+                .sites
+                .iter()
+                .any(|hosted| hosted.site.ports.is_empty() || hosted.site.ports.contains(&port))
+    }
+
+    /// The files to which it logs requests, as far as their paths are fixed.
+    pub(super) fn access_logs(&self) -> BTreeSet<PathBuf> {
+        let path = |directive: &Directive| {
+            let word = directive.word(usize::from(directive.name == "output"));
+            // Debian's package sets this variable.
+            PathBuf::from(word.replace("${APACHE_LOG_DIR}", "/var/log/apache2"))
+        };
+        self.named(&["access_log", "customlog", "transferlog", "output"])
+            .map(path)
+            .filter(|path| path.is_absolute())
+            .collect()
     }
 
     /// Every directive, except nginx's for other protocols.
@@ -107,17 +182,54 @@ impl Configuration {
     /// The files that belong to the host's own packages are left out, and so are those for other protocols than HTTP.
     pub(super) fn files(&self) -> BTreeMap<&Path, &Text> {
         let used = BTreeSet::from_iter(self.directives().into_iter().map(|it| &*it.file));
-        let files = self.read.files.iter().map(|(path, text)| (&**path, text));
+        // A file that has only comments must exist all the same, if another includes it by name.
+        let with_directives =
+            BTreeSet::from_iter(self.all().into_iter().map(|directive| &*directive.file));
+        let mut files = self.all_files();
+        files.retain(|path, _| used.contains(path) || !with_directives.contains(path));
         files
-            .filter(|(path, _)| used.contains(path) && !is_of_modules(path))
-            .collect()
     }
 
     /// The keys, certificates and lists of passwords that it names.
     pub(super) fn secrets(&self) -> BTreeSet<PathBuf> {
-        let named = self.named(&SECRETS).map(|it| it.word(0));
-        let fixed = named.filter(|it| !it.is_empty() && !it.contains('$'));
-        fixed.map(|it| self.server.root().join(it)).collect()
+        let mut paths = BTreeSet::new();
+        for directive in self.all() {
+            let named = Some(directive.word(0)).filter(|word| {
+                SECRETS.contains(&&*directive.name) && !word.is_empty() && !word.contains('$')
+            });
+            paths.extend(named.map(|word| self.server.root().join(word)));
+            if self.server.kind == WebServerKind::Haproxy {
+                // Any directive can name a list or a map, also inside a converter's brackets.
+                let pieces = directive
+                    .words
+                    .iter()
+                    .flat_map(|word| word.split(['(', ')', ',']))
+                    .map(PathBuf::from);
+                paths.extend(
+                    pieces.filter(|path| path.starts_with(self.server.root()) && path.is_file()),
+                );
+            }
+            // Caddy and HAProxy have the paths among other arguments, and HAProxy also takes a directory.
+            if matches!(
+                &*directive.name,
+                "tls" | "trust_pool" | "bind" | "errorfile"
+            ) {
+                for path in directive
+                    .words
+                    .iter()
+                    .map(Path::new)
+                    .filter(|path| path.is_absolute())
+                {
+                    paths.extend(
+                        crate::inspect::roots::entries(path)
+                            .into_iter()
+                            .chain([path.to_owned()])
+                            .filter(|file| file.is_file()),
+                    );
+                }
+            }
+        }
+        paths
     }
 
     /// The sites of a public port, whether or not that has moved.
@@ -142,11 +254,9 @@ impl Configuration {
 
     /// The `listen` directives of ports 80 and 443, each with its port.
     pub(super) fn public_listens(&self) -> Vec<(u16, &Directive)> {
-        let all = flatten(&self.read.directives, |_| false);
-        let listens = all.into_iter().filter(|it| it.name == "listen");
-        let ports = listens.map(|it| (super::rewrite::split_address(it.word(0)).1, it));
-        ports
-            .filter_map(|(port, it)| Some((port.filter(|it| [HTTP, HTTPS].contains(it))?, it)))
+        self.listens()
+            .into_iter()
+            .filter(|(port, _)| [HTTP, HTTPS].contains(port))
             .collect()
     }
 
@@ -211,6 +321,23 @@ fn certificate(directives: &[&Directive], root: &Path) -> Option<CertificateFile
         let found = directives.iter().find(|it| names.contains(&&*it.name))?;
         Some(root.join(found.word(0)))
     };
+    for directive in directives {
+        let named = match (&*directive.name, &directive.words[..]) {
+            ("tls", [leaf, key]) => Some((leaf, key)),
+            ("bind", words) => words
+                .iter()
+                .skip_while(|word| *word != "crt")
+                .nth(1)
+                .map(|both| (both, both)),
+            _ => None,
+        };
+        if let Some((leaf, key)) = named {
+            return Some(CertificateFiles {
+                chain: vec![root.join(leaf)],
+                key: root.join(key),
+            });
+        }
+    }
     let leaf = path(&["ssl_certificate", "sslcertificatefile"])?;
     Some(CertificateFiles {
         key: path(&["ssl_certificate_key", "sslcertificatekeyfile"])

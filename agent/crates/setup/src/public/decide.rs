@@ -12,12 +12,14 @@ use super::configuration::Configuration;
 use super::listeners::{self, Listener, Owner};
 use super::server::{self, HTTP, HTTPS, Moved, WebServer};
 use super::site::SiteFiles;
+use super::{Mode, access, passthrough, visits};
 use super::{project, web};
 use crate::configure::edits::{self, Edit};
 use crate::error::{Obstacles, Result};
 use crate::inspect::app::Hidden;
 use crate::inspect::coverage::Inspector;
 use crate::inspect::sockets::Address;
+use crate::node::NewNode;
 
 /// A port that has no usual replacement gets one from here on.
 const LOCAL_PORTS_FIRST: u16 = 9500;
@@ -29,6 +31,9 @@ pub(crate) struct Decided {
     pub(crate) found: Vec<(&'static str, String, String)>,
     pub(crate) notes: Vec<String>,
     pub(crate) site: Option<SiteFiles>,
+    /// How the site responds now, if the mode changes.
+    pub(crate) visits: Vec<visits::Visit>,
+    pub(super) mode: Mode,
     /// The units that the agent runs from now on.
     pub(crate) units: Vec<String>,
     pub(super) obstacles: Obstacles,
@@ -51,12 +56,15 @@ pub(crate) fn decide(
     settings: &Settings,
     installation: &Installation,
     file: DocumentMut,
+    mode: Mode,
 ) -> Result<Decided> {
     let mut decided = Decided {
         settings: file,
         found: Vec::new(),
         notes: Vec::new(),
         site: None,
+        visits: Vec::new(),
+        mode,
         units: Vec::new(),
         obstacles: Obstacles::default(),
         hidden: None,
@@ -74,8 +82,15 @@ pub(crate) fn decide(
         listeners: inspector.listeners(),
         addresses: inspector.addresses(),
     };
+    let changes_mode = settings.public.is_passthrough() != (mode == Mode::Passthrough);
+    match mode {
+        Mode::Passthrough if changes_mode => passthrough::enter(&mut decided, settings)?,
+        Mode::Proxy if changes_mode => passthrough::leave(&mut decided)?,
+        _ => {}
+    }
     let server = match WebServer::of(settings) {
         Some(known) => Some(known),
+        None if mode == Mode::Passthrough => WebServer::in_front_of(settings)?,
         None => WebServer::on_public_ports()?.map(|(server, _)| server),
     };
     let configuration = server.as_ref().map(Configuration::read);
@@ -91,9 +106,10 @@ pub(crate) fn decide(
     );
     for listener in present.listeners.iter().filter(|it| !is_container(it)) {
         // The web server's clients are served through that.
-        if !upstreams
-            .iter()
-            .any(|it| it.overlaps(&Address::Ip(listener.address)))
+        if mode == Mode::Passthrough && listener.address.ip().is_unspecified()
+            || !upstreams
+                .iter()
+                .any(|it| it.overlaps(&Address::Ip(listener.address)))
         {
             decided.forward_in_place(settings, listener)?;
         } else {
@@ -101,10 +117,18 @@ pub(crate) fn decide(
         }
     }
     if let Some(configuration) = &configuration {
-        web::decide(&mut decided, &present, configuration)?;
+        match mode {
+            Mode::Proxy => web::decide(&mut decided, &present, configuration)?,
+            Mode::Passthrough => passthrough::decide_server(&mut decided, &present, configuration)?,
+        }
     }
-    decided.check_other_holders(&present, configuration.is_some());
+    decided.check_other_holders(&present, server.as_ref());
+    access::decide(&mut decided, &present, configuration.as_ref())?;
     std::mem::take(&mut decided.obstacles).check()?;
+    // A later run applies the operator's edits, which are meant to change the responses.
+    if changes_mode || !settings.is_public() {
+        decided.visits = visits::survey(&decided.planned()?)?;
+    }
     if decided.found.is_empty() && !settings.is_public() {
         decided.notes.push(format!(
             "neither a web server nor the app has a port that needs --public, so visitors use the proxy, at port {}",
@@ -205,6 +229,27 @@ impl Decided {
         self.set(key, list)
     }
 
+    /// Makes a list have a port or lack it. An empty list is left out, because an earlier release refuses its key.
+    pub(super) fn include(&mut self, key: &[&str], port: u16, is_included: bool) -> Result<()> {
+        if is_included {
+            return self.add(key, i64::from(port));
+        }
+        let Some(mut list) = self.get(key).and_then(Value::as_array).cloned() else {
+            return Ok(());
+        };
+        list.retain(|item| item.to_string().trim().trim_matches('"') != port.to_string());
+        if list.is_empty() {
+            self.unset(key)
+        } else {
+            self.set(key, list)
+        }
+    }
+
+    /// The settings as they are decided so far.
+    pub(super) fn planned(&self) -> Result<Settings> {
+        Ok(NewNode::of_text("".into(), &self.settings.to_string())?.settings)
+    }
+
     pub(super) fn forward(&mut self, owner: &Owner, port: ForwardedPort) -> Result<()> {
         self.add(&[&owner.table()[..], &["ports"]].concat(), port.to_value())
     }
@@ -260,7 +305,9 @@ impl Decided {
         let is_private = port.is_loopback && *owner == Owner::App;
         let is_known = settings.forwarded_ports().any(|it| it.port == port.port);
         let is_dismissed = settings.dismiss.contains(&format!("port:{}", port.port));
-        if owner.runs_on_all(settings)
+        // A node's own port works wherever its program runs, but only a diverted one has its responses held.
+        let is_diverted = self.mode == Mode::Passthrough && !port.is_loopback;
+        if owner.runs_on_all(settings) && !is_diverted
             || is_private
             || is_known
             || is_dismissed
@@ -280,7 +327,27 @@ impl Decided {
             port.to_value().to_string().trim_matches('"')
         );
         if !self.found.iter().any(|(_, known, _)| *known == what) {
-            self.found("port", what, format!("{owner} listens there; a forwarded client has the address of the host that runs it"));
+            let address = if is_diverted {
+                "its own address"
+            } else {
+                "the address of the host that runs it"
+            };
+            self.found(
+                "port",
+                what,
+                format!("{owner} listens there; a forwarded client has {address}"),
+            );
+        }
+        if is_diverted {
+            if settings
+                .app
+                .url
+                .host_port()
+                .is_some_and(|url| url.port() == port.port)
+            {
+                self.include(&passthrough::WEB_PORTS, port.port, true)?;
+            }
+            return self.pass_through(settings, owner, port.port);
         }
         self.forward(owner, port)
     }
@@ -302,18 +369,19 @@ impl Decided {
     }
 
     /// A program that is neither a known web server nor the app may be the site's entry all the same.
-    fn check_other_holders(&mut self, present: &Present<'_>, has_server: bool) {
+    fn check_other_holders(&mut self, present: &Present<'_>, server: Option<&WebServer>) {
         for (port, process) in
             std::collections::BTreeMap::from_iter(server::holders(&[HTTP, HTTPS]))
         {
-            let is_known = has_server && server::kind_of(&process).is_some()
+            let is_known = server
+                .is_some_and(|known| server::front_kind_of(&process) == Some(known.kind))
                 || process.name == "basic-agent"
                 || present.listeners.iter().any(|it| it.port() == port)
                 || present.settings.dismiss.contains(&format!("port:{port}"));
             if !is_known {
                 self.obstacles.extend(vec![crate::Refusal::new(
                     format!("{process} has port {port}, and the agent cannot move it to every node"),
-                    format!("put nginx, Apache or Caddy in its place, or point it to the agent's proxy on every host and leave out --public. If it has nothing to do with the site, add port:{port} to [app] dismiss"),
+                    format!("for HAProxy, use --public=passthrough. Otherwise put nginx, Apache or Caddy in its place, or point it to the agent's proxy on every host and leave out --public. If it has nothing to do with the site, add port:{port} to [app] dismiss"),
                 )]);
             }
         }

@@ -2,16 +2,21 @@
 
 use toml_edit::{Array, DocumentMut, Item, Value};
 
+use super::Mode;
 use super::server::{HTTP, HTTPS};
 use super::web::{CADDY_SERVICE, CERTBOT_SERVICE};
 use crate::configure::edits::{self, Edit};
 use crate::error::Result;
 
-/// Removes what `--public` has decided, so that it can be decided anew. Returns whether there was any such thing.
-pub(crate) fn forget(settings: &mut DocumentMut) -> Result<bool> {
+/// Removes what `--public` has decided, so that it can be decided anew. Returns its mode, if there was any such thing.
+pub(crate) fn forget(settings: &mut DocumentMut) -> Result<Option<Mode>> {
     let public = settings.remove("public").unwrap_or_default();
     // Each pair has a public port, and the one on loopback that has replaced it.
     let mut moved = Vec::new();
+    let is_passthrough = public
+        .get("passthrough")
+        .and_then(Item::as_array)
+        .is_some_and(|ports| !ports.is_empty());
     for (key, port) in [("http_port", HTTP), ("https_port", HTTPS)] {
         moved.extend(
             public
@@ -24,7 +29,7 @@ pub(crate) fn forget(settings: &mut DocumentMut) -> Result<bool> {
     if let Some(services) = settings
         .get_mut("services")
         .and_then(Item::as_table_like_mut)
-        .filter(|_| !moved.is_empty())
+        .filter(|_| public.get("server").is_some())
     {
         services.remove(CADDY_SERVICE);
         services.remove(CERTBOT_SERVICE);
@@ -72,7 +77,12 @@ pub(crate) fn forget(settings: &mut DocumentMut) -> Result<bool> {
             &[Edit::set(key, names.clone().decorated("", "").to_string())],
         )?;
     }
-    Ok(!moved.is_empty() || proxied.is_some())
+    let had_proxy = !moved.is_empty() || proxied.is_some();
+    Ok(if is_passthrough {
+        Some(Mode::Passthrough)
+    } else {
+        had_proxy.then_some(Mode::Proxy)
+    })
 }
 
 fn number(value: &Value) -> Option<u16> {
@@ -90,7 +100,7 @@ mod tests {
 
     fn forgotten(text: &str) -> (bool, Vec<String>) {
         let mut settings = edits::parse(text).unwrap();
-        let was_public = forget(&mut settings).unwrap();
+        let was_public = forget(&mut settings).unwrap().is_some();
         let keys = edits::flatten(&settings).into_iter();
         let line = |(key, value): (Vec<String>, String)| {
             format!("{}={}", key.join("."), value.replace([' ', '"'], ""))

@@ -39,6 +39,8 @@ pub(crate) struct SiteSteps {
     pub(crate) early: Vec<Step>,
     /// This makes it use them.
     pub(crate) reload: Option<Step>,
+    /// How the sites have responded before, if they are compared in the end.
+    pub(crate) visits: Vec<super::visits::Visit>,
     pub(crate) notes: Vec<String>,
 }
 
@@ -47,6 +49,8 @@ struct Planner<'a> {
     facts: Facts,
     site: &'a SiteFiles,
     source: Source,
+    /// Every host's visitors reach this server, so it needs exactly the cluster's sites.
+    is_whole: bool,
     edit: EditSite,
     notes: Vec<String>,
 }
@@ -59,6 +63,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         facts: Facts::default(),
         site,
         source,
+        is_whole: site.moved.is_some() || settings.public.is_passthrough(),
         edit: EditSite::new(server.name(), server.check_command()),
         notes: Vec::new(),
     };
@@ -82,7 +87,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         .sites
         .iter()
         .any(|it| super::site::leads_to_app(it, settings));
-    if site.moved.is_none() && has_site {
+    if !planner.is_whole && has_site {
         planner.compare()?;
     } else {
         let mut obstacles = Obstacles::default();
@@ -92,8 +97,13 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         }
         obstacles.check()?;
     }
-    if let Some(moved) = site.moved {
+    if planner.is_whole {
         planner.disable_other_sites(&own)?;
+    }
+    if let Some(moved) = site.returned {
+        planner.forget_proxy(&own, moved)?;
+    }
+    if let Some(moved) = site.moved {
         planner.tell_certbot(moved)?;
     }
     planner.finish(settings)
@@ -136,7 +146,7 @@ impl Planner<'_> {
             );
             let is_dismissed = settings.dismiss.iter().any(|it| root.starts_with(it));
             if is_dismissed
-                || self.site.moved.is_none()
+                || !self.is_whole
                 || self.source == (Source::Joining { lacks_code: true })
             {
                 self.notes.push(what);
@@ -169,12 +179,19 @@ impl Planner<'_> {
             },
             (Some((own, _)), _) if own == file.text || is_replicated => return Ok(()),
             (Some((own, access)), _) => {
-                let Some(moved) = self.site.moved else {
+                if !self.is_whole {
                     return Ok(());
-                };
+                }
                 let server = &self.site.server;
-                let moved = own.map(|it| {
-                    rewrite::to_loopback(server.kind, it, *path == server.configuration, moved)
+                let moved = own.map(|text| match (self.site.moved, self.site.returned) {
+                    (Some(moved), _) => rewrite::to_loopback(
+                        server.kind,
+                        text,
+                        *path == server.configuration,
+                        moved,
+                    ),
+                    (None, Some(moved)) => rewrite::to_public(server.kind, text, moved),
+                    (None, None) => text.to_owned(),
                 });
                 if moved != file.text && self.source != Source::Own && !path.ends_with(DROP_IN) {
                     self.write(&self.kept(path), own, access)?;
@@ -217,6 +234,33 @@ impl Planner<'_> {
         self.write(&path, text, access)
     }
 
+    /// Removes the agent's own file, and what certbot was told about the ports on loopback.
+    fn forget_proxy(&mut self, own: &Configuration, moved: Moved) -> Result<()> {
+        for path in own.read.files.keys().filter(|path| path.ends_with(DROP_IN)) {
+            let before = self.read(path)?;
+            self.edit.files.push(FileEdit {
+                path: path.clone(),
+                before,
+                after: None,
+                created: self.facts.missing(directory_of(path)),
+            });
+        }
+        // The other hosts get certbot's files with the certificates.
+        for path in certbot_files()
+            .iter()
+            .filter(|_| self.source == Source::Own)
+            .collect::<Vec<_>>()
+        {
+            if let Some((before, access)) = self.read(path)? {
+                let text = before.map(|text| certbot::to_public(text, moved));
+                if text != before {
+                    self.write(path, text, access)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn finish(self, settings: &Settings) -> Result<SiteSteps> {
         let server = &self.site.server;
         let mut steps = SiteSteps {
@@ -224,12 +268,21 @@ impl Planner<'_> {
             ..SiteSteps::default()
         };
         let moved = settings.public.server.iter();
-        let local =
+        let mut local =
             Vec::from_iter(moved.flat_map(|it| it.http_port.into_iter().chain(it.https_port)));
+        let own = settings
+            .public
+            .web_ports
+            .iter()
+            .filter(|port| [HTTP, HTTPS].contains(port));
+        local.extend(own);
         let is_open = |port: &u16| !server::listening(&[*port]).is_empty();
         let is_managed = settings.units().contains(&server.unit.as_str());
         // The operator may have edited this host's own files, and expects them to take effect as on the other hosts.
-        let is_current = self.edit.is_empty() && self.source != Source::Own;
+        // The set-up of passthrough changes nothing for the first host's server.
+        let is_first = settings.public.is_passthrough()
+            && !Path::new(crate::systemd::service::CONFIG).exists();
+        let is_current = self.edit.is_empty() && (self.source != Source::Own || is_first);
         if is_current && (is_managed || local.iter().all(is_open)) {
             return Ok(steps);
         }
@@ -247,11 +300,18 @@ impl Planner<'_> {
         ];
         // The agent starts the app's own unit anew.
         let is_app = settings.process.unit.as_ref() == Some(&unit);
-        steps.reload = (!is_app).then_some(Step::Task(Task::ReloadWebServer {
-            unit,
-            local,
-            is_managed,
-        }));
+        let task = match self.site.returned {
+            Some(_) => (!is_managed).then_some(Task::ReturnPorts {
+                unit,
+                public: local,
+            }),
+            None => (!is_app).then_some(Task::ReloadWebServer {
+                unit,
+                local,
+                is_managed,
+            }),
+        };
+        steps.reload = task.map(Step::Task);
         Ok(steps)
     }
 
@@ -301,7 +361,7 @@ impl Planner<'_> {
 
 /// Refuses a port that the agent or the web server is to have, if another program has it.
 pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
-    let server = settings.public.server.as_ref();
+    let server = settings.public.web_server();
     let local = server
         .into_iter()
         .flat_map(|it| it.http_port.into_iter().chain(it.https_port));
@@ -309,9 +369,12 @@ pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
         .forwarded_ports()
         .flat_map(|it| it.local.into_iter().chain([it.port]));
     let ports = Vec::from_iter(
-        local
-            .chain(forwarded)
-            .chain(settings.public.ports.iter().copied()),
+        local.chain(forwarded).chain(settings.public_ports()).chain(
+            settings
+                .public
+                .is_passthrough()
+                .then_some(super::rules::LISTENER_PORT),
+        ),
     );
     let units = settings.units();
     let launches_commands =
@@ -319,12 +382,14 @@ pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
     let mut refusals = Vec::new();
     for (port, process) in std::collections::BTreeMap::from_iter(server::holders(&ports)) {
         let is_expected = process.name == "basic-agent"
-            || server.is_some_and(|it| server::kind_of(&process) == Some(it.kind))
+            || server.is_some_and(|it| server::front_kind_of(&process) == Some(it.kind))
             || settings.compose.is_some() && names::CONTAINER_TOOLS.contains(&&*process.name)
             || process
                 .unit()
                 .is_some_and(|it| units.contains(&it.as_str()))
-            || launches_commands && settings.ports.iter().any(|it| it.port == port);
+            || launches_commands
+                && (settings.ports.iter().any(|it| it.port == port)
+                    || settings.public.passthrough.contains(&port));
         if !is_expected {
             refusals.push(Refusal::new(
                 format!("the site needs port {port}, which {process} has"),
@@ -367,14 +432,26 @@ pub(crate) fn return_ports(settings: &Settings) -> Result<Option<ReturnPorts>> {
     {
         files.insert(path.canonicalize().map_err(about(path))?);
     }
-    let certbot = Path::new(certbot::DIRECTORY);
-    let mut of_certbot = crate::inspect::roots::entries(&certbot.join(certbot::RENEWALS));
-    of_certbot.push(certbot.join(certbot::OPTIONS));
-    of_certbot.retain(|it| it.is_file() && server.kind != WebServerKind::Caddy);
+    let of_certbot = if server.kind == WebServerKind::Caddy {
+        Vec::new()
+    } else {
+        certbot_files()
+    };
     Ok(Some(ReturnPorts {
         server,
         moved,
         files: Vec::from_iter(files),
         of_certbot,
     }))
+}
+
+/// The files in which certbot may have the server's ports.
+fn certbot_files() -> Vec<PathBuf> {
+    let directory = Path::new(certbot::DIRECTORY);
+    let renewals = crate::inspect::roots::entries(&directory.join(certbot::RENEWALS));
+    renewals
+        .into_iter()
+        .chain([directory.join(certbot::OPTIONS)])
+        .filter(|path| path.is_file())
+        .collect()
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use basic_agent_api_types::public::AddressStatus;
+use basic_agent_compose::engine::Container;
 use basic_agent_compose::project::Project;
 use basic_agent_config::{AppUrl, RunOn, Settings};
 
@@ -101,7 +102,13 @@ impl Listener {
     }
 
     /// The fixed TCP ports that a project's files publish for the app and the services.
-    pub(crate) fn of_project(project: &Project, settings: &Settings) -> Vec<Self> {
+    ///
+    /// A network or the engine may choose the address that a file leaves out, so that is taken from the `running` containers.
+    pub(crate) fn of_project(
+        project: &Project,
+        settings: &Settings,
+        running: &[(String, Container)],
+    ) -> Vec<Self> {
         let services = settings.services.keys().cloned().map(Owner::Service);
         let mut all = Vec::new();
         for owner in [Owner::App].into_iter().chain(services) {
@@ -114,9 +121,20 @@ impl Listener {
                 .filter(|it| it.is_tcp())
             {
                 let ip = port.host_ip.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-                all.extend(port.port().map(|number| Self {
+                let own = running
+                    .iter()
+                    .filter(|(name, _)| owner.container(settings) == Some(name));
+                let published = own
+                    .flat_map(|(_, container)| container.published())
+                    .map(|(address, _)| address);
+                let mut addresses =
+                    Vec::from_iter(published.filter(|address| Some(address.port()) == port.port()));
+                if addresses.is_empty() {
+                    addresses.extend(port.port().map(|number| SocketAddr::new(ip, number)));
+                }
+                all.extend(addresses.into_iter().map(|address| Self {
                     owner: owner.clone(),
-                    address: SocketAddr::new(ip, number),
+                    address,
                     target: Some(port.target),
                 }));
             }
@@ -169,9 +187,25 @@ pub(super) fn addresses(
             add(port.port, owner.to_string(), true, false);
         }
     }
+    for port in &settings.public.passthrough {
+        let owner = listeners
+            .iter()
+            .find(|own| own.port() == *port)
+            .map_or(front.to_owned(), |own| own.owner.to_string());
+        // A site that has gained IPv6 since the set-up gets those visitors directly.
+        let is_whole = !(settings.public.ipv4_only.contains(port)
+            && server.is_some_and(|server| server.listens_on_ipv6(*port)));
+        add(*port, owner, is_whole, true);
+    }
+    for port in server
+        .into_iter()
+        .flat_map(Configuration::site_ports)
+        .filter(|_| settings.public.is_passthrough())
+    {
+        add(port, front.to_owned(), false, true);
+    }
     if let Some(server) = server.filter(|it| it.sites.iter().any(|it| leads_to_app(it, settings))) {
-        let is_public =
-            |host: &str| !host.starts_with("127.") && host != "[::1]" && host != "localhost";
+        let is_public = |host: &str| !super::rewrite::is_loopback(host);
         let listens = server.public_listens().into_iter();
         let listens =
             listens.filter(|(_, it)| is_public(super::rewrite::split_address(it.word(0)).0));

@@ -1,5 +1,8 @@
 //! `--public`: keeps the addresses at which clients reached the first host working on every node.
 //!
+//! With `passthrough`, every program keeps its files and its ports, and the kernel diverts the visitors to the agent. A
+//! container's port still moves to loopback. In the other mode:
+//!
 //! | On the host | Becomes |
 //! |---|---|
 //! | nginx or Apache on ports 80 and 443 | The server moves to loopback, and the proxy takes both ports with its certificates |
@@ -10,22 +13,33 @@
 //! - `rewrite`: moves that server's ports in the text of its files, and back. No IO.
 //! - `listeners`: the other ports, and which of all addresses work only on one host.
 //! - `decide`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
+//! - `firewall`, `openings`, `access`: who could reach the site before, so that nobody new can afterwards.
+//! - `differences`, `visits`: whether the site responds as before.
+//! - [`rules`], [`helper`]: the kernel's part of passthrough, and the process that has the privilege for it.
 //! - `site`, `install`: the server's files as they travel to another host, and the steps that put them there.
 //! - `former`: the settings that `uninstall` has kept, without these decisions.
 //! - [`watch`], `dns`: follow the files and the site's DNS records while the agent runs.
 
+pub(crate) mod access;
 mod configuration;
 pub(crate) mod decide;
+mod differences;
 mod dns;
+mod firewall;
 pub(crate) mod former;
+pub mod helper;
 pub(crate) mod install;
 pub(crate) mod listeners;
+mod openings;
+pub(crate) mod passthrough;
 pub(crate) mod project;
 pub(crate) mod rewrite;
+pub mod rules;
 pub(crate) mod server;
 pub(crate) mod site;
 #[cfg(test)]
 mod tests;
+pub(crate) mod visits;
 pub mod watch;
 pub(crate) mod web;
 
@@ -39,6 +53,15 @@ use crate::error::{Result, about, refuse};
 use crate::inspect::app::Hidden;
 use crate::{Operator, shown};
 
+/// How the visitors of every node reach the site.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Mode {
+    /// The agent takes the ports, and the web server moves to loopback.
+    Proxy,
+    /// The agent passes connections on unread, from the visitor's own address.
+    Passthrough,
+}
+
 /// The changes with which a running cluster gets its public addresses.
 pub struct Changes {
     /// Makes the cluster replicate the certificates. It is `None` if that is so already, or if there are none.
@@ -48,12 +71,12 @@ pub struct Changes {
 }
 
 /// `configure --public`: examines this host, and shows what it has found. `None` if there is nothing to do.
-pub fn changes(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Changes>> {
+pub fn changes(loaded: &Loaded, mode: Mode, output: &mut dyn Operator) -> Result<Option<Changes>> {
     let settings = loaded.settings();
     let data_dir = &settings.node.data_dir;
     let installation = Installation::read(data_dir).map_err(about(data_dir))?;
     let before = edits::parse(&loaded.to_own_file())?;
-    let decided = decide::decide(&settings, &installation, before.clone())?;
+    let decided = decide::decide(&settings, &installation, before.clone(), mode)?;
     // A later run may be what repairs the app, so only the first one insists.
     if let Some(hidden @ (Hidden::NotRunning | Hidden::Engine(_))) = &decided.hidden
         && !settings.is_public()
@@ -83,6 +106,7 @@ pub fn changes(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Chan
         .map(|it| Change { replaced, ..it });
     let addresses = Change {
         site: decided.site,
+        visits: decided.visits,
         ..Change::new(others, false)?
     };
     Ok(Some(Changes {

@@ -15,6 +15,7 @@ use toml_edit::Array;
 use super::decide::{Decided, Present};
 use super::listeners::{Listener, Owner};
 use super::server::HTTPS;
+use super::{Mode, passthrough};
 use crate::error::{Error, Result, about, refuse};
 use crate::plan::{Client, health};
 use crate::{Refusal, block_on};
@@ -68,9 +69,11 @@ pub(super) fn decide(decided: &mut Decided, present: &Present<'_>) -> Result<()>
     let secure = taken.values().copied().find(|it| it.target == Some(HTTPS));
     let own = settings.app.url.host_port().map(|it| it.port());
     let mut local = BTreeMap::new();
+    let is_passthrough = decided.mode == Mode::Passthrough;
     for (port, listener) in &taken {
         local.insert(*port, decided.local_port(*port));
-        let is_proxied = Some(*port) == own
+        let is_proxied = !is_passthrough
+            && Some(*port) == own
             && settings.public.ports.is_empty()
             && secure.is_none_or(|it| it.owner != listener.owner);
         let how = if is_proxied {
@@ -80,6 +83,12 @@ pub(super) fn decide(decided: &mut Decided, present: &Present<'_>) -> Result<()>
             let mut forwarded = ForwardedPort::new(*port);
             forwarded.local = Some(local[port]);
             decided.forward(&listener.owner, forwarded)?;
+            if is_passthrough {
+                decided.pass_through(settings, &listener.owner, *port)?;
+                let is_web = Some(*port) == own
+                    || matches!(listener.target, Some(super::server::HTTP | HTTPS));
+                decided.include(&passthrough::WEB_PORTS, *port, is_web)?;
+            }
             "its connections are forwarded"
         };
         let why = format!(
@@ -104,14 +113,16 @@ pub(super) fn decide(decided: &mut Decided, present: &Present<'_>) -> Result<()>
         let rule = own
             .iter()
             .find(|line| is_rule(line))
-            .filter(|_| !accepts_gateway(settings));
+            .filter(|_| !accepts_gateway(settings) && !is_passthrough);
         decided.obstacles.extend(Vec::from_iter(rule.map(|line| Refusal::new(
             format!("the container {container} has a rule about the client's address, `{line}`. It would see its network's gateway for every client, so the rule could admit everybody"),
-            "replace the rule, for example with a password. If that is harmless, add client-addresses to [app] dismiss",
+            "use --public=passthrough, or replace the rule, for example with a password. If that is harmless, add client-addresses to [app] dismiss",
         ))));
         words.extend(own);
     }
-    decided.notes.push("the containers see their network's gateway as the address of every client. Only requests through the proxy have the real one, in X-Forwarded-For".to_owned());
+    if !is_passthrough {
+        decided.notes.push("the containers see their network's gateway as the address of every client. Only requests through the proxy have the real one, in X-Forwarded-For".to_owned());
+    }
     match secure {
         Some(secure) => decide_tls(decided, settings, secure, local[&secure.port()], &words),
         None => Ok(()),
@@ -126,10 +137,19 @@ pub(super) fn accepts_gateway(settings: &Settings) -> bool {
 /// Whether a word of Caddy's or Traefik's configuration begins a rule about the client's address.
 pub(super) fn is_address_rule(word: &str) -> bool {
     let word = word.to_ascii_lowercase();
-    matches!(&*word, "remote_ip" | "client_ip")
-        || ["ipallowlist", "ipwhitelist", "clientip("]
-            .iter()
-            .any(|it| word.contains(it))
+    matches!(
+        &*word,
+        "remote_ip" | "client_ip" | "trusted_proxies" | "set_real_ip_from"
+    ) || [
+        "remote_ip(",
+        "client_ip(",
+        "trustedips",
+        "ipallowlist",
+        "ipwhitelist",
+        "clientip(",
+    ]
+    .iter()
+    .any(|it| word.contains(it))
 }
 
 /// Refuses a Compose that would merge the override's ports with the project's own. It is tried, because some builds have

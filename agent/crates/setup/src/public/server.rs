@@ -1,12 +1,15 @@
 //! The web server of a host.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Settings, WebServerKind};
 use basic_os::process::is_executable;
 use serde::{Deserialize, Serialize};
 
+use super::configuration::Configuration;
 use crate::error::{Result, refuse};
+use crate::inspect::front::haproxy;
 use crate::inspect::front::{apache, caddy, nginx};
 use crate::inspect::process::Process;
 use crate::inspect::sockets::{self, Address};
@@ -36,6 +39,12 @@ impl Moved {
         https: 9443,
     };
 
+    /// For a server that has its own ports.
+    pub(crate) const NOT: Self = Self {
+        http: HTTP,
+        https: HTTPS,
+    };
+
     /// A port that has no site yet has its usual number, so that a later site moves to the same one on every host.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let server = settings.public.server.as_ref()?;
@@ -52,9 +61,9 @@ impl Moved {
 }
 
 impl WebServer {
-    /// The one whose ports the agent has taken.
+    /// The one that the settings name, in either mode.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
-        let server = settings.public.server.as_ref()?;
+        let server = settings.public.web_server()?;
         Some(Self {
             kind: server.kind,
             unit: server.unit.clone(),
@@ -70,19 +79,59 @@ impl WebServer {
     /// The one that has any of these ports.
     pub(crate) fn on(ports: &[u16]) -> Result<Option<(Self, Process)>> {
         let mut holders = holders(ports).into_iter().map(|(_, process)| process);
-        let Some((kind, master)) = holders.find_map(|it| Some((kind_of(&it)?, it))) else {
-            return Ok(None);
-        };
-        let unit = units::unit_of(&master).ok_or_else(|| {
+        let found = holders.find_map(|process| Some((kind_of(&process)?, process)));
+        found
+            .map(|(kind, master)| Ok((Self::of_process(kind, &master)?, master)))
+            .transpose()
+    }
+
+    /// For passthrough: the one that has port 80 or 443, or else one that leads other hosts' clients to the app.
+    pub(super) fn in_front_of(settings: &Settings) -> Result<Option<Self>> {
+        let open = listeners().filter(|(address, _)| !address.ip().is_loopback());
+        let mut holders = holders(&Vec::from_iter(open.map(|(address, _)| address.port())));
+        holders.sort_by_key(|(port, _)| (*port != HTTPS, *port != HTTP));
+        for (port, master) in holders {
+            let Some(kind) = front_kind_of(&master) else {
+                continue;
+            };
+            let server = Self::of_process(kind, &master)?;
+            if [HTTP, HTTPS].contains(&port)
+                || Configuration::read(&server)
+                    .sites
+                    .iter()
+                    .any(|site| super::site::leads_to_app(site, settings))
+            {
+                return Ok(Some(server));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Where its processes listen now.
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        let all = Process::all();
+        let own = all
+            .iter()
+            .filter(|process| process.unit().as_ref() == Some(&self.unit));
+        let inodes = std::collections::BTreeSet::from_iter(own.flat_map(Process::sockets));
+        listeners()
+            .filter(|(_, inode)| inodes.contains(inode))
+            .map(|(address, _)| address)
+            .collect()
+    }
+
+    fn of_process(kind: WebServerKind, master: &Process) -> Result<Self> {
+        let unit = units::unit_of(master).ok_or_else(|| {
             refuse(
                 format!("the web server, {master}, does not run as a systemd service"),
                 "stop it, and start it with systemctl",
             )
         })?;
         let configuration = match kind {
-            WebServerKind::Nginx => nginx::main_file(&master),
-            WebServerKind::Apache => Some(apache::layout(&master).1),
-            WebServerKind::Caddy => caddy::main_file(&master),
+            WebServerKind::Nginx => nginx::main_file(master),
+            WebServerKind::Apache => Some(apache::layout(master).1),
+            WebServerKind::Caddy => caddy::main_file(master),
+            WebServerKind::Haproxy => haproxy::main_file(master),
         };
         let configuration = configuration.filter(|it| it.is_file()).ok_or_else(|| {
             refuse(
@@ -92,14 +141,11 @@ impl WebServer {
                 "start it with a main file in its usual format, such as a Caddyfile",
             )
         })?;
-        Ok(Some((
-            Self {
-                kind,
-                unit,
-                configuration,
-            },
-            master,
-        )))
+        Ok(Self {
+            kind,
+            unit,
+            configuration,
+        })
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -107,6 +153,7 @@ impl WebServer {
             WebServerKind::Nginx => "nginx",
             WebServerKind::Apache => "Apache",
             WebServerKind::Caddy => "Caddy",
+            WebServerKind::Haproxy => "HAProxy",
         }
     }
 
@@ -128,6 +175,7 @@ impl WebServer {
         let words = match self.kind {
             WebServerKind::Nginx => vec![either("openresty", "nginx"), "-t", "-q", "-c", &file],
             WebServerKind::Apache => vec![either("apache2ctl", "httpd"), "-t", "-f", &file],
+            WebServerKind::Haproxy => vec!["haproxy", "-c", "-q", "-f", &file],
             // `caddy validate` would create its logs, as root.
             WebServerKind::Caddy => vec![
                 "caddy",
@@ -142,9 +190,15 @@ impl WebServer {
     }
 }
 
-/// `None` for any other program, and for one in a container.
+/// Like [`front_kind_of`], for the servers whose ports the agent can move.
 pub(crate) fn kind_of(process: &Process) -> Option<WebServerKind> {
+    front_kind_of(process).filter(|kind| *kind != WebServerKind::Haproxy)
+}
+
+/// `None` for any other program than a known web server, and for one in a container.
+pub(super) fn front_kind_of(process: &Process) -> Option<WebServerKind> {
     let kind = match &*process.name {
+        "haproxy" => WebServerKind::Haproxy,
         "nginx" | "openresty" => WebServerKind::Nginx,
         "apache2" | "httpd" => WebServerKind::Apache,
         "caddy" => WebServerKind::Caddy,
@@ -176,12 +230,24 @@ pub(crate) fn holders(ports: &[u16]) -> Vec<(u16, Process)> {
 
 /// The listening sockets on those ports, each as its port and its inode.
 pub(crate) fn listening(ports: &[u16]) -> Vec<(u16, u64)> {
-    let sockets = sockets::tcp().into_iter().filter(|it| it.is_listening);
-    let on_port = |socket: sockets::Socket| match socket.local {
-        Some(Address::Ip(address)) if ports.contains(&address.port()) => {
-            Some((address.port(), socket.inode))
-        }
-        _ => None,
-    };
-    sockets.filter_map(on_port).collect()
+    let all = listeners().map(|(address, inode)| (address.port(), inode));
+    all.filter(|(port, _)| ports.contains(port)).collect()
+}
+
+/// The addresses at which other hosts can reach a port.
+pub(super) fn addresses_on(port: u16) -> Vec<SocketAddr> {
+    listeners()
+        .map(|(address, _)| address)
+        .filter(|address| address.port() == port && !address.ip().is_loopback())
+        .collect()
+}
+
+/// All listening TCP sockets, each with its inode.
+fn listeners() -> impl Iterator<Item = (SocketAddr, u64)> {
+    sockets::tcp()
+        .into_iter()
+        .filter_map(|socket| match socket.local {
+            Some(Address::Ip(address)) if socket.is_listening => Some((address, socket.inode)),
+            _ => None,
+        })
 }

@@ -24,6 +24,9 @@ pub(crate) struct SiteFiles {
     pub(super) server: WebServer,
     /// Set if the agent has the server's ports. The files have been changed for that.
     pub(super) moved: Option<Moved>,
+    /// Set if the server gets its ports back from these, for passthrough. The files have been changed for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) returned: Option<Moved>,
     pub(super) files: Vec<SiteFile>,
     /// Apache's modules, which its packages install and enable.
     pub(super) modules: BTreeSet<String>,
@@ -52,14 +55,20 @@ impl SiteFiles {
             return Err(io::Error::other(error.clone()));
         }
         let server = &configuration.server;
+        let is_passthrough = settings.public.is_passthrough();
         let sites = Vec::from_iter(
             configuration
                 .sites
                 .iter()
-                .filter(|it| moved.is_some() || leads_to_app(it, settings)),
+                .filter(|it| moved.is_some() || is_passthrough || leads_to_app(it, settings)),
         );
         let mut texts = BTreeMap::new();
-        for (path, text) in configuration.files() {
+        let copied = if is_passthrough {
+            configuration.all_files()
+        } else {
+            configuration.files()
+        };
+        for (path, text) in copied {
             let is_main = path == server.configuration;
             let rewritten = moved.filter(|_| !path.ends_with(DROP_IN));
             let rewritten = rewritten
@@ -97,11 +106,27 @@ impl SiteFiles {
         Ok(Self {
             server: server.clone(),
             moved,
+            returned: None,
             files,
             modules: configuration.modules(),
             roots: roots(&sites, settings),
             stores: stores(settings)?,
         })
+    }
+
+    /// Takes back the changes with which the server has `moved` to loopback, if it has.
+    pub(super) fn returned_from(mut self, moved: Option<Moved>) -> Self {
+        let Some(moved) = moved else { return self };
+        self.files.retain(|file| !file.path.ends_with(DROP_IN));
+        for file in &mut self.files {
+            file.text = file
+                .text
+                .map(|text| rewrite::to_public(self.server.kind, text, moved));
+        }
+        Self {
+            returned: Some(moved),
+            ..self
+        }
     }
 
     /// Reads what [`basic_agent_wiring::choices::Choices`] has.

@@ -8,17 +8,19 @@ use toml_edit::Array;
 
 use super::configuration::{CertificateFiles, Configuration, HostedSite};
 use super::decide::{Decided, Present};
+use super::differences::{self, CONDITIONS, quote};
 use super::listeners::{Owner, address_of};
 use super::rewrite::{self, DROP_IN, certbot};
+use super::server::WebServer;
 use super::server::{self, HTTP, HTTPS, Moved};
 use super::site::{SiteFiles, leads_to_app};
+use super::visits::DIFFERENCES;
 use crate::Refusal;
 use crate::error::{Result, about, refuse};
 use crate::inspect::front::directives::Directive;
 use crate::inspect::front::text::Text;
 use crate::inspect::roots::entries;
 use crate::inspect::sockets::{self, Address};
-use crate::node::NewNode;
 use crate::plan::{Client, health};
 use crate::systemd::units;
 
@@ -36,7 +38,7 @@ const NAMES_MAX: usize = 50;
 
 /// Whether a unit is the web server's or certbot's, and so no part of the app whose writes are watched.
 pub(crate) fn is_infrastructure(unit: &str, settings: &Settings) -> bool {
-    let server = settings.public.server.as_ref();
+    let server = settings.public.web_server();
     CERTBOT_TIMERS.contains(&unit)
         || server.is_some_and(|it| it.kind == WebServerKind::Caddy && it.unit == unit)
 }
@@ -48,11 +50,18 @@ pub(super) fn decide(
 ) -> Result<()> {
     let settings = present.settings;
     let server = &configuration.server;
+    if server.kind == WebServerKind::Haproxy {
+        return Err(refuse(
+            "the agent cannot move the ports of HAProxy",
+            "use --public=passthrough",
+        ));
+    }
     let moved = Moved::of(settings).unwrap_or_else(|| Moved {
         http: decided.local_port(HTTP),
         https: decided.local_port(HTTPS),
     });
     let mut refusals = unmovable(configuration, settings);
+    refusals.extend(refused_differences(decided, configuration, settings));
     refusals.extend(foreign_upstreams(configuration, present, moved));
     decided.obstacles.extend(refusals);
 
@@ -66,12 +75,6 @@ pub(super) fn decide(
         is_served || !server::listening(&[*port, *local]).is_empty() && (is_caddy || *port == HTTP)
     };
     pairs.retain(is_used);
-    decided.set(&["public", "server"], server.kind.key())?;
-    decided.set(&["public", "server_unit"], &server.unit)?;
-    decided.set(
-        &["public", "server_configuration"],
-        server.configuration.display().to_string(),
-    )?;
     for (port, local) in &pairs {
         decided.set(
             &[
@@ -85,24 +88,36 @@ pub(super) fn decide(
             i64::from(*local),
         )?;
     }
-    let names = names(configuration, moved);
-    let mut listed = names.clone();
-    listed.extend(
-        settings
-            .public
-            .names
-            .iter()
-            .filter(|it| !names.contains(it))
-            .cloned(),
-    );
-    decided.set(
-        &["public", "names"],
-        Array::from_iter(listed.iter().take(NAMES_MAX)),
-    )?;
     let ports = Vec::from_iter(pairs.iter().map(|(port, _)| port.to_string())).join(" and ");
     let locals = Vec::from_iter(pairs.iter().map(|(_, local)| local.to_string())).join(" and ");
     let why = format!("{} moves to {locals} on loopback", server.name());
     decided.found("port", format!("{ports} on every node"), why);
+    name_server(decided, settings, configuration, moved)?;
+    if is_caddy {
+        forward_to_caddy(decided, settings, configuration, &pairs)?;
+    } else {
+        terminate(decided, settings, configuration, moved, &pairs)?;
+    }
+    let site = SiteFiles::gather(configuration, &decided.planned()?, Some(moved));
+    decided.site = Some(site.map_err(|error| refuse(error.to_string(), "correct that"))?);
+    Ok(())
+}
+
+/// Records which server the site has, and its names.
+pub(super) fn name_server(
+    decided: &mut Decided,
+    settings: &Settings,
+    configuration: &Configuration,
+    moved: Moved,
+) -> Result<()> {
+    let server = &configuration.server;
+    decided.set(&["public", "server"], server.kind.key())?;
+    decided.set(&["public", "server_unit"], &server.unit)?;
+    decided.set(
+        &["public", "server_configuration"],
+        server.configuration.display().to_string(),
+    )?;
+    let names = names(configuration, moved);
     if !names.is_empty() {
         decided.found(
             "site",
@@ -110,15 +125,36 @@ pub(super) fn decide(
             format!("{} serves it", server.name()),
         );
     }
-    if is_caddy {
-        pass_through(decided, settings, configuration, &pairs)?;
-    } else {
-        terminate(decided, settings, configuration, moved, &pairs)?;
+    let given = settings
+        .public
+        .names
+        .iter()
+        .filter(|name| !names.contains(name));
+    decided.set(
+        &["public", "names"],
+        Array::from_iter(names.iter().chain(given).take(NAMES_MAX)),
+    )
+}
+
+/// A cluster that has the proxy already, or whose operator accepts them, gets notes instead.
+fn refused_differences(
+    decided: &mut Decided,
+    configuration: &Configuration,
+    settings: &Settings,
+) -> Vec<Refusal> {
+    let found = differences::find(configuration, settings);
+    if settings.public.server.is_some() || settings.dismiss.iter().any(|entry| entry == DIFFERENCES)
+    {
+        decided.notes.extend(found);
+        return Vec::new();
     }
-    let planned = NewNode::of_text(PathBuf::new(), &decided.settings.to_string())?;
-    let site = SiteFiles::gather(configuration, &planned.settings, Some(moved));
-    decided.site = Some(site.map_err(|error| refuse(error.to_string(), "correct that"))?);
-    Ok(())
+    let next = format!(
+        "use --public=passthrough, which changes no request. If the difference is harmless, add {DIFFERENCES} to [app] dismiss"
+    );
+    found
+        .into_iter()
+        .map(|what| Refusal::new(what, next.clone()))
+        .collect()
 }
 
 /// The plain DNS names of the sites, those of the sites with an app first.
@@ -137,14 +173,6 @@ fn names(configuration: &Configuration, moved: Moved) -> Vec<String> {
 
 /// What would break, or would admit new clients, once another program has the ports.
 fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal> {
-    let quote = |it: &Directive| {
-        format!(
-            "`{} {}` in {}",
-            it.name,
-            it.words.join(" "),
-            it.file.display()
-        )
-    };
     let mut refusals = Vec::new();
     let of_http = configuration.directives();
     for (port, listen) in configuration.public_listens() {
@@ -161,7 +189,7 @@ fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal>
                     "{} does not take plain HTTP or HTTPS, which is what the proxy passes on",
                     quote(listen)
                 ),
-                "leave out --public, and point whatever is in front to the agent's proxy",
+                "use --public=passthrough",
             ));
         }
     }
@@ -170,7 +198,7 @@ fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal>
         let (what, next) = match &*directive.name {
             "ssl_verify_client" | "sslverifyclient" if value != "off" && value != "none" => (
                 "asks clients for certificates, which the proxy does not",
-                "give that site another port",
+                "move that site to another host",
             ),
             "ssl_certificate" if value.contains('$') => (
                 "chooses the certificate by a variable, so the proxy cannot serve it",
@@ -206,7 +234,10 @@ fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal>
             ),
             _ => continue,
         };
-        refusals.push(Refusal::new(format!("{} {what}", quote(directive)), next));
+        refusals.push(Refusal::new(
+            format!("{} {what}", quote(directive)),
+            format!("use --public=passthrough, or {next}"),
+        ));
     }
     let lacks_listen = |it: &&Directive| {
         let has = |name: &str| it.inner().iter().any(|it| it.name == name);
@@ -224,18 +255,6 @@ fn unmovable(configuration: &Configuration, settings: &Settings) -> Vec<Refusal>
 
 /// Whether a condition of nginx's or Apache's uses the address at which a connection has arrived.
 fn tests_own_address(directive: &Directive) -> bool {
-    const CONDITIONS: [&str; 10] = [
-        "if",
-        "elseif",
-        "map",
-        "geo",
-        "set",
-        "rewritecond",
-        "require",
-        "setenvif",
-        "setenvifnocase",
-        "setenvifexpr",
-    ];
     let names_it = |word: &String| word.to_ascii_lowercase().contains("server_addr");
     CONDITIONS.contains(&directive.name.trim_start_matches('<'))
         && directive.words.iter().any(names_it)
@@ -243,12 +262,21 @@ fn tests_own_address(directive: &Directive) -> bool {
 
 fn is_address_rule(directive: &Directive, settings: &Settings) -> bool {
     let mut words = [&directive.name].into_iter().chain(&directive.words);
+    let is_expression = words
+        .clone()
+        .any(|word| word == "expression" || word.starts_with('`'));
     !super::project::accepts_gateway(settings)
-        && words.any(|it| super::project::is_address_rule(it))
+        && words.any(|word| {
+            super::project::is_address_rule(word)
+                || is_expression
+                    && ["remote", "client_ip"]
+                        .iter()
+                        .any(|name| word.contains(name))
+        })
 }
 
 /// Every request goes to the writer's web server from now on, so what a site passes requests to must move with the writer.
-fn foreign_upstreams(
+pub(super) fn foreign_upstreams(
     configuration: &Configuration,
     present: &Present<'_>,
     moved: Moved,
@@ -261,6 +289,17 @@ fn foreign_upstreams(
             .iter()
             .cloned()
             .chain(address_of(&settings.app.url)),
+    );
+    // A server may pass requests to another of its own sites.
+    let carried = Vec::from_iter(
+        carried.into_iter().chain(
+            configuration
+                .server
+                .addresses()
+                .into_iter()
+                .map(Address::Ip)
+                .filter(|_| moved == Moved::NOT),
+        ),
     );
     let proxy = Address::Ip(settings.proxy.listen);
     let mut seen = BTreeSet::new();
@@ -305,8 +344,10 @@ fn terminate(
         decided.add(&["public", "ports"], i64::from(*port))?;
     }
     // The server has its own limits, which may be longer than the proxy's default.
-    if decided.get(&["proxy", "response_timeout"]).is_none() {
-        decided.set(&["proxy", "response_timeout"], "1h")?;
+    for key in ["response_timeout", "body_timeout"] {
+        if decided.get(&["proxy", key]).is_none() {
+            decided.set(&["proxy", key], "1h")?;
+        }
     }
     if configuration
         .public_listens()
@@ -343,7 +384,7 @@ fn terminate(
 }
 
 /// The probes should take the visitors' way, so that they fail on a host that lacks the site.
-fn decide_health(
+pub(super) fn decide_health(
     decided: &mut Decided,
     settings: &Settings,
     configuration: &Configuration,
@@ -440,14 +481,19 @@ fn decide_certbot(decided: &mut Decided, settings: &Settings) -> Result<()> {
         {
             decided.obstacles.extend(vec![Refusal::new(
                 format!("{} renews a certificate with certbot's own server, which needs port 80", file.display()),
-                "renew it once with `certbot certonly --force-renewal --cert-name NAME` and --nginx, --apache or --webroot",
+                "use --public=passthrough, or renew it once with `certbot certonly --force-renewal --cert-name NAME` and --nginx, --apache or --webroot",
             )]);
         }
     }
+    supervise_certbot(decided, settings)
+}
+
+/// Replicates certbot's files, and runs its timer on the writer.
+pub(super) fn supervise_certbot(decided: &mut Decided, settings: &Settings) -> Result<()> {
     decided.replicate(
         settings,
         "letsencrypt",
-        directory,
+        certbot::DIRECTORY.as_ref(),
         "it holds the site's certificates",
     )?;
     decided.add(&["app", "ignore"], ".certbot.lock")?;
@@ -468,7 +514,7 @@ fn decide_certbot(decided: &mut Decided, settings: &Settings) -> Result<()> {
 }
 
 /// Caddy obtains its certificates itself, so it keeps the clients' TLS, and runs only on the writer.
-fn pass_through(
+fn forward_to_caddy(
     decided: &mut Decided,
     settings: &Settings,
     configuration: &Configuration,
@@ -489,28 +535,56 @@ fn pass_through(
         );
         return Err(refuse(
             what,
-            "give that site a name on port 443, or another server",
+            "use --public=passthrough, or give that site a name on port 443",
         ));
     }
-    let is_app = settings.process.unit.as_ref() == Some(&server.unit);
-    let owner = if is_app {
-        Owner::App
-    } else {
-        Owner::Service(CADDY_SERVICE.to_owned())
-    };
-    if !is_app {
-        decided.set(&["services", CADDY_SERVICE, "unit"], &server.unit)?;
-        decided.found(
-            "service",
-            format!("caddy: {}, on the writer", server.unit),
-            "only one Caddy may renew the certificates",
-        );
-        decided.units.push(server.unit.clone());
-    }
+    let owner = supervise_caddy(decided, settings, server, RunOn::Writer)?;
     for (port, local) in pairs {
         let mut forwarded = ForwardedPort::new(*port);
         forwarded.local = Some(*local);
         decided.forward(&owner, forwarded)?;
+    }
+    decided.notes.push("Caddy keeps the clients' TLS, so it and the app see the writer's own address for every client, and the proxy's routes, limits and metrics do not apply to them. --public=passthrough keeps the clients' addresses".to_owned());
+    if settings.run_on == RunOn::All {
+        decided
+            .notes
+            .push("all visitors are served by the writer's Caddy and app".to_owned());
+    }
+    Ok(())
+}
+
+/// Makes Caddy a service unless it is the app, and replicates its certificates.
+pub(super) fn supervise_caddy(
+    decided: &mut Decided,
+    settings: &Settings,
+    server: &WebServer,
+    run_on: RunOn,
+) -> Result<Owner> {
+    let is_app = settings.process.unit.as_ref() == Some(&server.unit);
+    if !settings.units().contains(&server.unit.as_str()) {
+        decided.set(&["services", CADDY_SERVICE, "unit"], &server.unit)?;
+        let place = if run_on == RunOn::All {
+            "on all nodes"
+        } else {
+            "on the writer"
+        };
+        decided.found(
+            "service",
+            format!("caddy: {}, {place}", server.unit),
+            "it renews the certificates, so it runs only where it serves",
+        );
+        decided.units.push(server.unit.clone());
+    }
+    if decided.get(&["services", CADDY_SERVICE, "unit"]).is_some() && settings.run_on == RunOn::All
+    {
+        decided.set(
+            &["services", CADDY_SERVICE, "run_on"],
+            if run_on == RunOn::All {
+                "all"
+            } else {
+                "writer"
+            },
+        )?;
     }
     let user = units::property(&server.unit, "User");
     let account = basic_os::account::Account::find(if user.is_empty() { "root" } else { &user })
@@ -522,11 +596,9 @@ fn pass_through(
         Some(store) => decided.replicate(settings, "caddy", &store, "it holds the site's certificates")?,
         None => decided.notes.push("Caddy's certificates were not found, so a new writer orders its own. Add their directory to [app] directories".to_owned()),
     }
-    decided.notes.push("Caddy keeps the clients' TLS, so it and the app see the writer's own address for every client, and the proxy's routes, limits and metrics do not apply to them".to_owned());
-    if settings.run_on == RunOn::All {
-        decided
-            .notes
-            .push("all visitors are served by the writer's Caddy and app".to_owned());
-    }
-    Ok(())
+    Ok(if is_app {
+        Owner::App
+    } else {
+        Owner::Service(CADDY_SERVICE.to_owned())
+    })
 }

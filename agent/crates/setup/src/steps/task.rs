@@ -77,6 +77,15 @@ pub(crate) enum Task {
         local: Vec<u16>,
         is_managed: bool,
     },
+    /// Makes the web server use its new files, once the agent has released the `public` ports.
+    ReturnPorts {
+        unit: String,
+        public: Vec<u16>,
+    },
+    /// Fails unless the sites respond as they did before.
+    CompareSites {
+        visits: Vec<crate::public::visits::Visit>,
+    },
     StartAgent,
     AwaitAgent(Goal),
     ReloadAgent,
@@ -167,7 +176,12 @@ impl Action for Task {
                 unit,
                 is_managed: false,
                 ..
-            } => vec![format!("reload {unit}")],
+            }
+            | Self::ReturnPorts { unit, .. } => vec![format!("reload {unit}")],
+            Self::CompareSites { .. } => vec![
+                "request each site again, and undo all this if a status or a certificate differs"
+                    .to_owned(),
+            ],
             Self::ReloadAgent => vec!["reload the agent".to_owned()],
             Self::Reconfigure { restarts: true } => vec!["restart the agent".to_owned()],
             Self::StopProcess { process, .. } => {

@@ -172,6 +172,7 @@ impl Service {
         let needs_root = server.is_some()
             || compose.is_some()
             || settings.redis.is_some()
+            || settings.public.is_passthrough()
             || settings.process.user.is_some()
             || !settings.units().is_empty()
             || settings
@@ -230,6 +231,10 @@ impl Service {
             settings.needs_writer() && (server.is_some() || settings.redis.is_some());
         if (expects_jobs || !settings.jobs.is_empty()) && user == "root" {
             drop_in += JOB_SANDBOX;
+        }
+        if settings.public.is_passthrough() {
+            // It connects from the visitors' addresses. Only its helper may change the kernel's rules.
+            drop_in += "CapabilityBoundingSet=CAP_NET_RAW\n";
         }
         if compose.is_some() {
             drop_in += COMPOSE_DROP_IN;

@@ -100,7 +100,12 @@ impl PortTunnels {
     }
 
     /// Succeeds only once the service on `member` has accepted.
-    pub async fn connect(&self, member: &Member, port: u16) -> io::Result<Box<dyn Stream>> {
+    pub async fn connect(
+        &self,
+        member: &Member,
+        port: u16,
+        from: std::net::IpAddr,
+    ) -> io::Result<Box<dyn Stream>> {
         let client = {
             let (tunnels, kept) = &mut *self.state.lock();
             let client = tunnels.client(member);
@@ -109,6 +114,8 @@ impl PortTunnels {
         };
         let mut request = connection::request(HttpVersion::Http1);
         request.headers_mut().insert(PORT, port.into());
+        let from = HeaderValue::try_from(from.to_string()).expect("an address is printable");
+        request.headers_mut().insert(connection::CLIENT, from);
         let (tunnel, headers) = client.request(request, &[]).await?;
         if !headers.contains_key(PORT) {
             let message = format!("the agent of {} is too old to forward ports", member.id);

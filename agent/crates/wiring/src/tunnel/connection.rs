@@ -43,6 +43,8 @@ const ENTRANCE: &str = "entrance";
 /// A request header that asks for a forwarded port in place of the app. The response repeats it, because an older
 /// agent ignores it and connects to the app.
 pub(super) const PORT: &str = "port";
+/// With [`PORT`]: the address of the client, from which the peer connects if it passes that port through.
+pub(super) const CLIENT: &str = "client";
 /// The response header that explains why the app is unreachable.
 pub(super) const REASON: &str = "reason";
 

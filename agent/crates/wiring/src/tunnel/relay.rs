@@ -13,6 +13,7 @@
 //! Failures are reported to the requesting proxy.
 
 use std::io;
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +27,7 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::uri::Scheme;
 use http::{HeaderValue, Request, Response, StatusCode};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -37,6 +38,12 @@ use super::stream::Tunnel;
 use crate::hold::Holds;
 use basic_agent_peer::Incoming;
 
+#[doc(hidden)]
+pub use super::stream::read_chunk;
+
+/// Maximum concurrent connections to forwarded ports. It is the proxy's limit on its clients.
+#[doc(hidden)]
+pub const PORT_CONNECTIONS_MAX: u16 = 16_384;
 /// The maximum length of the [`REASON`] header's value.
 const REASON_BYTES_MAX: usize = 255;
 /// Maximum concurrent connections to the app, across all peers.
@@ -47,12 +54,14 @@ const CHUNK: usize = connection::FRAME_BYTES_MAX as usize;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// The idle timeout during shutdown, when no response is pending.
 const IDLE_TIMEOUT_STOPPING: Duration = Duration::from_millis(500);
+/// The same with passthrough, where TLS and HTTP/2 hide a request in progress. The web server ends its connections sooner.
+const IDLE_TIMEOUT_RETIRING: Duration = Duration::from_millis(5500);
 /// The timeout for a peer's HTTP/2 handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects to the service of this node that has a forwarded port.
+/// Connects to the service of this node that has a forwarded port, for a client at that address.
 #[doc(hidden)]
-pub type LocalPorts = Arc<dyn Fn(u16) -> Connecting<'static> + Send + Sync>;
+pub type LocalPorts = Arc<dyn Fn(u16, Option<IpAddr>) -> Connecting<'static> + Send + Sync>;
 
 /// Gives other nodes' proxies access to the local app.
 pub struct Relay {
@@ -64,6 +73,8 @@ pub struct Relay {
     threads_max: Option<NonZeroUsize>,
     holds: Arc<OnceLock<Arc<Holds>>>,
     ports: Option<LocalPorts>,
+    port_permits: Arc<Semaphore>,
+    is_passthrough: bool,
 }
 
 impl Relay {
@@ -79,6 +90,8 @@ impl Relay {
             threads_max: None,
             holds: Arc::default(),
             ports: None,
+            port_permits: Arc::new(Semaphore::new(PORT_CONNECTIONS_MAX.into())),
+            is_passthrough: false,
         }
     }
 
@@ -110,6 +123,15 @@ impl Relay {
     #[must_use]
     pub fn with_ports(mut self, ports: LocalPorts) -> Self {
         self.ports = Some(ports);
+        self
+    }
+
+    /// With passthrough, the web server would take the visitors of a peer's proxy for local clients. So they are refused,
+    /// while `configure` changes the mode.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_passthrough(mut self, is_passthrough: bool) -> Self {
+        self.is_passthrough = is_passthrough;
         self
     }
 
@@ -187,7 +209,11 @@ impl Relay {
         let port = request.headers().get(PORT).cloned();
         let connecting = self.connect(&request);
         let descriptor = Claim::descriptor(Arc::clone(&self.resources));
-        let connected = match Arc::clone(&self.permits).try_acquire_owned() {
+        let (permits, limit) = match port {
+            Some(_) => (&self.port_permits, PORT_CONNECTIONS_MAX.into()),
+            None => (&self.permits, CONNECTIONS_MAX),
+        };
+        let connected = match Arc::clone(permits).try_acquire_owned() {
             Ok(_) if descriptor.is_none() => {
                 let reason = "no file descriptor is left".to_owned();
                 Err((StatusCode::SERVICE_UNAVAILABLE, reason))
@@ -197,7 +223,7 @@ impl Relay {
                 Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),
             },
             Err(_) => {
-                let reason = format!("{CONNECTIONS_MAX} connections to it are open");
+                let reason = format!("{limit} connections to it are open");
                 Err((StatusCode::SERVICE_UNAVAILABLE, reason))
             }
         };
@@ -213,6 +239,11 @@ impl Relay {
         if self.app.scheme() == Scheme::HTTPS {
             response.headers_mut().insert(APP_TLS, HeaderValue::from(1));
         }
+        let stopping_timeout = if port.is_some() && self.is_passthrough {
+            IDLE_TIMEOUT_RETIRING
+        } else {
+            IDLE_TIMEOUT_STOPPING
+        };
         if let Some(port) = port {
             response.headers_mut().insert(PORT, port);
         }
@@ -226,6 +257,7 @@ impl Relay {
                 Tunnel::new(to_peer, request.into_body(), permit),
                 app,
                 marker,
+                stopping_timeout,
             )
             .await;
         }
@@ -241,10 +273,18 @@ impl Relay {
         let port = request.headers().get(PORT);
         let port = port.map(|it| it.to_str().ok().and_then(|it| it.parse().ok()));
         let ports = self.ports.clone();
+        let client = request
+            .headers()
+            .get(connection::CLIENT)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
+        let is_refused = self.is_passthrough && connection::entrance_of(request).is_some();
         let connecting = async move {
             match (port, ports) {
+                (None, _) if is_refused => {
+                    Err(io::Error::other("its web server has its own ports again"))
+                }
                 (None, _) => app.connect(version).await,
-                (Some(Some(port)), Some(ports)) => ports(port).await,
+                (Some(Some(port)), Some(ports)) => ports(port, client).await,
                 (Some(_), _) => Err(io::Error::other("it does not forward that port")),
             }
         };
@@ -259,7 +299,13 @@ impl Relay {
 
     /// Copies bytes in both directions until both sides have closed, one fails, or the idle timeout
     /// expires.
-    async fn copy(&self, peer: impl Stream, app: Box<dyn Stream>, marker: Option<Marker>) {
+    async fn copy(
+        &self,
+        peer: impl Stream,
+        app: Box<dyn Stream>,
+        marker: Option<Marker>,
+        stopping_timeout: Duration,
+    ) {
         let traffic = Traffic::default();
         let (from_peer, to_peer) = split(peer);
         let (from_app, to_app) = split(app);
@@ -270,7 +316,7 @@ impl Relay {
         loop {
             let is_stopping = *stopping.borrow_and_update();
             let idle_timeout = if is_stopping {
-                IDLE_TIMEOUT_STOPPING
+                stopping_timeout
             } else {
                 IDLE_TIMEOUT
             };
@@ -314,11 +360,10 @@ async fn copy_requests(
     mut app: impl AsyncWrite + Unpin,
     traffic: &Traffic,
 ) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(CHUNK);
     let mut is_writable = true;
     loop {
-        buffer.clear();
-        if peer.read_buf(&mut buffer).await? == 0 {
+        let buffer = read_chunk::<CHUNK>(&mut peer).await?;
+        if buffer.is_empty() {
             // The app may have closed already.
             let _ = app.shutdown().await;
             return Ok(());
@@ -339,12 +384,16 @@ async fn copy_responses(
     mut marker: Option<Marker>,
     traffic: &Traffic,
 ) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(CHUNK);
+    let mut buffer = Vec::with_capacity(if marker.is_some() { CHUNK } else { 0 });
     loop {
         buffer.clear();
         let length = match &mut marker {
             Some(marker) => marker.read(&mut app, &mut buffer).await?,
-            None => app.read_buf(&mut buffer).await?,
+            None => {
+                buffer.shrink_to_fit();
+                buffer = read_chunk::<CHUNK>(&mut app).await?;
+                buffer.len()
+            }
         };
         if length == 0 {
             peer.write_all(&buffer).await?;

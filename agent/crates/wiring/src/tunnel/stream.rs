@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -182,6 +183,22 @@ fn io_error(error: h2::Error) -> io::Error {
         Some(Reason::CANCEL | Reason::NO_ERROR) => io::ErrorKind::ConnectionReset.into(),
         _ => io::Error::other(error),
     }
+}
+
+/// Reads what has arrived, up to `N` bytes. The result is empty at the end. An idle connection that waits in this holds
+/// no buffer.
+#[doc(hidden)]
+pub async fn read_chunk<const N: usize>(
+    reader: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Vec<u8>> {
+    poll_fn(|cx| {
+        let mut space = [MaybeUninit::uninit(); N];
+        let mut buffer = ReadBuf::uninit(&mut space);
+        Pin::new(&mut *reader)
+            .poll_read(cx, &mut buffer)
+            .map_ok(|()| buffer.filled().to_vec())
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -185,6 +185,29 @@ pub fn tls_trusting(file: &Path) -> Result<ClientConfig, EncryptedAppError> {
     Ok(config)
 }
 
+/// Begins TLS with a server of this host, whatever certificate that presents, and returns the certificate too.
+#[doc(hidden)]
+pub async fn observe_tls(stream: TcpStream, name: &str) -> io::Result<(Box<dyn Stream>, Vec<u8>)> {
+    let mut config = basic_agent_http::tls(RootCertStore::empty());
+    let provider = Arc::clone(config.crypto_provider());
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(AppVerifier {
+            provider,
+            trust: Trust::Loopback,
+        }));
+    let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+    let stream = TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await?;
+    let chain = stream.get_ref().1.peer_certificates();
+    let own = chain
+        .and_then(<[_]>::first)
+        .ok_or(io::ErrorKind::InvalidData)?
+        .to_vec();
+    Ok((Box::new(stream), own))
+}
+
 fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, EncryptedAppError> {
     let unusable = |source| EncryptedAppError::File {
         path: file.to_owned(),

@@ -10,6 +10,7 @@
 pub(crate) mod apache;
 pub(crate) mod caddy;
 pub(crate) mod directives;
+pub(crate) mod haproxy;
 pub(crate) mod nginx;
 pub(crate) mod pool;
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub(crate) fn to_loopback(kind: WebServerKind, text: &str, is_main: bool, moved:
         WebServerKind::Nginx => nginx::to_loopback(text, moved),
         WebServerKind::Apache => apache::to_loopback(text, moved),
         WebServerKind::Caddy => caddy::to_loopback(text, is_main, moved),
+        WebServerKind::Haproxy => unreachable!("the settings allow it only with passthrough"),
     }
 }
 
@@ -41,6 +42,7 @@ pub(crate) fn to_public(kind: WebServerKind, text: &str, moved: Moved) -> String
         WebServerKind::Nginx => nginx::to_public(text, moved),
         WebServerKind::Apache => apache::to_public(text, moved),
         WebServerKind::Caddy => caddy::to_public(text, moved),
+        WebServerKind::Haproxy => text.to_owned(),
     }
 }
 
@@ -53,6 +55,10 @@ pub(super) fn split_address(address: &str) -> (&str, Option<u16>) {
             .parse()
             .map_or((address, Some(80)), |port| ("", Some(port))),
     }
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host.starts_with("127.") || matches!(host, "[::1]" | "localhost")
 }
 
 pub(super) fn is_wildcard(host: &str) -> bool {

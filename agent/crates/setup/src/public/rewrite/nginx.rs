@@ -60,8 +60,18 @@ pub(super) fn to_public(text: &str, moved: Moved) -> String {
     for directive in of_http(&tree) {
         match (&*directive.name, &directive.spans[..]) {
             ("listen", [span, ..]) => {
+                // A socket for both families has got the first loopback address.
+                let is_ipv6 = directive
+                    .words
+                    .iter()
+                    .any(|word| word.starts_with("ipv6only="));
+                let address = if is_ipv6 {
+                    directive.word(0).replace(LOOPBACK, SECOND_LOOPBACK)
+                } else {
+                    directive.word(0).to_owned()
+                };
                 changes
-                    .extend(public_address(directive.word(0), moved).map(|it| (span.clone(), it)));
+                    .extend(public_address(&address, moved).map(|public| (span.clone(), public)));
             }
             ("gzip_proxied", [first, second, ..])
                 if text[first.start..second.start] == *COMPRESS_ALL =>

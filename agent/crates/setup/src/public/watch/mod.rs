@@ -1,8 +1,9 @@
 //! Reports, while the agent runs, the site's addresses that do not work on every node.
 //!
-//! `server` follows the web server's files, and `keeper` keeps it running.
+//! `server` follows the web server's files, and `keeper` keeps it running. `network` follows the firewall.
 
 mod keeper;
+mod network;
 mod server;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ pub struct Parts {
 pub struct SiteWatch {
     parts: Parts,
     keeper: Option<Keeper>,
+    network: Arc<Mutex<network::Network>>,
     /// The findings that the last two checks of the names agree on.
     of_names: Mutex<Vec<Finding>>,
 }
@@ -81,6 +83,7 @@ impl SiteWatch {
             parts.conditions.clone(),
         );
         Arc::new(Self {
+            network: network::Network::serve(&parts),
             parts,
             keeper,
             of_names: Mutex::default(),
@@ -96,7 +99,13 @@ impl SiteWatch {
             }
         };
         let keeping = OptionFuture::from(self.keeper.as_ref().map(Keeper::run));
-        tokio::join!(following, keeping, self.keep_checking_names());
+        tokio::join!(
+            following,
+            keeping,
+            self.keep_checking_names(),
+            self.keep_rules(),
+            self.follow_firewall()
+        );
     }
 
     /// Starts the web server if it is down.
@@ -104,6 +113,11 @@ impl SiteWatch {
     /// # Errors
     /// Why it is still down.
     pub async fn ensure_server_runs(&self) -> Result<(), String> {
+        if let Some(cause) = self.network.lock().rules_error.clone() {
+            return Err(format!(
+                "it lacks the kernel's rules for passthrough: {cause}"
+            ));
+        }
         match &self.keeper {
             Some(keeper) => keeper.ensure_running().await,
             None => Ok(()),
@@ -128,6 +142,16 @@ impl SiteWatch {
         self.digests()
     }
 
+    /// The files to which the web server logs its requests.
+    pub fn access_logs(&self) -> Vec<PathBuf> {
+        self.parts
+            .server
+            .configuration()
+            .iter()
+            .flat_map(|server| server.access_logs())
+            .collect()
+    }
+
     /// Whether a path is in the web server's directory.
     pub fn is_configuration(&self, path: &Path) -> bool {
         self.parts
@@ -140,6 +164,7 @@ impl SiteWatch {
     pub fn addresses(&self) -> AddressList {
         let items = self.all(&self.settings()).into_iter().map(|it| it.status);
         AddressList {
+            connections: None,
             items: items.collect(),
         }
     }
@@ -210,7 +235,7 @@ impl SiteWatch {
                 .about(node)
                 .subject(format!("port:{}", status.port))
                 .cause("the app moves with the writer, as in every deployment, and visitors of that port then get errors")
-                .next("run `sudo basic-agent configure --public` on the writer, which makes the port work on every node");
+                .next(format!("run `sudo basic-agent configure {}` on the writer, which makes the port work on every node", settings.public.flag()));
             with_dismissal(finding)
         };
         let all = self
@@ -229,6 +254,7 @@ impl Monitored for SiteWatch {
         findings.retain(|it| !is_dismissed(it, &settings.dismiss));
         let node = self.parts.cluster.identity().id.as_str();
         findings.extend(self.parts.server.findings(node));
+        findings.extend(self.network_findings(&settings));
         findings.extend(self.keeper.as_ref().and_then(|it| it.finding(node)));
         findings
     }

@@ -134,9 +134,13 @@ impl ServerWatch {
         let stamped = |path: PathBuf| (path.clone(), Stamp::of(&path));
         work.stamps = watched
             .chain(configuration.secrets())
+            .chain(self.of_caddy())
             .map(stamped)
             .collect();
         let moved = Moved::of(&self.settings);
+        if self.settings.public.is_passthrough() {
+            self.present_for_maintenance(&configuration);
+        }
         let presenting = moved.map_or(Ok(()), |it| {
             self.present(&configuration, it, &mut work.presented)
         });
@@ -151,7 +155,9 @@ impl ServerWatch {
             .take()
             .map_or_else(Instant::now, |(_, since)| since);
         // Without the server's ports, the agent does not depend on its files.
-        seen.problem = problem.filter(|_| moved.is_some()).map(|it| (it, since));
+        seen.problem = problem
+            .filter(|_| self.settings.public.web_server().is_some())
+            .map(|it| (it, since));
         seen.configuration = Some(configuration);
     }
 
@@ -160,7 +166,7 @@ impl ServerWatch {
     }
 
     pub(super) fn digests(&self) -> BTreeMap<PathBuf, blake3::Hash> {
-        let is_taken = self.settings.public.server.is_some();
+        let is_taken = self.settings.public.web_server().is_some();
         let of_app = |configuration: Arc<Configuration>| {
             let sites = configuration
                 .sites
@@ -182,7 +188,7 @@ impl ServerWatch {
         let Some(configuration) = seen
             .configuration
             .as_ref()
-            .filter(|_| self.settings.public.server.is_some())
+            .filter(|_| self.settings.public.web_server().is_some())
         else {
             return Vec::new();
         };
@@ -196,7 +202,7 @@ impl ServerWatch {
                 .cause(cause)
                 .next("correct that file, or the web server may fail at its next start. Meanwhile the proxy presents the certificates that it had before")
         }));
-        findings.extend(configuration.public_listens().first().map(|(port, listen)| {
+        findings.extend(configuration.public_listens().first().filter(|_| self.settings.public.server.is_some()).map(|(port, listen)| {
             Finding::warning(Kind::PortTaken, format!("{name} on {node} is configured for port {port}, which belongs to the proxy"))
                 .cause("it cannot bind that port, so its next reload has no effect, and its next start fails")
                 .evidence(format!("{} has `listen {}`", listen.file.display(), listen.word(0)))
@@ -261,6 +267,50 @@ impl ServerWatch {
         outcome
     }
 
+    /// With passthrough, the agent needs the certificates only for the maintenance page. One that it cannot load is no fault.
+    fn present_for_maintenance(&self, configuration: &Configuration) {
+        let named = configuration.sites.iter().filter_map(|hosted| {
+            read_certificate(hosted.certificate.as_ref()?, &hosted.site.names).ok()
+        });
+        let stored = self
+            .of_caddy()
+            .into_iter()
+            .filter(|path| path.is_file())
+            .filter_map(|leaf| {
+                let name = leaf.file_stem()?.to_str()?.replace("wildcard_", "*");
+                read_certificate(
+                    &CertificateFiles {
+                        key: leaf.with_extension("key"),
+                        chain: vec![leaf],
+                    },
+                    &[name],
+                )
+                .ok()
+            });
+        (self.presenter.present)(&Vec::from_iter(named.chain(stored)));
+    }
+
+    /// The certificates that Caddy has obtained, and the directories in which it would store more.
+    fn of_caddy(&self) -> Vec<PathBuf> {
+        let stores =
+            self.settings.directories.paths.values().filter(|path| {
+                path.ends_with("share/caddy") && self.settings.public.is_passthrough()
+            });
+        let patterns = stores.flat_map(|store| {
+            [
+                "",
+                "certificates",
+                "certificates/*",
+                "certificates/*/*",
+                "certificates/*/*/*.crt",
+            ]
+            .map(|pattern| store.join(pattern))
+        });
+        patterns
+            .flat_map(|pattern| crate::inspect::roots::matching(&pattern))
+            .collect()
+    }
+
     fn keep_copy(&self, configuration: &Configuration, moved: Option<Moved>) -> io::Result<()> {
         let path = self.settings.node.data_dir.join(SITE_FILE);
         let port = self.settings.app.url.host_port().map(|it| it.port());
@@ -270,7 +320,7 @@ impl ServerWatch {
                     .is_some_and(|port| it.site.ports.is_empty() || it.site.ports.contains(&port))
         });
         // Another host needs the web server only if the proxy's requests pass through that.
-        if moved.is_none() && !is_entered {
+        if self.settings.public.web_server().is_none() && !is_entered {
             return paths::if_present(paths::remove_file(&path)).map(drop);
         }
         let site = SiteFiles::gather(configuration, &self.settings, moved)?;

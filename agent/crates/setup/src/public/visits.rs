@@ -1,0 +1,166 @@
+//! Requests each site as a visitor would, before a set-up and after it. Everything here blocks.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use basic_agent_config::Settings;
+use basic_agent_control::os::addresses;
+use basic_agent_wiring::settings::observe_tls;
+use basic_balancer::Stream;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::server::{HTTP, HTTPS};
+use crate::block_on;
+use crate::error::{Error, Result};
+
+/// With this in `[app] dismiss`, the operator accepts that the proxy changes some responses.
+pub(super) const DIFFERENCES: &str = "response-differences";
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The app and the certificates may need a moment after the agent is ready.
+const SETTLE_MAX: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A request for a site's front page, and what it got before the set-up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Visit {
+    address: SocketAddr,
+    name: String,
+    before: Response,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Response {
+    /// `None` if the server has ended the connection instead, as it may without a client's certificate.
+    status: Option<u16>,
+    /// A hash of the server's certificate. `None` without TLS.
+    certificate: Option<String>,
+}
+
+/// Visits the web ports of the `planned` settings by each of the site's names. What does not work now is left out.
+pub(super) fn survey(planned: &Settings) -> Result<Vec<Visit>> {
+    let own = addresses::outward(planned.peer.advertised(planned.peer.listen).ip());
+    let Some(own) = own.filter(|_| !planned.dismiss.iter().any(|entry| entry == DIFFERENCES))
+    else {
+        return Ok(Vec::new());
+    };
+    let public = &planned.public;
+    let is_web = |port: &u16| {
+        [&public.ports[..], &public.web_ports, &[HTTP, HTTPS]]
+            .concat()
+            .contains(port)
+    };
+    let mut names = BTreeSet::from_iter(public.names.iter().cloned());
+    names.extend(names.is_empty().then(|| own.to_string()));
+    let mut visits = Vec::new();
+    for port in planned.public_ports().into_iter().filter(is_web) {
+        let address = SocketAddr::from((own, port));
+        for name in &names {
+            let plain = (port != HTTPS)
+                .then(|| request(address, name, false))
+                .transpose()?
+                .and_then(io::Result::ok);
+            let mut found = plain.filter(|response| response.status.is_some());
+            // A port with TLS rejects a plain request, or ends its connection.
+            if port != HTTP
+                && found
+                    .as_ref()
+                    .is_none_or(|response| matches!(response.status, Some(400 | 301 | 302)))
+            {
+                found = request(address, name, true)?.ok().or(found);
+            }
+            let works = |response: &Response| {
+                response
+                    .status
+                    .is_none_or(|status| status < 500 && status != 429)
+            };
+            visits.extend(found.filter(works).map(|before| Visit {
+                address,
+                name: name.clone(),
+                before,
+            }));
+        }
+    }
+    Ok(visits)
+}
+
+/// Fails if a status or a certificate differs from that before.
+pub(crate) fn compare(visits: &[Visit], is_passthrough: bool) -> Result<()> {
+    let began = Instant::now();
+    for Visit {
+        address,
+        name,
+        before,
+    } in visits
+    {
+        loop {
+            let difference = match request(*address, name, before.certificate.is_some())? {
+                Ok(now) if now.certificate != before.certificate => {
+                    "presents another certificate than before".to_owned()
+                }
+                // The proxy cannot end a connection for the server, so `return 444` has become a refusal.
+                Ok(now) if now == *before || before.status.is_none() && now.status == Some(403) => {
+                    break;
+                }
+                Ok(now) => format!("gives {now}, and gave {before} before"),
+                Err(error) => format!("fails ({error}), and gave {before} before"),
+            };
+            if began.elapsed() > SETTLE_MAX {
+                let remedy = if is_passthrough {
+                    "see `journalctl -u basic-agent`"
+                } else {
+                    "use --public=passthrough, which changes no request"
+                };
+                return Err(Error::Failed(format!(
+                    "the front page of {name} at port {} {difference}\n  next: {remedy}. If the difference is harmless, add {DIFFERENCES} to [app] dismiss",
+                    address.port()
+                )));
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+    }
+    Ok(())
+}
+
+/// The inner error is that of the connection or of its handshake.
+fn request(address: SocketAddr, name: &str, has_tls: bool) -> Result<io::Result<Response>> {
+    let requesting = async {
+        let stream = TcpStream::connect(address).await?;
+        let (mut stream, certificate) = if has_tls {
+            let (stream, certificate) = observe_tls(stream, name).await?;
+            (stream, Some(blake3::hash(&certificate).to_string()))
+        } else {
+            (Box::new(stream) as Box<dyn Stream>, None)
+        };
+        let head = format!(
+            "GET / HTTP/1.1\r\nHost: {name}\r\nUser-Agent: basic-agent\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+        );
+        let mut start = [0; "HTTP/1.1 200".len()];
+        let has_responded = stream.write_all(head.as_bytes()).await.is_ok()
+            && stream.flush().await.is_ok()
+            && stream.read_exact(&mut start).await.is_ok();
+        let line = String::from_utf8_lossy(&start);
+        let status = line
+            .split_once(' ')
+            .filter(|_| has_responded)
+            .and_then(|(_, code)| code.parse().ok());
+        Ok(Response {
+            status,
+            certificate,
+        })
+    };
+    block_on(async { timeout(TIMEOUT, requesting).await? })
+}
+
+impl fmt::Display for Response {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.status {
+            Some(status) => write!(f, "the status {status}"),
+            None => f.write_str("no response"),
+        }
+    }
+}
