@@ -290,6 +290,7 @@ mod tests {
         fs::write(&script, "").unwrap();
         fs::set_permissions(&script, fs::Permissions::from_mode(0o666)).unwrap();
         let mut command = AppCommand {
+            warnings: Vec::new(),
             words: vec!["sh".to_owned(), "update.sh".to_owned()],
             user: Some("root".to_owned()),
             directory: Some(directory.path().to_owned()),

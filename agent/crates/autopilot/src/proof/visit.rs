@@ -123,6 +123,19 @@ impl Proofs {
             .map_or(START_MAX, |limit| limit.min(START_MAX));
         let began = Instant::now();
         let (service, cause) = match self.await_start(before, SETTLING_TIME, limit).await {
+            // A page's own text says more than the status of a health check.
+            Err((service, cause))
+                if service.is_app() && service.part().life.checks.has_responded =>
+            {
+                let difference = timeout(PAGES_MIN, app.compare(&baseline.pages))
+                    .await
+                    .ok()
+                    .and_then(Result::err);
+                (
+                    service,
+                    Vec::from_iter([cause].into_iter().chain(difference)).join("; "),
+                )
+            }
             Err(failure) => failure,
             Ok(()) => {
                 let usual = baseline.survey_time.unwrap_or_default() * PAGES_FACTOR;

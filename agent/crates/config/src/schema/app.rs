@@ -193,14 +193,14 @@ pub(crate) static ENVIRONMENT: Key<FileId> = Key::new(
 pub(crate) static START_TIMEOUT: Key<Duration> = Key::new(
     id("start_timeout"),
     Initial::Default("2m"),
-    "Time that a launched app or service has to pass its health check before it counts as failing.",
+    "Time that a launched app or service has to pass its health check, or to open its ports, before it counts as failing.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(3600));
 
 pub(crate) static TRIAL_TIMEOUT: Key<Duration> = Key::new(
     id("trial_timeout"),
     Initial::Unset { example: "30s" },
-    "How long visitors wait for a new release or shared file to start, before the old one returns; by default three times as long as the last start, between 10s and start_timeout.",
+    "How long visitors wait for a new release, a shared file, a changed service or a tested standby to start, before the old one returns; by default three times as long as the last start, between 10s and start_timeout.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(3600));
 

@@ -61,7 +61,7 @@ pub(crate) static HEALTH: Key<WebhookUrl> = Key::new(
     Initial::Unset {
         example: "http://127.0.0.1:8207/health",
     },
-    "A URL that is probed as often as the app. While it fails, this node's app counts as unhealthy.",
+    "A URL that is probed as often as the app. While it fails, this node's app counts as unhealthy. Without it, the service is ready when its ports accept connections.",
 );
 
 pub(crate) static PORTS: Key<Vec<crate::ForwardedPort>> = super::public::forwarded(TABLE);

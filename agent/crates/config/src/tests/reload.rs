@@ -79,7 +79,7 @@ fn deployments_jobs_and_services_change_in_place_unless_the_agent_was_built_for_
     let needs_restart = |before: &str, after: &str| {
         let given = Given::nothing().file(before);
         let first = LiveConfig::new(given.load().unwrap());
-        let _given = given.file(&format!("{before}\n{after}"));
+        let _given = given.file(format!("{before}\n{after}"));
         let second = first.reread().unwrap();
         assert_ne!(
             second.changed_since(&first).is_empty(),

@@ -1,5 +1,6 @@
 //! Reloads a web server, and checks the result. nginx and Apache report a failed reload only in their logs.
 
+use std::net::{Ipv4Addr, TcpStream};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,8 @@ use crate::public::server::{holders, kind_of, listening};
 const LISTEN_MAX: Duration = Duration::from_secs(20);
 /// An agent that has restarted with its previous settings keeps the ports of the one before until it is ready.
 const RELEASE_MAX: Duration = Duration::from_secs(180);
+/// How long the previous workers may keep a socket that a reload has given up.
+const CLOSE_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until the server listens on `ports`. A server that does not run is left alone, unless `starts` is set.
@@ -23,7 +26,16 @@ pub(super) fn reload(
     if !starts && !host.unit(unit)?.is_running {
         return Ok(());
     }
+    let accepted = Vec::from_iter(ports.iter().filter(|port| !refuses_ipv4(**port)));
     host.run(&["systemctl", "reload-or-restart", "--", unit])?;
+    // A reload cannot change a socket's options. After `ipv6only=off` is added, nginx closes its socket for IPv4 all the same.
+    if !accepted.is_empty()
+        && wait(CLOSE_MAX, || {
+            accepted.iter().any(|port| refuses_ipv4(**port))
+        })
+    {
+        host.run(&["systemctl", "restart", "--", unit])?;
+    }
     let is_open = |port: &u16| !listening(&[*port]).is_empty();
     if wait(LISTEN_MAX, || ports.iter().all(is_open)) {
         return Ok(());
@@ -47,6 +59,11 @@ pub(super) fn restore(host: &mut RealHost<'_, '_>, unit: &str, public: &[u16]) -
         )));
     }
     reload(host, unit, public, false)
+}
+
+fn refuses_ipv4(port: u16) -> bool {
+    let connected = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), POLL_INTERVAL);
+    connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 fn wait(limit: Duration, is_done: impl Fn() -> bool) -> bool {

@@ -17,11 +17,11 @@ use crate::public::{decide, project};
 
 /// With `init --public`, the site's own ports replace the default address of the app.
 pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
-    if request.public.is_none() || !matches!(request.origin, Origin::App) {
+    let (Some(mode), Origin::App) = (request.public, &request.origin) else {
         return Ok(());
-    }
+    };
     let port = |url: &str| HttpUrl::parse_api(url).map_or(0, |it| it.host_port().port());
-    let address = decide::first_address(request.value("app.url").map(port))?;
+    let address = decide::first_address(request.value("app.url").map(port), mode)?;
     request
         .flags
         .extend(address.map(|url| flag("--app-url", url)));

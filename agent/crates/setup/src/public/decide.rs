@@ -141,7 +141,8 @@ pub(crate) fn decide(
 /// The address at which `init --public` examines the app, if that is not the `given` one.
 ///
 /// A site with a certificate usually only redirects on port 80, which says nothing about its app.
-pub(crate) fn first_address(given: Option<u16>) -> Result<Option<String>> {
+pub(crate) fn first_address(given: Option<u16>, mode: super::Mode) -> Result<Option<String>> {
+    use basic_agent_config::WebServerKind::{Caddy, Haproxy};
     if given.is_some_and(|it| it != HTTP && it != HTTPS) {
         return Ok(None);
     }
@@ -150,7 +151,12 @@ pub(crate) fn first_address(given: Option<u16>) -> Result<Option<String>> {
         format!("http://127.0.0.1:{HTTP}"),
         format!("https://127.0.0.1:{HTTPS}"),
     );
-    let Some((server, _)) = WebServer::on_public_ports()? else {
+    let found = if mode == super::Mode::Passthrough {
+        WebServer::front_on_public_ports()?
+    } else {
+        WebServer::on_public_ports()?
+    };
+    let Some((server, _)) = found else {
         let first = [(HTTP, plain), (HTTPS, secure)]
             .into_iter()
             .find(|(port, _)| is_open(*port));
@@ -162,8 +168,8 @@ pub(crate) fn first_address(given: Option<u16>) -> Result<Option<String>> {
             .sites_on(port, Moved::USUAL)
             .find(|it| it.site.has_app())
     };
-    if server.kind == basic_agent_config::WebServerKind::Caddy {
-        // Caddy runs only on the writer from now on, as a service beside the app.
+    if matches!(server.kind, Caddy | Haproxy) {
+        // Caddy runs only on the writer from now on, as a service beside the app. HAProxy has no part of the app.
         let upstream = with_app(HTTPS)
             .or(with_app(HTTP))
             .and_then(|it| it.site.upstreams.first());

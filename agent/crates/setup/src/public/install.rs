@@ -242,6 +242,7 @@ impl Planner<'_> {
                 path: path.clone(),
                 before,
                 after: None,
+                is_removed: true,
                 created: self.facts.missing(directory_of(path)),
             });
         }
@@ -342,6 +343,7 @@ impl Planner<'_> {
         let edit = FileEdit {
             before: self.read(&path)?,
             after: Some((text, access)),
+            is_removed: false,
             created: self.facts.missing(directory_of(&path)),
             path,
         };

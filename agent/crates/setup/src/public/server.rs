@@ -76,8 +76,20 @@ impl WebServer {
         Self::on(&[HTTPS, HTTP])
     }
 
+    /// The same, among all servers that work with passthrough.
+    pub(super) fn front_on_public_ports() -> Result<Option<(Self, Process)>> {
+        Self::find(&[HTTPS, HTTP], front_kind_of)
+    }
+
     /// The one that has any of these ports.
     pub(crate) fn on(ports: &[u16]) -> Result<Option<(Self, Process)>> {
+        Self::find(ports, kind_of)
+    }
+
+    fn find(
+        ports: &[u16],
+        kind_of: fn(&Process) -> Option<WebServerKind>,
+    ) -> Result<Option<(Self, Process)>> {
         let mut holders = holders(ports).into_iter().map(|(_, process)| process);
         let found = holders.find_map(|process| Some((kind_of(&process)?, process)));
         found

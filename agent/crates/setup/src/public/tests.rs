@@ -24,6 +24,11 @@ fn check(kind: WebServerKind, public: &str, moved: &str) {
 fn nginx_keeps_both_families_apart() {
     check(
         Nginx,
+        "server { listen [::]:80 ipv6only=off; }",
+        "server { listen 127.0.0.1:9480 ipv6only=off; }",
+    );
+    check(
+        Nginx,
         "server {\n  listen [::]:443 ssl ipv6only=on; # managed by Certbot\n  listen 443 ssl;\n  # listen 80;\n  listen 8080;\n}\n\
          server { listen 80 default_server; listen [::]:80 default_server; }\n",
         "server {\n  listen 127.0.0.2:9443 ssl ipv6only=on; # managed by Certbot\n  listen 127.0.0.1:9443 ssl;\n  # listen 80;\n  listen 8080;\n}\n\

@@ -30,6 +30,8 @@ pub(crate) struct FileEdit {
     /// The journal leaves this out, because it may be a private key.
     #[serde(skip)]
     pub(crate) after: Option<(Text, Access)>,
+    #[serde(default)]
+    pub(crate) is_removed: bool,
     /// The directories that it lacks, the innermost first.
     pub(crate) created: Vec<PathBuf>,
 }
@@ -60,11 +62,19 @@ impl EditSite {
 
 impl Action for EditSite {
     fn describe(&self) -> Vec<String> {
-        let paths = |exists: bool| {
-            let files = self.files.iter().filter(|it| it.before.is_some() == exists);
+        let paths = |exists: bool, is_removed: bool| {
+            let files = self
+                .files
+                .iter()
+                .filter(|it| it.before.is_some() == exists && it.is_removed == is_removed);
             Vec::from_iter(files.map(|it| it.path.display().to_string())).join(", ")
         };
-        let lines = [("change", paths(true)), ("write", paths(false))].into_iter();
+        let lines = [
+            ("change", paths(true, false)),
+            ("write", paths(false, false)),
+            ("remove", paths(true, true)),
+        ]
+        .into_iter();
         let lines = lines.filter(|(_, paths)| !paths.is_empty());
         let mut lines = Vec::from_iter(
             lines.map(|(verb, paths)| format!("for {}, {verb} {paths}", self.server)),
@@ -94,8 +104,16 @@ impl Action for EditSite {
     }
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
-        for FileEdit { path, after, .. } in &self.files {
-            if let Some((text, access)) = after {
+        for FileEdit {
+            path,
+            after,
+            is_removed,
+            ..
+        } in &self.files
+        {
+            if *is_removed {
+                host.remove(path)?;
+            } else if let Some((text, access)) = after {
                 host.create_directory(directory_of(path), DirectoryOwner::Public)?;
                 host.write(path, &text.encode(), *access)?;
             }

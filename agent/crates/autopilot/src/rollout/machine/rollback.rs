@@ -163,6 +163,8 @@ mod tests {
     #[test]
     fn a_node_that_is_cut_off_during_its_withdrawal_is_no_fallback() {
         let plan = Plan {
+            kind: super::super::plan::Kind::Deployment,
+            baseline: crate::error_rate::Responses::default(),
             nodes: vec!["updated".into(), "silent".into()],
             is_app_on_writer: true,
             migration: Migration::None,

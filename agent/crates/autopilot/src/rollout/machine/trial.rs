@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::autopilot::Phase;
 use basic_agent_api_types::condition::{Condition, Observer};
 
 use super::disturbance::Disturbance;
@@ -199,8 +200,19 @@ impl Trial {
                 } else {
                     "start"
                 };
+                let unready = report
+                    .services
+                    .iter()
+                    .filter(|service| service.phase == Phase::Starting);
+                let errors = String::from_iter(unready.filter_map(|service| {
+                    Some(format!(
+                        ". The last check of {}: {}",
+                        service.name,
+                        service.error.as_ref()?
+                    ))
+                }));
                 Err(format!(
-                    "the app on {name} does not serve after {limit:?}; if this version needs longer to start, raise [app] {key}_timeout"
+                    "the app on {name} does not serve after {limit:?}; if this version needs longer to start, raise [app] {key}_timeout{errors}"
                 ))
             }
             Condition::Starting => Ok(false),

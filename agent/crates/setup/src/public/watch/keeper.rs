@@ -171,7 +171,13 @@ impl Keeper {
         let unit = &self.server.unit;
         warn!(unit, "starting the web server, which does not listen");
         // This also waits for a restart that is in progress.
-        if !self.systemctl(&["start"]).await {
+        // A server that runs without its socket needs a restart. That costs nothing where no visitor is served.
+        let restarts =
+            self.failure.lock().is_some() && self.conditions.has(ConditionKind::AppWaiting);
+        if !self
+            .systemctl(&[if restarts { "restart" } else { "start" }])
+            .await
+        {
             return Err(format!("{unit} fails to start"));
         }
         // A unit may count as started before its ports are open.

@@ -1,4 +1,5 @@
 use std::net::{Ipv4Addr, SocketAddr};
+use tokio::io::AsyncReadExt as _;
 
 use basic_balancer::{Connect, Connecting, HttpVersion, Way};
 use tokio::io::duplex;
