@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import sync_playwright
 
-pytest.register_assert_rewrite("apps", "harness", "lifecycle.steps", "manual")
+pytest.register_assert_rewrite("apps", "harness", "lifecycle.steps", "manual", "passthrough")
 
 from harness import engines  # noqa: E402
 from harness.cluster import Cluster, hosts_of  # noqa: E402

@@ -16,6 +16,8 @@ from public.sites import (
     writer_of,
 )
 
+PROXIED, PASSTHROUGH = "--public", "--public=passthrough"
+
 
 def observe(site, internet, host=None):
     """What a visitor can tell about the site, and the site about the visitor."""
@@ -71,12 +73,12 @@ def upgrade(machine):
         systemctl restart basic-agent""")
 
 
-def form_cluster(site, internet, machines):
+def form_cluster(site, internet, machines, mode=PROXIED):
     """Returns what the visitor has seen before."""
     first, *others = machines
     before = observe(site, internet)
     with internet.visiting("init", may_fail=True):
-        set_up(first, detect(first, "init", f"--public {DEPLOY}"))
+        set_up(first, detect(first, "init", f"{mode} {DEPLOY}"))
     with internet.visiting("join"):
         parallel(lambda machine: join(machine, first), others)
         wait_settled(machines)
@@ -84,10 +86,11 @@ def form_cluster(site, internet, machines):
     return before
 
 
-def there_and_back(site, internet, machines):
+def there_and_back(site, internet, machines, mode=PROXIED):
     first, second, third = machines
     files = web_files(first)
-    facts = form_cluster(site, internet, machines)
+    facts = form_cluster(site, internet, machines, mode)
+    assert mode == PROXIED or web_files(first) == files
     with internet.visiting("handover"):
         first.sh(f"basic-agent handover {second.name}")
         place_order(internet, "moved")
@@ -136,7 +139,8 @@ def there_and_back(site, internet, machines):
     facts = observe(site, internet)
     with internet.visiting("again", may_fail=True):
         set_up(first, detect(first, "init"))
-    assert "basic-agent" in first.sh("ss -Hltnp sport = :443")
+    assert ("basic-agent" in first.sh("ss -Hltnp sport = :443")) == (mode == PROXIED)
+    assert ("tproxy" in first.sh("nft list ruleset")) == (mode == PASSTHROUGH)
     assert observe(site, internet) == facts
 
 

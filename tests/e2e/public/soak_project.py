@@ -6,6 +6,7 @@ from pathlib import Path
 
 from containers.docker import SHARED, docker_hosts
 from containers.images import CACHE, make_files
+from containers.service import SHOP
 from harness.steps.systemd import detect, install_agent, set_up
 from harness.support import parallel, wait
 from public.internet import NAME, Internet
@@ -51,7 +52,7 @@ def build_front(host):
     """All hosts must have the same image, as they would from a registry."""
     host.sh("mkdir image")
     shutil.copy(CACHE / "caddy/usr/bin/caddy", host.path("image"))
-    host.build("localhost/caddy", "FROM localhost/base", "COPY caddy /usr/bin/caddy")
+    host.build("localhost/caddy", "FROM localhost/python", "COPY caddy /usr/bin/caddy")
     host.sh(f"docker save --output {SHARED}/caddy.tar localhost/caddy")
 
 
@@ -91,7 +92,7 @@ def replace_the_code_container(hosts, internet):
 
 def test_the_project_keeps_its_addresses(directory):
     make_files("caddy")
-    with docker_hosts(directory) as boot:
+    with docker_hosts(directory, SHOP.images) as boot:
         first, second, third = hosts = boot(3)
         with Internet(directory, first) as internet:
             build_front(first)
@@ -113,7 +114,7 @@ def test_the_project_keeps_its_addresses(directory):
             assert [observe(internet, host) for host in hosts] == [certificate] * 3
             with internet.visiting("deployment"):
                 said = first.sh("basic-agent deploy v2 2>&1")
-            assert "the proxy saw no response of this version" in said
+            assert "the proxy saw no response of this version" not in said
             assert json.loads(internet.get("/"))["version"] == "v2"
             with internet.visiting("restart"):
                 for host in (writer_of(hosts), first):

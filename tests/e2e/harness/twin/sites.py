@@ -12,7 +12,7 @@ from apps import order_shop, twin_site
 from harness.cluster import Cluster
 from harness.networks import Port, Switch, require_root
 from harness.nodes import Node
-from harness.steps.systemd import detect, init, install_agent
+from harness.steps.systemd import detect, install_agent
 from harness.support import TIMEOUT, parallel, request
 from harness.together.commands import Command
 from harness.together.hosts import MOUNTS, Host
@@ -94,7 +94,7 @@ def _form_cluster(hosts: list[SiteHost], run_on: str, values: Mapping[str, objec
 
     parallel(install_agent, hosts)
     flags = f"--public --closed --run-on {run_on} {settings({**NO_DNS, **values})}"
-    first.start(init(first, order_shop.PORT, flags)).expect()
+    first.start(detect(first, "init", f"--app http://127.0.0.1:{order_shop.PORT} {flags}")).expect()
     parallel(join, others)
     cluster = Members([*hosts])
     cluster.wait_well()

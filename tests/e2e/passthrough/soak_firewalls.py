@@ -1,0 +1,162 @@
+"""A cluster admits nobody whom the one server kept out. Run by `scripts/soak passthrough`.
+
+RELEASED_AGENT names the binary of the release cab6fb7e.
+"""
+
+import os
+import re
+from dataclasses import dataclass, replace
+
+import pytest
+
+from harness.steps.systemd import PROXY, detect, set_up
+from harness.support import parallel, wait
+from passthrough.fronts import APP, CADDY, KEYS, NGINX_FILE, NGINX_SHOP, SIMPLE_NGINX
+from passthrough.twins import EDGE_SYSTEM, findings, kernel_rules
+from passthrough.visitors import DROPPED_AFTER, OFFICE, STRANGER, Request
+from public.internet import NAME
+from public.journey import PROXIED, upgrade
+from public.sites import MOUNTS, join, wait_settled
+
+OPEN_PROXY = f"--proxy-listen 0.0.0.0:{PROXY}"
+
+
+@dataclass(frozen=True)
+class Firewall:
+    """Scripts. Port 80 is for the office alone, and only by IPv4."""
+
+    enable: str
+    reload: str
+
+
+FIREWALLS = {
+    "ufw": Firewall(
+        f"""ufw logging off; ufw allow 443,2222/tcp; ufw allow from 10.0.0.0/24 to any port 9400
+        ufw allow proto tcp from {OFFICE} to any port 80; ufw --force enable""",
+        "ufw reload",
+    ),
+    "nftables": Firewall(
+        f"""echo 'flush ruleset
+        table inet filter {{ chain input {{
+            type filter hook input priority 0; policy drop
+            ct state vmap {{ established: accept, related: accept, invalid: drop }}
+            iif lo accept; meta l4proto ipv6-icmp accept; tcp dport {{ 443, 2222 }} accept
+            ip saddr 10.0.0.0/24 th dport 9400 accept; ip saddr {OFFICE} tcp dport 80 accept
+        }}; }}' >/etc/nftables.conf; systemctl start nftables""",
+        "systemctl reload nftables",
+    ),
+}
+FOR_THE_OFFICE = replace(
+    SIMPLE_NGINX,
+    cases={
+        **SIMPLE_NGINX.cases,
+        "address without TLS": (Request("/headers", port=80, source=OFFICE), 200),
+    },
+)
+# The release accepts these two sites.
+IPV4_NGINX = replace(
+    SIMPLE_NGINX,
+    files={NGINX_FILE: f"server {{\n    listen 443 ssl;\n    {NGINX_SHOP}\n}}\n"},
+    cases={},
+)
+GUARDING_CADDY = replace(
+    CADDY,
+    files={
+        "/etc/caddy/Caddyfile": f"""{NAME} {{
+    tls {KEYS}/shop.pem {KEYS}/shop.key
+    respond /admin 403
+    reverse_proxy {APP}
+}}
+"""
+    },
+    cases={"admin": (Request("/admin"), 403)},
+)
+IPV4_RULE = f"iptables -A INPUT -i eth0 -p tcp --dport 443 ! -s {OFFICE} -j REJECT"
+CLOSED_SITES = [
+    pytest.param(GUARDING_CADDY, "true", id="caddy"),
+    pytest.param(IPV4_NGINX, IPV4_RULE, id="iptables"),
+]
+
+
+@pytest.fixture
+def mounts():
+    return MOUNTS | {"/mnt/released": os.environ["RELEASED_AGENT"]}
+
+
+@pytest.mark.parametrize("name", FIREWALLS)
+def test_a_firewall_keeps_its_effect(site_behind, name):
+    firewall = FIREWALLS[name]
+    site = site_behind(FOR_THE_OFFICE, 2, EDGE_SYSTEM)
+    first, second = site.hosts
+    parallel(lambda host: host.sh(firewall.enable), [first, site.twin])
+    assert site.visitors.reachable(site.twin, [80]) == {(OFFICE, 80)}
+    token = set_up(first, site.init_command())
+    refusal = second.sh(detect(second, f"join {token}"), code=1)
+    assert re.findall(r"firewall limits port (\d+)", refusal) == ["80"], refusal
+    second.sh(firewall.enable)
+    join(second, first)
+    wait_settled(site.hosts)
+    site.assert_same_ports()
+    site.assert_same_responses()
+
+    for host in site.hosts:
+        host.sh(firewall.reload)
+        wait(host.sh, "nft list table inet basic_agent")
+    site.assert_same_ports()
+    site.assert_same_responses()
+
+    # This is fail2ban's rule. Only the writer's log has the client, so only that host gets it.
+    first.sh(f"iptables -I INPUT -p tcp --dport 443 -s {STRANGER} -j REJECT")
+    for host in site.hosts:
+        with pytest.raises((AssertionError, OSError)):
+            assert site.visitors.send(host, Request(), 2 * DROPPED_AFTER).status == 200
+        site.visitors.get(host, source=OFFICE)
+
+
+@pytest.mark.parametrize(("front", "rule"), CLOSED_SITES)
+def test_bare_public_opens_no_port(site_behind, front, rule):
+    site = site_behind(front, 1, EDGE_SYSTEM)
+    for host in site.first, site.twin:
+        host.sh(rule)
+    site.form_cluster(f"{PROXIED} {OPEN_PROXY}")
+    site.assert_same_ports()
+    site.assert_statuses(site.first)
+
+
+@pytest.mark.parametrize(("front", "rule"), CLOSED_SITES)
+def test_status_names_what_closes_a_released_clusters_ports(site_behind, front, rule):
+    site = site_behind(front, 1, EDGE_SYSTEM)
+    first = site.first
+    for host in first, site.twin:
+        host.sh(rule)
+    first.sh("install /mnt/released /usr/bin/basic-agent")
+    set_up(first, site.init_command(f"{PROXIED} {OPEN_PROXY}"))
+    assert (STRANGER, PROXY) in site.visitors.reachable(first, [PROXY])
+
+    upgrade(first)
+    for finding in wait(lambda: findings(first, "port-opened") or False):
+        print(finding)
+        first.sh("basic-agent status", code=1)
+        [command] = re.findall(r"`sudo (basic-agent configure --\S+ p.*?)`", finding["next"])
+        first.sh(f"{command} --yes")
+    wait_settled(site.hosts)
+    # Until the app runs, the agent has its other port, with the release's settings also by IPv6.
+    wait(site.visitors.get, first, "/", OFFICE)
+    site.assert_same_ports()
+
+
+def test_a_host_without_nftables_is_refused_or_reported(site_behind):
+    site = site_behind(SIMPLE_NGINX, 1)
+    first = site.first
+    rules = kernel_rules(first)
+    first.sh("mv /usr/sbin/nft /srv")
+    assert "use --public alone" in first.sh(site.init_command(), code=1)
+    first.sh("mv /srv/nft /usr/sbin; test ! -e /etc/basic-agent/basic-agent.toml")
+    assert kernel_rules(first) == rules
+
+    site.form_cluster()
+    first.sh("mv /usr/sbin/nft /srv; /srv/nft flush ruleset")
+    wait(lambda: bool(findings(first, "passthrough-inactive")))
+    site.assert_same_responses()
+    first.sh("mv /srv/nft /usr/sbin")
+    wait_settled(site.hosts)
