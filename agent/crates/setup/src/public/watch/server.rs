@@ -65,6 +65,8 @@ struct Work {
     /// The state of each file and directory when it was last read.
     stamps: Vec<(PathBuf, Option<Stamp>)>,
     presented: Vec<SiteCertificate>,
+    /// Since when the server has an older certificate than its replicated files.
+    outdated_since: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -98,6 +100,7 @@ impl ServerWatch {
                 search_due: Instant::now(),
                 stamps: Vec::new(),
                 presented: Vec::new(),
+                outdated_since: None,
             }),
             seen: Mutex::default(),
         });
@@ -116,6 +119,9 @@ impl ServerWatch {
         let Some(server) = work.server.clone() else {
             return;
         };
+        if self.settings.public.is_passthrough() {
+            self.load_renewal(&server, &mut work);
+        }
         let is_unchanged = work
             .stamps
             .iter()
@@ -159,6 +165,56 @@ impl ServerWatch {
             .filter(|_| self.settings.public.web_server().is_some())
             .map(|it| (it, since));
         seen.configuration = Some(configuration);
+    }
+
+    /// certbot reloads only the writer's server. Another node's would go on presenting the old certificate until it expires.
+    fn load_renewal(&self, server: &WebServer, work: &mut Work) {
+        let Some(configuration) = self.configuration() else {
+            return;
+        };
+        let is_replicated = |path: &Path| {
+            self.settings
+                .directories
+                .paths
+                .values()
+                .any(|directory| path.starts_with(directory))
+        };
+        let is_renewed = |(path, stamp): &(PathBuf, Option<Stamp>)| {
+            is_replicated(path)
+                && Stamp::of(path) != *stamp
+                && configuration.secrets().contains(path)
+        };
+        if work.stamps.iter().any(is_renewed) {
+            work.outdated_since = Some(Instant::now());
+        }
+        let Some(since) = work.outdated_since else {
+            return;
+        };
+        // Apache exits at a reload if a key has arrived without its certificate. A pair that stays unusable for the agent
+        // may be of a kind that only the server supports.
+        let is_complete = |files| {
+            read_certificate(files, &[]).is_ok_and(|pair| (self.presenter.check)(&pair).is_ok())
+        };
+        let mut pairs = configuration
+            .sites
+            .iter()
+            .filter_map(|hosted| hosted.certificate.as_ref());
+        if pairs.all(is_complete) || since.elapsed() > PROBLEM_GRACE {
+            // This leaves a server alone that does not run.
+            let reloaded = crate::systemd::service::run(&[
+                "systemctl",
+                "--no-block",
+                "try-reload-or-restart",
+                "--",
+                &server.unit,
+            ]);
+            tracing::info!(
+                unit = server.unit,
+                ?reloaded,
+                "reloading the web server for a renewed certificate"
+            );
+            work.outdated_since = reloaded.is_err().then_some(since);
+        }
     }
 
     pub(super) fn configuration(&self) -> Option<Arc<Configuration>> {
