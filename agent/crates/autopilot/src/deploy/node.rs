@@ -41,7 +41,14 @@ impl Deployments {
         self.resume_history().await;
         loop {
             // The node must not become the writer while it waits here. A rollback waits for this node instead.
-            if self.must_wait().await {
+            let must_wait = self.must_wait().await;
+            // The deployment's nodes must not wait for this one in turn.
+            self.parts
+                .rollouts
+                .turns
+                .is_stuck
+                .store(must_wait || self.problem.lock().is_some(), SeqCst);
+            if must_wait {
                 self.withdraw(Some("waiting for a deployment to end".to_owned()));
                 sleep(WATCH_INTERVAL).await;
                 continue;

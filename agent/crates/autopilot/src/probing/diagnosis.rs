@@ -97,7 +97,7 @@ impl Diagnosis {
             .is_some_and(|seen| now < seen + busy_timeout)
         {
             Blame::Lock
-        } else if was_shared || failure.followed == Some(evidence.symptom) {
+        } else if was_shared || !evidence.was_stable && failure.followed == Some(evidence.symptom) {
             if !evidence.is_starting {
                 self.shared = Some((evidence.symptom, now));
             }

@@ -41,7 +41,7 @@ pub(crate) struct Turns {
     loan: Mutex<Option<(u64, Turn)>>,
     /// When each node last asked for cover for a change of its settings.
     departures: Mutex<BTreeMap<String, Instant>>,
-    /// This node has failed to install the current version, so nobody should wait for it.
+    /// This node has failed to install the current version, or waits for a deployment to end, so nobody should wait for it.
     pub(crate) is_stuck: AtomicBool,
 }
 

@@ -169,7 +169,7 @@ impl Host {
     pub(super) fn presence(&self, runs_app: bool, now: Instant) -> Presence {
         if self.turn.is_declared() {
             Presence::Stopping
-        } else if !self.is_up || self.is_drained {
+        } else if !self.is_up || self.is_drained || !self.is_started && self.duty() == Duty::Wait {
             Presence::Absent
         } else if self.can_serve(runs_app, now) && self.work.is_none() {
             Presence::Serving
@@ -275,7 +275,7 @@ impl Host {
         }
         match next.and_then(|index| self.requests.remove(index)) {
             Some((caller, request)) if request.deployment.is_empty() => {
-                self.begin_other(caller, request.step, now, &mut effects)
+                self.begin_other(caller, request.step, now, &mut effects);
             }
             Some((caller, request)) => {
                 self.begin_step(caller, &request, now, &mut effects);
