@@ -270,6 +270,9 @@ struct Gate(Primary);
 struct Admitted;
 
 impl WriteGate for Gate {
+    fn covers_reads(&self) -> bool {
+        self.0.holds_reads()
+    }
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
         Box::pin(async {
             match self.0.admit_anywhere().await {

@@ -165,6 +165,16 @@ impl Primary {
         self.admit_by(|access| &access.database_route).await
     }
 
+    /// Whether a read should wait like a write, because a handover is about to close the connection that it would use.
+    #[doc(hidden)]
+    pub fn holds_reads(&self) -> bool {
+        let is_pending = self.0.access.borrow().database_route == Route::Pending;
+        // Half of the queue stays free for the writes.
+        is_pending
+            && self.view().successor().is_some()
+            && self.0.queued_writes.available_permits() > crate::transport::CLIENTS_MAX / 2
+    }
+
     async fn admit_by(&self, of: fn(&Access) -> &Route) -> Result<()> {
         let busy = |_| Error::new(Code::NoWriter, "too many requests are waiting for a writer");
         let _place = self.0.queued_writes.try_acquire().map_err(busy)?;
