@@ -245,7 +245,10 @@ impl Reception {
 
     fn refuse(&self, address: SocketAddr, refusal: &Refusal) {
         self.statistics.record_refused(refusal);
-        if let Some(suppressed) = self.notices.admit(address.ip(), Instant::now()) {
+        // A peer hangs up when its caller has given up, and after it has measured the packet loss.
+        if matches!(refusal, Refusal::Closed) {
+            tracing::debug!(%address, "a connection to the peer port has ended during its handshake");
+        } else if let Some(suppressed) = self.notices.admit(address.ip(), Instant::now()) {
             let cause = std::error::Error::source(refusal).map(ToString::to_string);
             tracing::warn!(
                 %address,
