@@ -63,11 +63,16 @@ fn restart(context: &Context<'_>, file: &str) -> Restart {
     let run_on = context.settings.run_on;
     let rollouts = context.rollouts.clone();
     let entering = rollouts.clone();
+    let noting = rollouts.clone();
     let why = format!("a new version of {file}");
     Restart {
         enter: Box::new(move || {
             let rollouts = entering.clone();
             Box::pin(async move { Box::new(rollouts.enter().await) as Box<dyn Send> })
+        }),
+        note_baseline: Box::new(move |time| {
+            let rollouts = noting.clone();
+            Box::pin(async move { rollouts.note_baseline(time).await })
         }),
         turn: Box::new(move || match run_on {
             RunOn::Writer if writer.status().is_writer => Turn::First,

@@ -120,6 +120,18 @@ def test_a_shared_file_is_taken_back_in_turn(site):
             wait_serving(site, nodes, f"v0 {previous}")
 
 
+def test_an_aborted_second_version_costs_no_node_its_own_file(site):
+    first, _ = nodes = site[:2]
+    site.start(nodes=2)
+    publish(first, "second")
+    publish(first, "rejected", "--nodes", first.name)
+    wait_serving(site, [first], "v0 rejected")
+    first.cli("config release --abort", FILE)
+    wait_serving(site, nodes, "v0 second")
+    first.cli("config rollback", FILE)
+    wait_serving(site, nodes, "v0 first")
+
+
 def test_two_rolling_restarts_at_once_take_turns(site):
     site.start(nodes=2)
     nodes = site[:2]

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_control::operations::Actor;
 use basic_agent_rollout::files::RestartFailure;
 use futures_util::FutureExt as _;
@@ -16,6 +17,17 @@ use crate::error_rate::Responses;
 use crate::proxies::Tally;
 
 impl Rollouts {
+    /// Call it before a new version of a file is written.
+    pub async fn note_baseline(&self, time: Duration) {
+        let runs_app = self.parts.apps.supervisor().is_started()
+            && (!self.context().is_app_on_writer() || self.parts.writer.status().is_writer);
+        let baseline = if runs_app {
+            self.baseline(time).await
+        } else {
+            Responses::default()
+        };
+        *self.file_baseline.lock() = baseline;
+    }
     /// With `observe`, the file is new. The app must then start promptly, and serve as well as before for that long.
     pub async fn restart_for_file(
         &self,
@@ -34,7 +46,7 @@ impl Rollouts {
         if let Some(observe) = observe.filter(|_| before.is_writer || !plan.is_app_on_writer) {
             plan.kind = Kind::File;
             plan.observe = observe;
-            plan.baseline = self.baseline(observe).await;
+            plan.baseline = *self.file_baseline.lock();
             plan.trial_timeout =
                 (turn.cover == Cover::Held).then(|| self.parts.apps.supervisor().trial_timeout());
         }
@@ -57,7 +69,10 @@ impl Rollouts {
             return Ok(());
         };
         Err(
-            if is_on_writer && self.working_term().await != Some(before.status.failover.term) {
+            if is_on_writer
+                && (self.await_handover().await
+                    || self.working_term().await != Some(before.status.failover.term))
+            {
                 RestartFailure::Interrupted(cause)
             } else if machine.has_more_errors() {
                 RestartFailure::Erring(cause)
@@ -65,6 +80,21 @@ impl Rollouts {
                 RestartFailure::Crashed(cause)
             },
         )
+    }
+
+    /// A handover stops the app while this node is still the writer. Returns whether it has waited for one.
+    async fn await_handover(&self) -> bool {
+        let is_under_way = || {
+            let state = self.parts.apps.supervisor().status().state;
+            matches!(state, ProcessState::Stopping | ProcessState::Stopped)
+                && self.parts.writer.status().is_writer
+        };
+        let began = Instant::now();
+        let was_under_way = is_under_way();
+        while is_under_way() && began.elapsed() < super::machine::HANDOVER_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
+        }
+        was_under_way
     }
 
     /// `None` if nothing may be launched here for now. The launch that ends this state reads the file.

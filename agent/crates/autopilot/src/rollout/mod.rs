@@ -63,6 +63,8 @@ pub struct Rollouts {
     pub(crate) turns: turns::Turns,
     /// Each rollout other than a deployment holds a clone while it is at work here.
     entries: Arc<()>,
+    /// How the app responded before a shared file was replaced. A node applies one file at a time.
+    file_baseline: parking_lot::Mutex<crate::error_rate::Responses>,
     /// Held while changed services are applied. It keeps the last failure for `configure`.
     settings_failure: tokio::sync::Mutex<Option<String>>,
 }
@@ -74,6 +76,7 @@ impl Rollouts {
             parts,
             turns: turns::Turns::default(),
             entries: Arc::default(),
+            file_baseline: parking_lot::Mutex::default(),
             settings_failure: tokio::sync::Mutex::default(),
         });
         let _ = this.context().loaded.set(this.parts.reloader.loaded());

@@ -58,6 +58,8 @@ pub struct Delivery {
 pub struct Restart {
     /// Waits until no deployment runs. A later one waits in turn, until the result is dropped.
     pub enter: Box<dyn Fn() -> BoxFuture<'static, Box<dyn Send>> + Send + Sync>,
+    /// Notes how the app responds with the old file, for at most that time. PHP reads a new one without any restart.
+    pub note_baseline: Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync>,
     /// This node's place in the order of the restarts.
     pub turn: Box<dyn Fn() -> Turn + Send + Sync>,
     /// Returns once the app serves again, or has failed. For a new version, it gets the time for which to watch the app.
@@ -377,6 +379,9 @@ impl Courier {
             .await
             .is_ok_and(|health| health.is_healthy());
         drop(probe);
+        if let Some(restart) = self.restart.as_ref().filter(|_| is_new) {
+            (restart.note_baseline)(self.settings.observe).await;
+        }
         self.keep_edit().await?;
         let (content, secret) = (released.content.clone(), released.secret);
         self.on_disk(move |swap| swap.begin(&content, secret))
@@ -405,11 +410,15 @@ impl Courier {
         }
         info!(file = %self.id, version = released.version, "applied a shared file");
         let history = self.files.load(&self.id);
-        self.on_disk(match history {
-            Ok(history) if !history.is_first(&released.version) => Swap::discard_original,
-            _ => Swap::keep_original,
-        })
-        .await?;
+        let was_delivered = self.marker().is_some_and(|marker| marker.exists());
+        match history {
+            Ok(history) if !history.may_need_original() => {
+                self.on_disk(Swap::discard_original).await?;
+            }
+            // The replaced file is one of the cluster's versions, and may be an aborted one.
+            Ok(history) if was_delivered && history.current().is_some() => {}
+            _ => self.on_disk(Swap::keep_original).await?,
+        }
         self.set_delivered(true).await;
         self.on_disk(Swap::commit).await.map(|()| deferred)
     }

@@ -82,11 +82,12 @@ impl History {
             .filter(|version| version.state == ReleaseState::Aborted)
     }
 
-    /// Whether aborting `version` would leave the file without a current version.
-    pub(super) fn is_first(&self, version: &str) -> bool {
+    /// Whether aborts may still leave the file without a version. Another node can abort the second, and a rollback the first.
+    pub(super) fn may_need_original(&self) -> bool {
         self.releases()
-            .find(|other| other.version != version)
-            .is_none_or(|other| other.deleted)
+            .take_while(|version| !version.deleted)
+            .count()
+            <= 2
     }
 
     /// Whether a version has been aborted since the file was created or last deleted.

@@ -37,7 +37,7 @@ pub(crate) use self::view::{Report, Seen, View};
 use super::protocol::{Decision, Request, Step};
 
 /// A standby that has just returned to the rotation may need this long to qualify as the writer.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that is busy with a build may miss calls. After this long without a response, it counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long a node that has restarted or given up the writer's role may take to be an in-sync standby again.

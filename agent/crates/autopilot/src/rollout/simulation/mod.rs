@@ -134,7 +134,8 @@ fn under_faults_every_deployment_ends_with_a_true_message_and_the_next_one_succe
             world.tick();
         }
         world.loss = 0.0;
-        let deadline = world.now + DURATION_MAX;
+        // A start that a failover has met is repeated once.
+        let deadline = world.now + DURATION_MAX + host::START_TIMEOUT;
         let has_fault = |world: &World| {
             world
                 .links
