@@ -49,7 +49,8 @@ impl Machine {
                     .map_or(progress.began, |last| last.max(progress.began));
                 let is_over = self
                     .fresh(progress)
-                    .is_some_and(|it| it.asked >= progress.began + *time);
+                    .is_some_and(|it| it.asked >= progress.began + *time)
+                    && self.trial.has_counted(*time);
                 if is_over {
                     self.trial.judge_responses()?;
                 }

@@ -12,6 +12,10 @@ use super::view::{Seen, View};
 use super::{HANDOVER_TIMEOUT, SILENCE_MAX};
 use crate::error_rate::Responses;
 
+/// How much longer a shared file is watched while there are too few responses to judge it. Held visitors need a moment.
+const RESPONSES_WAIT: Duration = Duration::from_secs(1);
+const RESPONSES_MIN: u64 = 10;
+
 #[derive(Debug)]
 pub(super) struct Trial {
     /// The id of the deployment, if the new version is one.
@@ -29,6 +33,8 @@ pub(super) struct Trial {
     lacks_writer_since: Option<Instant>,
     /// When the previous view was asked, which is when the next one's responses begin.
     counted_until: Option<Instant>,
+    /// When the count of the new version's responses began.
+    counted_since: Option<Instant>,
     /// The old version's responses.
     baseline: Responses,
     responses: Responses,
@@ -59,6 +65,7 @@ impl Trial {
             has_writer_since: (plan.nodes.len() == 1).then_some(now),
             lacks_writer_since: None,
             counted_until: None,
+            counted_since: None,
             baseline: plan.baseline,
             responses: Responses::default(),
             is_serving: false,
@@ -139,6 +146,20 @@ impl Trial {
         Ok(())
     }
 
+    /// Whether the responses of that much time have been counted. For a file, the count begins with the first view after
+    /// its restart, which may come late.
+    pub(super) fn has_counted(&self, time: Duration) -> bool {
+        let extra = if self.responses.all < RESPONSES_MIN {
+            RESPONSES_WAIT
+        } else {
+            Duration::ZERO
+        };
+        self.deployment.is_some()
+            || self
+                .counted_since
+                .is_some_and(|since| self.counted_until >= Some(since + time + extra))
+    }
+
     pub(super) fn judge_responses(&self) -> Result<(), String> {
         self.responses.compare_with(self.baseline)
     }
@@ -155,6 +176,7 @@ impl Trial {
                         && node.confirmed.is_none_or(|at| since < Some(at)) => {}
                 Some(node) if since >= Some(node.started) => {
                     self.responses = self.responses.plus(*responses);
+                    self.counted_since = self.counted_since.or(since);
                 }
                 None if self.nodes.is_empty() || is_paused => {
                     self.baseline = self.baseline.plus(*responses);
