@@ -160,7 +160,7 @@ impl Agent {
         );
         let directories = traffic.directories.clone();
         let redis = traffic.roles.writer.redis().clone();
-        let loaded = reloader.loaded().borrow().clone();
+        let loaded = reloader.loaded();
         let local = basic_agent_api::LocalAccess::open(loaded, core.records.clone(), &core.rpc)
             .map_err(RunError::feature("API"))?;
         let state = Api::with_stores(

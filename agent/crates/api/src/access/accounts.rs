@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::ToSocketAddrs as _;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::{Installation, Loaded};
 use basic_os::account::Account;
 use basic_os::program::Program;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 
 use super::socket;
@@ -26,7 +25,8 @@ pub(super) enum Class {
 
 #[derive(Debug)]
 pub(super) struct Accounts {
-    loaded: Arc<Loaded>,
+    /// A reload may add or remove a service that has an account of its own.
+    loaded: watch::Receiver<Loaded>,
     /// The lock also lets only one look-up run at a time.
     known: Mutex<HashMap<u32, (Instant, Class)>>,
 }
@@ -37,7 +37,7 @@ pub(crate) fn owns_agent(user: u32) -> bool {
 }
 
 impl Accounts {
-    pub(super) fn new(loaded: Arc<Loaded>) -> Self {
+    pub(super) fn new(loaded: watch::Receiver<Loaded>) -> Self {
         Self {
             loaded,
             known: Mutex::default(),
@@ -53,7 +53,7 @@ impl Accounts {
         if let Some((_, class)) = known.get(&user) {
             return *class;
         }
-        let loaded = self.loaded.clone();
+        let loaded = self.loaded.borrow().clone();
         let class = spawn_blocking(move || look_up(&loaded, user)).await;
         let class = class.unwrap_or(Class::Other);
         known.insert(user, (Instant::now(), class));

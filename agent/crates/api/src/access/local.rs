@@ -41,10 +41,14 @@ pub struct LocalAccess {
 
 impl LocalAccess {
     /// Also serves the other nodes' question whether this one is closed.
-    pub fn open(loaded: Loaded, records: Records, rpc: &Rpc) -> io::Result<Arc<Self>> {
-        let loaded = Arc::new(loaded);
+    pub fn open(
+        reloaded: tokio::sync::watch::Receiver<Loaded>,
+        records: Records,
+        rpc: &Rpc,
+    ) -> io::Result<Arc<Self>> {
+        let loaded = Arc::new(reloaded.borrow().clone());
         let this = Arc::new(Self {
-            accounts: Accounts::new(loaded.clone()),
+            accounts: Accounts::new(reloaded),
             is_closed_by_command: loaded.is_closed_by_command().into(),
             refreshing: Mutex::default(),
             status_token: write_status_token(&loaded)?,
