@@ -1,0 +1,1 @@
+//! Observes the host. This crate is internal to Basic Agent.
