@@ -366,10 +366,13 @@ impl Reconciler {
             let is_full = directory.is_full();
             let saved = directory.saved();
             let is_outdated = process::is_outdated(directory);
+            // The operator may install or remove the program for copies while the server runs.
+            let has_snapshots = server.engine.snapshot(0).is_some();
             self.primary.update(|view| {
                 view.local.is_full = is_full;
                 view.local.saved = saved;
                 view.local.is_outdated = is_outdated;
+                view.local.has_snapshots = has_snapshots;
             });
             if self.primary.view().is_standby()
                 && let Some(expired) = directory.expired()
