@@ -122,8 +122,13 @@ impl Settings {
 
     /// Describes the files that no backup has, if there may be any.
     pub(crate) fn ignored_files(&self) -> Option<String> {
-        let patterns = self.ignored.join(", ");
-        (!self.ignored.is_empty()).then(|| format!("files that match [app] ignore: {patterns}"))
+        // The set-up adds this pattern by itself. The lock holds no data, and a restored one would be stale.
+        const CERTBOT_LOCK: &str = ".certbot.lock";
+
+        let mut patterns = self.ignored.clone();
+        patterns.retain(|pattern| pattern != CERTBOT_LOCK);
+        (!patterns.is_empty())
+            .then(|| format!("files that match [app] ignore: {}", patterns.join(", ")))
     }
 
     pub(crate) fn sqlite(&self) -> io::Result<&dyn SqliteAccess> {
