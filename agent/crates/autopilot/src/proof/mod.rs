@@ -5,10 +5,12 @@
 //!
 //! - `host` and `programs`: what is compared before the role moves.
 //! - `pages`: the pages that are compared afterwards.
+//! - `record`: the stored result.
 
 mod host;
 pub(crate) mod pages;
 mod programs;
+mod record;
 mod visit;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +28,7 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::writer::Writer;
-use basic_membership::{Cluster, Member, MemberState};
+use basic_membership::{Cluster, JoinMark, Member, MemberState};
 use basic_sql::{Code, Error};
 use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,7 @@ use tracing::{info, warn};
 
 use self::host::HostFacts;
 use self::pages::{Page, Visitor};
+use self::record::Record;
 use crate::backup_service::Flusher;
 use crate::deploy::Deployments;
 use crate::ports::Forwarder;
@@ -138,7 +141,7 @@ impl Proofs {
         };
         for member in self.candidates() {
             let node = member.id.to_string();
-            let known = self.parts.records.get(TABLE, &node)?;
+            let known = self.proof_of(&node, member.metadata.joined)?;
             list.items.push(known.unwrap_or(Proof {
                 node,
                 ..Proof::default()
@@ -172,18 +175,21 @@ impl Proofs {
     /// Whether this node has failed its last test, and another running standby has not. A new test and a deployment
     /// must be able to give it the role.
     fn favours_another(&self) -> bool {
-        let has_failed = |node: &str| {
-            let proof = self.parts.records.get::<Proof>(TABLE, node);
+        let has_failed = |node: &str, joined| {
+            let proof = self.proof_of(node, joined);
             proof.map(|proof| proof.is_some_and(|it| !it.causes.is_empty()))
         };
         let writer = self.writer();
         let is_alternative = |member: &Member| {
             member.live
                 && Some(member.id.as_str()) != writer.as_deref()
-                && matches!(has_failed(member.id.as_str()), Ok(false))
+                && matches!(
+                    has_failed(member.id.as_str(), member.metadata.joined),
+                    Ok(false)
+                )
         };
         // A store that cannot be read has a finding of its own.
-        matches!(has_failed(self.own_id()), Ok(true))
+        matches!(has_failed(self.own_id(), self.joined()), Ok(true))
             && self.visiting.available_permits() > 0
             && !self.parts.deployments.is_in_progress()
             && self.candidates().iter().any(is_alternative)
@@ -366,10 +372,14 @@ impl Proofs {
             pages: u32::try_from(baseline.pages.len()).unwrap_or(u32::MAX),
             causes,
         };
-        if let Err(error) = self.parts.records.put(TABLE, &proof.node, &proof).await {
+        let record = Record {
+            proof,
+            joined: Some(self.joined()),
+        };
+        if let Err(error) = self.parts.records.put(TABLE, self.own_id(), &record).await {
             warn!(%error, "cannot record the result of the test");
         }
-        Ok(proof)
+        Ok(record.proof)
     }
 
     /// Hands the role to `node` by a vote, as soon as that node qualifies.
@@ -432,7 +442,16 @@ impl Proofs {
 
     /// A store that cannot be read has a finding of its own.
     fn own_proof(&self) -> Option<Proof> {
-        self.parts.records.get(TABLE, self.own_id()).ok()?
+        self.proof_of(self.own_id(), self.joined()).ok()?
+    }
+
+    fn proof_of(&self, node: &str, joined: JoinMark) -> Result<Option<Proof>, RecordError> {
+        let record = self.parts.records.get::<Record>(TABLE, node)?;
+        Ok(record.and_then(|record| record.about(joined)))
+    }
+
+    fn joined(&self) -> JoinMark {
+        self.parts.cluster.identity().joined
     }
 }
 
