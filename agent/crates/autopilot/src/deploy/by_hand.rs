@@ -234,7 +234,8 @@ fn copy(file: &Path, directory: &Path) -> io::Result<()> {
     let is_name = |part: &std::path::Component<'_>| matches!(part, std::path::Component::Normal(_));
     let target = directory.join(PathBuf::from_iter(absolute.components().filter(is_name)));
     paths::create_dir_all(atomic::directory_of(&target), 0o700)?;
-    let draft = atomic::draft(&target)?;
+    // A draft inside the directory would count as a saved file after a crash.
+    let draft = atomic::draft(&directory.with_added_extension("new"))?;
     io::copy(&mut source, &mut draft.as_file())?;
     atomic::persist(draft, &target)
 }

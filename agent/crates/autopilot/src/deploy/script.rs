@@ -135,8 +135,11 @@ pub(super) async fn run(
     let file = absolute(data_dir.join("deploy-script.json")).map_err(failed)?;
     let output = file.with_extension("log");
     let path = file.clone();
+    let earlier_output = output.clone();
     let preparing = spawn_blocking(move || {
         check(&command).map_err(io::Error::other)?;
+        // systemd can truncate the file by itself only since version 248.
+        basic_os::paths::if_present(fs::remove_file(earlier_output))?;
         atomic::replace(&path, &serde_json::to_vec(&command)?)
     });
     preparing
@@ -213,7 +216,7 @@ fn words(file: &Path, output: Option<&PathBuf>) -> io::Result<Vec<String>> {
             .map(str::to_owned),
         );
         words.push(format!(
-            "--property=StandardOutput=truncate:{}",
+            "--property=StandardOutput=file:{}",
             output.display()
         ));
         words.push("--property=StandardError=inherit".to_owned());
