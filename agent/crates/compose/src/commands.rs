@@ -45,6 +45,8 @@ pub struct Compose {
     /// The start of a container and the periodic check may both repair a volume or an image.
     pub(crate) volumes_turn: tokio::sync::Mutex<()>,
     pub(crate) images_turn: tokio::sync::Mutex<()>,
+    /// When the last pull of each service's image has failed.
+    pub(crate) failed_pulls: Mutex<std::collections::BTreeMap<String, std::time::Instant>>,
 }
 
 impl Compose {
@@ -66,6 +68,7 @@ impl Compose {
             turn: tokio::sync::Mutex::default(),
             volumes_turn: tokio::sync::Mutex::default(),
             images_turn: tokio::sync::Mutex::default(),
+            failed_pulls: Mutex::default(),
         })
     }
 

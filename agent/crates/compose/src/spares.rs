@@ -3,13 +3,14 @@
 //! A standby has no container that uses the app's volumes and images, so `docker system prune --all --volumes` deletes
 //! them. The replication copies a volume's files again, but knows neither the volume nor the owner of its top directory.
 //! An image cannot simply be pulled again: it may have been built here, and its tag may name another version by now.
+//! The exception is an image that is named by its digest. A pull gives the same one, and an archive would lose its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use basic_os::atomic;
 use basic_os::paths::{self, Intent};
@@ -28,6 +29,8 @@ const OWNERS_FILE: &str = "volume-owners.json";
 const ARCHIVES_DIRECTORY: &str = "spare-images";
 /// How long the engine may take to save or load one image.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long to wait after a pull has failed. Registries limit the rate of requests.
+const PULL_BACKOFF: Duration = Duration::from_secs(300);
 /// An archive must leave this much free space for the node's data.
 const RESERVE_BYTES: u64 = 1 << 30;
 
@@ -102,12 +105,16 @@ impl Compose {
                 continue;
             }
             let image = self.image_of(&project, service);
+            if is_pinned(&image) {
+                self.pull_if_missing(name, &image).await?;
+                continue;
+            }
             let Some(details) = self.restore_image(&image).await? else {
                 continue;
             };
             let archive = self.archive_of(&image, &details);
             let is_idle = !self.placed.lock().contains(name);
-            if current.insert(archive.clone()) && is_idle && !archive.try_exists()? {
+            if current.insert(archive.clone()) && is_idle && !is_complete(&archive)? {
                 // The outdated archives below may be what fills the disk.
                 outcome = outcome.and(self.save_image(&image, &archive).await);
             }
@@ -132,8 +139,10 @@ impl Compose {
             name.starts_with(&prefix) && name.ends_with(".tar")
         };
         // Another task may have loaded it meanwhile.
-        if self.engine.image(image).await?.is_none()
+        if !is_pinned(image)
+            && self.engine.image(image).await?.is_none()
             && let Some(archive) = self.archives()?.into_iter().find(is_its)
+            && is_complete(&archive)?
         {
             warn!(image, "loading an image that was deleted");
             let archive = tokio::fs::File::open(archive).await?;
@@ -143,6 +152,24 @@ impl Compose {
             return self.engine.image(image).await?.ok_or_else(failed).map(Some);
         }
         self.engine.image(image).await
+    }
+
+    /// An image that stays missing has a finding of its own, so a failed pull is only logged.
+    async fn pull_if_missing(&self, service: &str, image: &str) -> io::Result<()> {
+        let failed_at = self.failed_pulls.lock().get(service).copied();
+        if failed_at.is_some_and(|time| time.elapsed() < PULL_BACKOFF)
+            || self.engine.image(image).await?.is_some()
+        {
+            return Ok(());
+        }
+        info!(image, "pulling an image that this host lacks");
+        if let Err(error) = self.run(false, &["pull", "--quiet", service]).await {
+            warn!(%error, image, "cannot pull an image");
+            self.failed_pulls
+                .lock()
+                .insert(service.to_owned(), Instant::now());
+        }
+        Ok(())
     }
 
     async fn save_image(&self, image: &str, archive: &Path) -> io::Result<()> {
@@ -156,7 +183,7 @@ impl Compose {
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         info!(image, "saving a copy of an image");
-        let draft = atomic::draft(archive)?;
+        let draft = atomic::draft(&archive.with_added_extension("new"))?;
         let mut file = tokio::fs::File::from_std(draft.as_file().try_clone()?);
         let copying = async {
             let mut body = self.engine.stream(&format!("/images/{image}/get")).await?;
@@ -207,4 +234,43 @@ impl Ownership {
 
 fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}
+
+/// Whether an image is named by its digest.
+fn is_pinned(image: &str) -> bool {
+    image.contains('@')
+}
+
+/// Whether an archive exists, and ends with the two empty blocks of a tar file. Earlier releases wrote it under its final
+/// name, so a crash may have left a part of one.
+fn is_complete(archive: &Path) -> io::Result<bool> {
+    const BLOCK_BYTES: u64 = 512;
+
+    let Some(file) = paths::if_present(paths::open(archive))? else {
+        return Ok(false);
+    };
+    let length = file.metadata()?.len();
+    if length <= 2 * BLOCK_BYTES || !length.is_multiple_of(BLOCK_BYTES) {
+        return Ok(false);
+    }
+    let mut end = [0; 1024];
+    file.read_exact_at(&mut end, length - 2 * BLOCK_BYTES)?;
+    Ok(end.iter().all(|byte| *byte == 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_that_was_cut_short_counts_as_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = directory.path().join("image.tar");
+        assert!(!is_complete(&archive).unwrap());
+        let whole = [[1; 1024], [1; 1024], [0; 1024]].concat();
+        for length in [0, 700, 2048, 2560, whole.len()] {
+            fs::write(&archive, &whole[..length]).unwrap();
+            assert_eq!(is_complete(&archive).unwrap(), length == whole.len());
+        }
+    }
 }
