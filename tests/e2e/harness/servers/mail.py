@@ -16,6 +16,8 @@ class Session(StreamRequestHandler):
 
     def respond(self, verb, rest):
         match verb:
+            case "EHLO" if rest == "[127.0.0.1]":
+                return "421 Try again later"
             case "EHLO":
                 return "250-localhost\r\n250 AUTH PLAIN"
             case "AUTH":

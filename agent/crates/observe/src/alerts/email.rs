@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use basic_agent_config::{HostPort, Mailing, Printable};
+use basic_agent_config::{HostPort, HttpsConfig, Mailing, Printable};
 use basic_agent_http::Error;
 use basic_agent_http::retry::Failure;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
+use lettre::transport::smtp::extension::ClientId;
 use lettre::transport::smtp::{self, SUBMISSIONS_PORT, SmtpTransportBuilder};
 use lettre::{Message, SmtpTransport, Transport as _};
 use tokio::task::spawn_blocking;
@@ -28,6 +29,11 @@ pub(super) async fn send(
     let mailing = mailing.clone();
     let sending = spawn_blocking(move || {
         let mut transport = transport(&mailing.server)?.timeout(Some(STEP_TIMEOUT));
+        // An alert must go out even if the host's name cannot be read.
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+        if let Some(name) = greeting(host.as_deref(), &mailing.from) {
+            transport = transport.hello_name(ClientId::Domain(name));
+        }
         if let Some(password) = password {
             transport = transport.credentials(Credentials::new(mailing.user, password));
         }
@@ -73,4 +79,42 @@ fn transport(server: &HostPort) -> Result<SmtpTransportBuilder, smtp::Error> {
         _ => SmtpTransport::starttls_relay(server.host())?,
     };
     Ok(builder.port(server.port()))
+}
+
+/// The name for `EHLO`. Some relays refuse lettre's default, which is `[127.0.0.1]`, and others a name without a domain.
+fn greeting(host: Option<&str>, sender: &str) -> Option<String> {
+    let (_, domain) = sender.trim_end_matches('>').rsplit_once('@')?;
+    let host = host
+        .map(str::trim)
+        .filter(|host| !host.starts_with("localhost"));
+    let qualified = host.map(|host| {
+        if host.contains('.') {
+            host.to_owned()
+        } else {
+            format!("{host}.{domain}")
+        }
+    });
+    qualified
+        .as_deref()
+        .into_iter()
+        .chain([domain])
+        .find_map(|name| HttpsConfig::parse_domain(name).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_greeting_is_a_valid_name_with_a_domain() {
+        for (host, expected) in [
+            (Some("n1.example.net\n"), "n1.example.net"),
+            (Some("n1\n"), "n1.example.org"),
+            (Some("localhost.localdomain"), "example.org"),
+            (Some("my host"), "example.org"),
+            (None, "example.org"),
+        ] {
+            assert_eq!(greeting(host, "alerts@example.org").unwrap(), expected);
+        }
+    }
 }
