@@ -9,6 +9,7 @@ mod apps;
 mod clocks;
 mod database;
 mod disk;
+mod grouping;
 mod identity;
 mod keys;
 mod members;
@@ -36,6 +37,7 @@ use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
 pub(crate) use self::apps::excuse_updates;
+pub(crate) use self::grouping::group;
 use crate::events::{HookStatus, JournalStatus};
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::Config;

@@ -156,6 +156,7 @@ impl Monitor {
         findings.extend(sqlite_access::finding(&config));
         findings.extend(self.features().flat_map(|feature| feature.exact_findings()));
         findings::excuse_updates(&mut findings, &members);
+        findings = findings::group(findings);
         let is_alone = !members.iter().any(|it| it.live && !it.is_self);
         if is_alone
             && known.iter().any(|it| it.peer != own_address)
