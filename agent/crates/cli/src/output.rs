@@ -80,6 +80,11 @@ impl Output {
         }
     }
 
+    /// Whether a person reads the data, and not a script.
+    pub(super) fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
     /// Writes data and flushes it: verbatim, or to a terminal with its control characters escaped.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         match self.is_terminal {

@@ -34,6 +34,9 @@ pub(super) struct Status {
     /// List what is monitored, with each alert's runbook command.
     #[arg(long)]
     coverage: bool,
+    /// Show every section. Without this, a terminal gets a summary unless there is an error.
+    #[arg(long)]
+    all: bool,
 }
 
 impl Status {
@@ -88,10 +91,15 @@ impl Status {
                     "warning: the other nodes' findings are unknown: {error}"
                 )),
             }
+            let is_brief = output.is_terminal()
+                && !self.all
+                && status.ready
+                && !findings.iter().any(|finding| finding.is_error());
             output.text(&describe(
                 &status,
                 &findings,
                 &inspection.unwrap_or_default(),
+                is_brief,
                 SystemTime::now(),
                 output,
             ))?;
@@ -102,6 +110,12 @@ impl Status {
             for warning in policy.unwrap_or_default().warnings {
                 let line = format!("warning: {}; {}", warning.fact, warning.next);
                 output.text(&format!("{:<12} {}\n", "access", shown(&line)))?;
+            }
+            if is_brief {
+                output.line(&output.paint(
+                    Some(Colour::Faint),
+                    "`basic-agent status --all` shows more.",
+                ))?;
             }
         }
 
@@ -168,12 +182,13 @@ async fn findings_of_others(
     Ok(others.into_iter().map(attribute).collect())
 }
 
-/// The full report. Text from the agent is sanitized for the terminal. Writing to a string cannot
+/// The report. Text from the agent is sanitized for the terminal. Writing to a string cannot
 /// fail.
 fn describe(
     status: &Report,
     findings: &[Finding],
     inspection: &Inspection,
+    is_brief: bool,
     now: SystemTime,
     output: &Output,
 ) -> String {
@@ -181,11 +196,17 @@ fn describe(
     for finding in findings {
         let _ = write!(text, "\n{}", describe_finding(finding, now, output));
     }
-    text.push('\n');
-    for (name, sentence) in [
+    if !is_brief || !findings.is_empty() {
+        text.push('\n');
+    }
+    let has_advice = inspection.skipped.is_some() || inspection.next.is_some();
+    let summary = [
         ("members", Some(members(status))),
         ("app", app(status, findings, now)),
-        ("app's state", app_state(inspection)),
+        (
+            "app's state",
+            app_state(inspection).filter(|_| !is_brief || has_advice),
+        ),
         (
             "database",
             status
@@ -195,12 +216,16 @@ fn describe(
                 .filter(|report| report.engine.is_some() || reported(&status.app).is_some())
                 .map(database),
         ),
+    ];
+    let details = [
         ("proxy", proxy(status)),
         ("replication", replication(status)),
         ("gossip", gossip(status)),
         ("disk", disk(status)),
         ("agent", agent(status)),
-    ] {
+    ];
+    let details = details.into_iter().filter(|_| !is_brief);
+    for (name, sentence) in summary.into_iter().chain(details) {
         if let Some(sentence) = sentence {
             let sentence = sentence.replace('\n', "\n             ");
             let _ = writeln!(text, "{name:<12} {sentence}");
