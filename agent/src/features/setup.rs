@@ -15,7 +15,7 @@ pub(super) fn start(
     features: &mut Features,
 ) -> Result<(), RunError> {
     let core = context.core;
-    reach::serve(&core.rpc, &core.cluster, context.settings);
+    reach::serve(&core.rpc, &core.cluster, context.reloader.loaded());
     departure::serve(&core.rpc, context.operations);
     let loaded = context.reloader.loaded().borrow().clone();
     let follower = Follower::serve(&core.rpc, &core.cluster, &loaded, context.audit.clone());

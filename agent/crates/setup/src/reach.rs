@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::{Kind, Server};
-use basic_agent_config::Settings;
+use basic_agent_config::{Loaded, Settings};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::{Connector, Protocol};
 use basic_agent_wiring::primary;
@@ -22,6 +22,7 @@ use basic_os::program::{Failure, Program};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -75,13 +76,13 @@ pub(crate) struct Ways {
 }
 
 /// Responds to joining hosts.
-pub fn serve(rpc: &Rpc, cluster: &Cluster, settings: &Settings) {
-    let (members, settings) = (cluster.clone(), settings.clone());
+pub fn serve(rpc: &Rpc, cluster: &Cluster, settings: watch::Receiver<Loaded>) {
+    let members = cluster.clone();
     rpc.handle(SURVEY, move |()| {
         let all = members.members();
         let running = all.iter().filter(|it| it.live && it.state.is_running());
         let members = running.map(|it| (it.id.to_string(), it.peer)).collect();
-        let settings = settings.clone();
+        let settings = settings.borrow().settings();
         async move {
             let version = database_version(&settings).await.ok().flatten();
             let sizes = spawn_blocking(move || measure(&settings)).await;
