@@ -3,6 +3,8 @@
 //! Every answer can be an error. `real` is this machine, and `tasks` its larger pieces of work. In tests, `recorded`
 //! answers without root, and can fail at any call.
 
+mod caddy;
+mod init_script;
 pub(crate) mod real;
 #[cfg(test)]
 pub(crate) mod recorded;
@@ -26,6 +28,8 @@ pub(crate) trait Host {
     fn control(&mut self, verb: Verb, units: &[&str]) -> Result<()>;
     /// Runs a program that makes a changed file take effect.
     fn reload(&mut self, words: &[String]) -> Result<()>;
+    /// Runs a command of Caddy's with the account and the variables of its unit.
+    fn check_caddy(&mut self, unit: &str, words: &[String]) -> Result<()>;
 
     /// What is at a path. A link is not followed.
     fn look(&mut self, path: &Path) -> Result<Option<Kind>>;
@@ -61,6 +65,8 @@ pub(crate) struct Unit {
     pub(crate) is_loaded: bool,
     /// It runs, or is starting in order to stay.
     pub(crate) is_running: bool,
+    /// It has failed, waits for a restart, or is stopped although it is of a type that stays.
+    pub(crate) has_ended: bool,
     pub(crate) enablement: Enablement,
     /// The path of its file.
     pub(crate) fragment: String,
@@ -82,7 +88,7 @@ pub(crate) enum Enablement {
     Enabled,
     Disabled,
     Masked,
-    /// `systemctl enable` does not decide that, as for a static or a generated unit.
+    /// `systemctl enable` does not decide that, as for a static unit.
     #[default]
     Other,
 }

@@ -11,13 +11,13 @@ use basic_os::paths::{self, Owner};
 use rustix::fs::OFlags;
 use tracing::debug;
 
-use super::{Access, DirectoryOwner, Enablement, Host, Kind, Unit, Verb, Work, tasks};
+use super::{Access, DirectoryOwner, Enablement, Host, Kind, Unit, Verb, Work, init_script, tasks};
 use crate::error::{Result, about};
 use crate::steps::{CRONTAB_PREFIX, Reason, Task};
 use crate::systemd::service;
 
 const PROPERTIES: &str = "Names,LoadState,ActiveState,Type,UnitFileState,FragmentPath,RequiredBy,BoundBy,RequisiteOf,\
-    ConsistsOf,WantedBy,Requires,Wants,BindsTo,Requisite,TriggeredBy";
+    ConsistsOf,WantedBy,Requires,Wants,BindsTo,Requisite,TriggeredBy,SourcePath,SubState";
 
 #[derive(Default)]
 pub(crate) struct RealHost<'a, 'w> {
@@ -43,7 +43,13 @@ impl RealHost<'_, '_> {
 impl Host for RealHost<'_, '_> {
     fn unit(&mut self, name: &str) -> Result<Unit> {
         let shown = self.run(&["systemctl", "show", "--property", PROPERTIES, "--", name])?;
-        Ok(parse_unit(&shown))
+        let mut unit = parse_unit(&shown);
+        if let Some(script) =
+            init_script::name_in(&shown).filter(|_| unit.enablement == Enablement::Other)
+        {
+            unit.enablement = init_script::enablement(self, script)?;
+        }
+        Ok(unit)
     }
 
     fn control(&mut self, verb: Verb, units: &[&str]) -> Result<()> {
@@ -66,6 +72,10 @@ impl Host for RealHost<'_, '_> {
     fn reload(&mut self, words: &[String]) -> Result<()> {
         self.run(&Vec::from_iter(words.iter().map(String::as_str)))
             .map(drop)
+    }
+
+    fn check_caddy(&mut self, unit: &str, words: &[String]) -> Result<()> {
+        super::caddy::check(self, unit, words)
     }
 
     fn look(&mut self, path: &Path) -> Result<Option<Kind>> {
@@ -232,6 +242,9 @@ fn parse_unit(shown: &str) -> Unit {
             "activating" => text("Type") != "oneshot",
             _ => false,
         },
+        has_ended: text("ActiveState") == "failed"
+            || text("SubState").starts_with("auto-restart")
+            || text("ActiveState") == "inactive" && text("Type") != "oneshot",
         enablement: match text("UnitFileState") {
             _ if text("LoadState") == "masked" => Enablement::Masked,
             "enabled" => Enablement::Enabled,

@@ -192,6 +192,10 @@ impl Host for RecordedHost {
         self.call(|_| Ok(()))
     }
 
+    fn check_caddy(&mut self, _: &str, words: &[String]) -> Result<()> {
+        self.reload(words)
+    }
+
     fn look(&mut self, path: &Path) -> Result<Option<Kind>> {
         self.call(|host| {
             let file = host.state.files.contains_key(path).then_some(Kind::File);

@@ -228,7 +228,12 @@ fn activate(host: &mut RealHost<'_, '_>, restarts: bool) -> Result<()> {
         let invocation = || basic_os::unit::property(service::UNIT, "InvocationID");
         let (previous, began) = (invocation().ok(), Instant::now());
         host.run(&["systemctl", "restart", "--no-block", service::UNIT])?;
-        while invocation().ok() == previous && began.elapsed() < STOP_MAX {
+        while invocation().ok() == previous {
+            if began.elapsed() > STOP_MAX {
+                return Err(Error::Failed(format!(
+                    "the agent has not restarted within {STOP_MAX:?}"
+                )));
+            }
             sleep(POLL_INTERVAL);
         }
     } else if host.unit(service::UNIT)?.is_running {

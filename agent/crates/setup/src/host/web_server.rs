@@ -14,6 +14,7 @@ const LISTEN_MAX: Duration = Duration::from_secs(20);
 const RELEASE_MAX: Duration = Duration::from_secs(180);
 /// How long the previous workers may keep a socket that a reload has given up.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
+const CADDY_API_PORT: u16 = 2019;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until the server listens on `ports`. A server that does not run is left alone, unless `starts` is set.
@@ -27,7 +28,15 @@ pub(super) fn reload(
         return Ok(());
     }
     let accepted = Vec::from_iter(ports.iter().filter(|port| !refuses_ipv4(**port)));
-    host.run(&["systemctl", "reload-or-restart", "--", unit])?;
+    if let Err(error) = host.run(&["systemctl", "reload-or-restart", "--", unit]) {
+        // Caddy reloads through its API, which `admin off` closes. Any other server goes on with its previous files.
+        let command = host.run(&["systemctl", "show", "--property=ExecReload", "--", unit])?;
+        if !command.contains("caddy reload") || !refuses_ipv4(CADDY_API_PORT) {
+            return Err(error);
+        }
+        tracing::debug!(unit, "restarting Caddy, which has no API for a reload");
+        host.run(&["systemctl", "restart", "--", unit])?;
+    }
     // A reload cannot change a socket's options. After `ipv6only=off` is added, nginx closes its socket for IPv4 all the same.
     if !accepted.is_empty()
         && wait(CLOSE_MAX, || {

@@ -388,7 +388,15 @@ impl Action for CommentOut {
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
         self.check(host)?;
-        host.set_commented(&self.file, self.number, true)
+        host.set_commented(&self.file, self.number, true)?;
+        let commented = format!("{CRONTAB_PREFIX}{}", self.text);
+        if Self::lines_of(host, &self.file)?.contains(&commented) {
+            return Ok(());
+        }
+        Err(crate::Error::Failed(format!(
+            "the crontab line {} is still active",
+            self.place()
+        )))
     }
 
     /// Lines may have been added above it since.

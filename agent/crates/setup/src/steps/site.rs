@@ -21,6 +21,9 @@ pub(crate) struct EditSite {
     /// The sites that are moved out of the server's reach, each with its new path.
     pub(crate) disabled: Vec<(PathBuf, PathBuf)>,
     check: Vec<String>,
+    /// Caddy's unit, if that is the server. An undo has no use for it.
+    #[serde(skip)]
+    pub(crate) caddy_unit: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,6 +55,7 @@ impl EditSite {
             files: Vec::new(),
             disabled: Vec::new(),
             check,
+            caddy_unit: None,
         }
     }
 
@@ -122,7 +126,10 @@ impl Action for EditSite {
             host.create_directory(directory_of(to), DirectoryOwner::Public)?;
             host.rename(from, to)?;
         }
-        host.reload(&self.check)
+        match &self.caddy_unit {
+            Some(unit) => host.check_caddy(unit, &self.check),
+            None => host.reload(&self.check),
+        }
     }
 
     fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {

@@ -6,7 +6,7 @@ use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason, Role};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::host::{Access, DirectoryOwner, Enablement, Host, Verb};
 use crate::node::line;
 use crate::systemd::service::{CONFIG, UNIT, daemon_reload};
@@ -67,6 +67,48 @@ impl TakeUnits {
         let meant = self.units.iter().filter(|it| is_meant(it));
         meant.map(|it| it.name.as_str()).collect()
     }
+
+    /// Makes sure that a former standby runs no second site, now or after a boot. Somebody may have enabled a unit since
+    /// the set-up, and an earlier release has left init scripts enabled.
+    fn keep_stopped(&self, host: &mut dyn Host) -> Result<Vec<String>> {
+        let names = self.names(|unit| unit.was_running || unit.was_enabled);
+        let mut notes = Vec::new();
+        for name in &names {
+            let unit = host.unit(name)?;
+            if unit.enablement == Enablement::Enabled {
+                control(host, Verb::Disable, &[name])?;
+                notes.push(format!("{name} was enabled, and is disabled now"));
+            }
+            if unit.is_running {
+                control(host, Verb::Stop, &[name])?;
+            }
+        }
+        for name in names {
+            if let Some(starter) = starter_of(host, name)? {
+                let path = standby_drop_in(name);
+                let text = format!(
+                    "# This host has left its cluster, so its data is outdated.\n[Unit]\nConditionPathExists={CONFIG}\n"
+                );
+                host.create_directory(directory_of(&path), DirectoryOwner::Public)?;
+                host.write(&path, text.as_bytes(), Access::PUBLIC)?;
+                host.reload(&daemon_reload())?;
+                notes.push(format!("{starter} would start {name} at boot, so {} keeps it from starting without an agent", path.display()));
+            }
+        }
+        Ok(notes)
+    }
+
+    /// Removes the drop-ins of [`Self::keep_stopped`].
+    fn allow_start(&self, host: &mut dyn Host) -> Result<()> {
+        for path in self.names(|_| true).into_iter().map(standby_drop_in) {
+            if host.look(&path)?.is_some() {
+                host.remove(&path)?;
+                host.remove(directory_of(&path))?;
+                host.reload(&daemon_reload())?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Action for TakeUnits {
@@ -107,12 +149,15 @@ impl Action for TakeUnits {
             return Ok(());
         }
         // A unit may have been started since the plan was made, by its socket or its timer.
-        (self.units.iter()).try_for_each(|unit| host.control(Verb::Stop, &[&unit.name]))
+        (self.units.iter()).try_for_each(|unit| host.control(Verb::Stop, &[&unit.name]))?;
+        confirm(host, Verb::Stop, &self.names(|_| true))
     }
 
     fn undo(&self, host: &mut dyn Host, reason: Reason) -> Result<Vec<String>> {
         if reason == Reason::STANDBY {
-            return Ok(Vec::new());
+            return self.keep_stopped(host);
+        } else if reason != Reason::Failure {
+            self.allow_start(host)?;
         }
         // A unit may have been deleted in the months since the set-up, which must not keep the others from starting.
         let mut gone = Vec::new();
@@ -270,13 +315,13 @@ impl Action for EnableAgent {
     }
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
-        host.control(Verb::Enable, &[UNIT])
+        control(host, Verb::Enable, &[UNIT])
     }
 
     fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
         if host.unit(UNIT)?.is_loaded {
-            host.control(Verb::Disable, &[UNIT])?;
-            host.control(Verb::Stop, &[UNIT])?;
+            control(host, Verb::Disable, &[UNIT])?;
+            control(host, Verb::Stop, &[UNIT])?;
         }
         Ok(Vec::new())
     }
@@ -286,5 +331,42 @@ fn control(host: &mut dyn Host, verb: Verb, units: &[&str]) -> Result<()> {
     if units.is_empty() {
         return Ok(());
     }
-    host.control(verb, units)
+    host.control(verb, units)?;
+    confirm(host, verb, units)
+}
+
+/// `systemctl` also succeeds if it had nothing to change, or if another unit has reverted the change at once.
+fn confirm(host: &mut dyn Host, verb: Verb, units: &[&str]) -> Result<()> {
+    for name in units {
+        let unit = host.unit(name)?;
+        let problem = match (verb, unit.enablement) {
+            (Verb::Stop, _) if unit.is_running => "runs although it was stopped",
+            (Verb::Disable, Enablement::Enabled) => "starts at boot although it was disabled",
+            (Verb::Enable, Enablement::Disabled) => {
+                "does not start at boot although it was enabled"
+            }
+            (Verb::Mask, _) if unit.is_running => "runs although it was stopped and masked",
+            _ => continue,
+        };
+        return Err(Error::Failed(format!(
+            "{name} {problem}; see `systemctl status {name}`"
+        )));
+    }
+    Ok(())
+}
+
+/// A unit that starts this one at boot, although this one is not enabled.
+fn starter_of(host: &mut dyn Host, name: &str) -> Result<Option<String>> {
+    let unit = host.unit(name)?;
+    for name in unit.wanted_by.into_iter().chain(unit.required_by) {
+        let other = host.unit(&name)?;
+        if other.enablement == Enablement::Enabled || other.is_running {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+fn standby_drop_in(unit: &str) -> PathBuf {
+    format!("/etc/systemd/system/{unit}.d/basic-agent-standby.conf").into()
 }

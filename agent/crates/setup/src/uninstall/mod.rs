@@ -4,10 +4,12 @@
 //! - `installed`, `traces`: what the settings and the host show of a set-up, for what the journal lacks.
 //! - `departure`: tells the cluster that a standby is gone for good.
 //! - `kept`: the settings that a later `init` takes up again.
+//! - `outcome`: checks that the plain server's units keep running.
 
 pub mod departure;
 mod installed;
 mod kept;
+mod outcome;
 pub mod role;
 #[cfg(test)]
 mod tests;
@@ -105,6 +107,7 @@ impl Uninstall {
     }
 
     pub fn finish(mut self, removal: Removal, output: &mut dyn Operator) -> Result<()> {
+        let started = outcome::started_by(&removal.entries);
         self.transaction.journal.entries = removal.entries;
         let Undone {
             notes, failures, ..
@@ -115,7 +118,12 @@ impl Uninstall {
             output.remark(&shown(&note).to_string());
         }
         if failures.is_empty() {
-            return Ok(());
+            return match removal.role {
+                Role::Writer => {
+                    outcome::await_running(&mut RealHost::default(), &started, std::thread::sleep)
+                }
+                Role::Standby => Ok(()),
+            };
         }
         let failures = String::from_iter(
             failures

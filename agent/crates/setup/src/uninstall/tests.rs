@@ -184,3 +184,23 @@ fn a_crontab_that_was_edited_since_keeps_the_edits() {
     let (content, _) = &host.state.files[Path::new(CRONTAB)];
     assert!(content.starts_with(b"# new\nMAILTO=root\n*/5 "));
 }
+
+#[test]
+fn nothing_starts_the_app_of_a_former_standby_at_boot() {
+    let (mut host, installed) = installed(nginx_site());
+    let app = host.add_unit("shop.service", false);
+    app.enablement = Enablement::Enabled;
+    app.is_running = true;
+    app.wanted_by.push("nginx.service".to_owned());
+    let drop_in = Path::new("/etc/systemd/system/shop.service.d/basic-agent-standby.conf");
+    uninstall(&mut host, Some(&installed), Role::Standby).unwrap();
+    assert!(!host.is_running("shop.service"));
+    assert_eq!(
+        host.state.units["shop.service"].enablement,
+        Enablement::Disabled
+    );
+    assert!(host.state.files.contains_key(drop_in));
+
+    uninstall(&mut host, None, Role::Writer).unwrap();
+    assert!(host.is_running("shop.service") && !host.state.files.contains_key(drop_in));
+}

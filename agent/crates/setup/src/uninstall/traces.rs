@@ -220,7 +220,10 @@ impl Search<'_> {
                 .into_iter()
                 .chain([name.clone()])
             {
-                let was_enabled = self.host.unit(&name)?.enablement == Enablement::Disabled;
+                let was_enabled = matches!(
+                    self.host.unit(&name)?.enablement,
+                    Enablement::Disabled | Enablement::Enabled
+                );
                 units.push(TakenUnit {
                     name,
                     was_running: true,
