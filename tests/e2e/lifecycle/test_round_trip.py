@@ -3,7 +3,7 @@
 import pytest
 
 from apps import order_shop
-from harness.support import wait
+from harness.support import SCRIPTS, wait
 from harness.together.snapshots import snapshot
 from harness.together.visitor import visitor
 from lifecycle.steps import (
@@ -64,7 +64,14 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
         wait(second.sh, "ls /srv/backups/*.backup")
         stack.wait_well()
 
+        second.write("/run/prerm", (SCRIPTS / "deploy/debian/prerm").read_text())
+        assert "basic-agent uninstall" in second.sh("! sh /run/prerm remove 2>&1")
+        summary = first.sh("script -qec 'basic-agent status' /dev/null")
+        assert len(summary.splitlines()) <= 12 and "gossip" not in summary, summary
+        assert "gossip" in first.sh("basic-agent status")
+
         print(second.agent("uninstall --yes").expect())
+        second.sh("sh /run/prerm remove")
         assert_no_site(second)
         place_orders(first, "c")
         uninstall_writer(first, before)
