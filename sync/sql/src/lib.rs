@@ -26,7 +26,6 @@ mod grace;
 mod history;
 mod multiset;
 mod object;
-mod omission;
 mod ownership;
 mod record;
 mod replica;
@@ -34,7 +33,6 @@ mod schema;
 mod spool;
 #[cfg(test)]
 mod tests;
-mod url;
 mod value;
 mod vector;
 
@@ -42,6 +40,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use basic_sql_types::{DatabaseUrl, Endpoint};
+#[doc(hidden)]
+pub use basic_sql_types::{Omission, OmissionKind};
 pub use cluster::{
     Acknowledgement, Connect, Database, Failover, Joining, Link, LostValues, Member, Membership,
     NodeReport, Permit, Position, Primary, Remembered, Report, State, Stream, TableReader,
@@ -54,14 +55,11 @@ pub use dump::{copy_sqlite, replace_sqlite};
 pub use error::{Code, Error};
 #[doc(hidden)]
 pub use grace::StartGrace;
-#[doc(hidden)]
-pub use omission::{Omission, OmissionKind};
 pub use ownership::share_sqlite_files;
 pub use replica::{
     Clash, Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution,
     RowChange, RowChanges, TableCursor, plan, uninstall,
 };
-pub use url::{DatabaseUrl, Endpoint};
 
 /// The step between generated ids, and so the most nodes whose ids can be kept apart.
 pub const ID_STRIDE: u32 = 16;

@@ -309,7 +309,7 @@ pub struct KeptBackup {
     /// The same, with the reasons. Only the agent that has listed the backup has them.
     #[doc(hidden)]
     #[serde(skip)]
-    pub omissions: Option<Vec<basic_sql::Omission>>,
+    pub omissions: Option<Vec<basic_sql_types::Omission>>,
 }
 
 /// How many nodes the load calls for.

@@ -1,8 +1,8 @@
-//! Requests to `/v1/database`. The responses are the reports of [`basic_sql`].
+//! Requests to `/v1/database`. The responses are the reports of `basic_sql`.
 
 use std::collections::BTreeMap;
 
-use basic_sql::{Clash, Failover, Report};
+use basic_sql_types::{Clash, Failover, Report};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

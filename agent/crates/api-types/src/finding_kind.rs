@@ -120,12 +120,12 @@ impl Kind {
     }
 
     /// The kind of a problem of the SQL database.
-    pub fn of_database(code: basic_sql::Code) -> Self {
+    pub fn of_database(code: basic_sql_types::Code) -> Self {
         Self::named(&format!("database-{code}")).unwrap_or(Self::Database)
     }
 
     /// The kind of a problem of Redis.
-    pub fn of_redis(code: basic_sql::Code) -> Self {
+    pub fn of_redis(code: basic_sql_types::Code) -> Self {
         Self::named(&format!("redis-{code}")).unwrap_or(Self::RedisServer)
     }
 }
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn every_problem_of_the_database_has_its_own_kind() {
-        let mut unnamed = variants::<basic_sql::Code>();
+        let mut unnamed = variants::<basic_sql_types::Code>();
         unnamed.retain(|code| {
             Kind::of_database(serde_json::from_value(code.clone()).unwrap()) == Kind::Database
         });

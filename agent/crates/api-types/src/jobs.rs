@@ -103,7 +103,8 @@ impl WriterStatus {
     /// The status as `node` reports it.
     pub fn new(node: &str, status: DatabaseStatus) -> Self {
         let own = status.report.nodes.iter().find(|own| own.node == node);
-        let refuses = |problem: &basic_sql::Error| problem.code == basic_sql::Code::NoWriter;
+        let refuses =
+            |problem: &basic_sql_types::Error| problem.code == basic_sql_types::Code::NoWriter;
         let accepts = own.is_some_and(|own| own.serving && !own.problems.iter().any(refuses));
         let is_writer = accepts && status.report.writer.as_deref() == Some(node);
         Self {

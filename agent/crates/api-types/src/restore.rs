@@ -131,7 +131,7 @@ pub struct BackupNotes {
     /// The same, with the reasons. An earlier release has stored none.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub omissions: Option<Vec<basic_sql::Omission>>,
+    pub omissions: Option<Vec<basic_sql_types::Omission>>,
     /// Its node's settings and secrets, as JSON. Only an encrypted, scheduled backup has them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<String>,

@@ -33,7 +33,7 @@ pub struct Status {
     /// The number of members in each state, and their `total`.
     pub members: BTreeMap<String, usize>,
     pub app: App,
-    pub database: Option<basic_sql::Report>,
+    pub database: Option<basic_sql_types::Report>,
     pub proxy: Proxy,
     pub sync: Replication,
     pub process: Process,

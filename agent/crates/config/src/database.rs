@@ -143,7 +143,7 @@ impl DatabaseUrl {
     }
 
     /// The URL as the drivers take it.
-    pub fn parsed(&self) -> basic_sql::DatabaseUrl {
+    pub fn parsed(&self) -> basic_sql_types::DatabaseUrl {
         self.text
             .parse()
             .expect("checked when the setting was read")
@@ -168,7 +168,8 @@ impl Setting for DatabaseUrl {
     const EXPECTED: &'static str = "a database URL such as \"mysql://agent@127.0.0.1:3306/app\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        if text.parse::<basic_sql::DatabaseUrl>().is_err() || text.contains(char::is_control) {
+        if text.parse::<basic_sql_types::DatabaseUrl>().is_err() || text.contains(char::is_control)
+        {
             return Err(ValueError::malformed::<Self>(&redact(text)));
         }
         Ok(Self {

@@ -11,7 +11,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_sql::DatabaseUrl;
+use basic_sql_types::DatabaseUrl;
 
 use crate::{
     ApplicationConfig, Config, HttpsConfig, JobSettings, Loaded, OffsiteConfig, PrimaryConfig,

@@ -13,6 +13,7 @@ use super::view::{State, View};
 use super::wire::Request;
 use super::writer::HANDOVER_TIMEOUT;
 use super::{Consent, Database, Override, TICK, blocking};
+use crate::engine::HasDialect;
 use crate::error::{Code, Error, Result};
 use crate::replica::{
     self, Audit, Conflict, Conflicts, Delta, Difference, Digests, Outcome, Overwritten, Plan,
@@ -333,7 +334,7 @@ impl Database {
             }
             Request::Describe => json!(self.on_worker(|worker| describe(worker.replica()?)).await?),
             Request::Verify => {
-                let (mut differences, dialect) = (self.audit().await?, self.0.config.url.dialect);
+                let (mut differences, dialect) = (self.audit().await?, self.0.config.url.dialect());
                 differences.extend(
                     self.on_worker(|worker| worker.member()?.omissions())
                         .await?,

@@ -26,7 +26,7 @@ use super::wire::Request;
 use super::{Database, blocking};
 use crate::Omission;
 use crate::dump::{self, listed};
-use crate::engine::{self, Dialect, Select as _};
+use crate::engine::{self, Dialect, HasDialect, Select as _};
 use crate::error::{Code, Error, Result};
 use crate::replica::{Delta, Inventory, Outcome};
 use crate::vector::Vector;
@@ -282,7 +282,10 @@ impl Database {
         let found = blocking(move || {
             let mut db = engine::connect(&url)?;
             for local in db.catalog()?.tables.values() {
-                let sql = format!("SELECT 1 FROM {} LIMIT 1", url.dialect.table(&local.table));
+                let sql = format!(
+                    "SELECT 1 FROM {} LIMIT 1",
+                    url.dialect().table(&local.table)
+                );
                 if !db.query(&sql, &[])?.is_empty() {
                     return Ok(true);
                 }
@@ -334,7 +337,7 @@ impl Database {
 
     /// The columns that a dump rounds, each with its table.
     async fn float_columns(&self) -> Result<Vec<(String, String)>> {
-        if self.0.config.url.dialect != Dialect::Mysql {
+        if self.0.config.url.dialect() != Dialect::Mysql {
             return Ok(Vec::new());
         }
         let rows = (self.read(|db, _| db.select(dump::FLOAT_COLUMNS, &[]))).await?;
@@ -377,7 +380,7 @@ impl Parts {
         let supplement = split(BufReader::new(&mut file), &dump)?;
         let length = dump.metadata()?.len();
         Ok(Self {
-            rows: Delta::open(file, config.url.dialect)?,
+            rows: Delta::open(file, config.url.dialect())?,
             supplement,
             dump: (length > 0).then_some(dump),
         })

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
 use super::{Database, blocking};
+use crate::engine::HasDialect;
 use crate::error::{Code, Error, Result};
 use crate::replica::{Delta, Lineage};
 use crate::vector::Vector;
@@ -144,7 +145,7 @@ impl Database {
 
     /// Applies what the other cluster exported for `base`, an earlier position of this node.
     pub async fn import(&self, delta: Transfer, base: Position, joining: Joining) -> Result<()> {
-        let mut delta = Delta::open(delta.0, self.0.config.url.dialect)?;
+        let mut delta = Delta::open(delta.0, self.0.config.url.dialect())?;
         delta.mark_foreign();
         self.on_worker(move |worker| {
             let replica = worker.member()?;
@@ -174,7 +175,7 @@ impl Database {
     pub async fn digests(&self) -> Result<BTreeMap<String, u64>> {
         let (file, dialect) = (
             self.export(Vector::default()).await?,
-            self.0.config.url.dialect,
+            self.0.config.url.dialect(),
         );
         let digests = blocking(move || Delta::open(file, dialect)?.digests()).await?;
         Ok(digests

@@ -60,7 +60,7 @@ pub use view::{Member, Membership, Remembered, State};
 use self::view::{Isolation, Status, View};
 use self::worker::{Job, Worker};
 use crate::Config;
-use crate::engine::{self, Engine};
+use crate::engine::{self, Engine, HasDialect};
 use crate::error::{Code, Error, Result};
 use crate::replica::Recent;
 use crate::vector::Vector;
@@ -335,7 +335,7 @@ impl Database {
         let mut idle = None;
         loop {
             sleep(Duration::from_secs(1)).await;
-            if self.0.config.url.dialect.is_embedded() {
+            if self.0.config.url.dialect().is_embedded() {
                 return std::future::pending().await;
             }
             let (config, db) = (self.0.config.clone(), idle.take());

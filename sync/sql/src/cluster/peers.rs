@@ -14,6 +14,7 @@ use super::hold::Flushes;
 use super::view::{Status, View};
 use super::wire::{Connection, Request, broken};
 use super::{Database, Stream};
+use crate::engine::HasDialect;
 use crate::error::{Code, Error, Result};
 use crate::replica::Delta;
 use crate::spool;
@@ -113,7 +114,7 @@ impl Database {
         let mut file = spool::file(&self.0.config.directory);
         self.exchange(node, Request::Pull(base), Some(&mut file))
             .await?;
-        Delta::open(file, self.0.config.url.dialect)
+        Delta::open(file, self.0.config.url.dialect())
     }
 
     /// A request may take any time, as long as the peer's heartbeats arrive and its database responds.

@@ -1,117 +1,15 @@
-//! The status of database replication, for operators.
+//! Builds the status of database replication, for operators.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::atomic::Ordering;
 
-use serde::{Deserialize, Serialize};
+pub use basic_sql_types::{NodeReport, Report, Topology};
 
 use super::Database;
 use super::peers::unreachable;
 use super::view::{State, View};
+use crate::engine::HasDialect;
 use crate::error::{Code, Error};
-
-/// The cluster's databases as one node sees them.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(default)]
-#[schema(as = database::Report)]
-pub struct Report {
-    /// Whether the database is replicated.
-    pub mode: Topology,
-    /// `mysql` (also for MariaDB), `postgres` or `sqlite`.
-    pub engine: Option<String>,
-    /// The state of this node's database.
-    pub state: Option<State>,
-    /// The preferred writer.
-    pub writer: Option<String>,
-    /// The number of tables that are captured.
-    pub tables: usize,
-    /// The number of withheld rows.
-    pub conflicts: u64,
-    /// Responses that this proxy has released before they were replicated.
-    pub pending_responses: u64,
-    /// Every node that has not left.
-    pub nodes: Vec<NodeReport>,
-}
-
-/// One node's database.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(default)]
-#[schema(as = database::NodeReport)]
-pub struct NodeReport {
-    /// The node's name.
-    pub node: String,
-    /// Its state.
-    pub state: State,
-    /// Whether its application may be sent requests.
-    pub serving: bool,
-    /// Whether it has every change that a connected node has captured.
-    pub caught_up: bool,
-    /// What needs attention.
-    pub problems: Vec<Error>,
-}
-
-/// What the agent does with the application's database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-#[schema(as = database::Topology)]
-pub enum Topology {
-    /// Nothing.
-    #[default]
-    NotConfigured,
-    /// Each node has its own.
-    Replicated,
-    /// All nodes use the same.
-    Shared,
-    /// The agents run the servers, which replicate by themselves. All nodes use the writer's.
-    Primary,
-}
-
-impl fmt::Display for Topology {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotConfigured => {
-                "not configured: the app's own data is not replicated (see [database] url)"
-            }
-            Self::Replicated => "replicated",
-            Self::Shared => "shared by all nodes",
-            Self::Primary => "replicated by the engine",
-        })
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some((engine, state)) = self.engine.as_ref().zip(self.state) else {
-            return self.mode.fmt(f);
-        };
-        match state {
-            State::Ready if self.mode == Topology::Primary => write!(f, "{}: {engine}", self.mode)?,
-            State::Ready if self.tables == 1 => write!(f, "{}: {engine}, 1 table", self.mode)?,
-            State::Ready => write!(f, "{}: {engine}, {} tables", self.mode, self.tables)?,
-            _ => write!(
-                f,
-                "configured as {}, but {state} on this node: {engine}",
-                self.mode
-            )?,
-        }
-        let alone = if self.nodes.len() == 1 {
-            ", which writes alone"
-        } else {
-            ""
-        };
-        self.writer
-            .iter()
-            .try_for_each(|writer| write!(f, ", writer {writer}{alone}"))
-    }
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
 
 impl Database {
     /// The current status.
@@ -128,7 +26,7 @@ impl Database {
         let names: BTreeSet<_> = others.map(|(node, _)| node).chain([&config.node]).collect();
         Report {
             mode: config.topology(),
-            engine: Some(config.url.dialect.as_str().to_owned()),
+            engine: Some(config.url.dialect().as_str().to_owned()),
             state: Some(view.report(&config.node).state),
             writer: view.own.writer().map(str::to_owned),
             tables: view.own.tables,

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use super::peers::unreachable;
 use super::worker::Worker;
 use super::{Database, Member, Membership};
+use crate::engine::HasDialect;
 use crate::replica::{Delta, Loss, export};
 use crate::vector::Vector;
 use crate::{Config, engine};
@@ -146,7 +147,7 @@ impl World {
                 || export(&mut *engine::connect(&config.url)?, config, &base, None),
                 Ok,
             );
-            Delta::open(file.map_err(|_| unreachable(node))?, config.url.dialect)
+            Delta::open(file.map_err(|_| unreachable(node))?, config.url.dialect())
         };
         let id = self.rng.random_range(1..1 << 60);
         let mut register =

@@ -4,6 +4,7 @@ use parking_lot::Mutex;
 
 use super::Database;
 use super::view::View;
+use crate::engine::HasDialect;
 use crate::error::{Code, Error, Result};
 use crate::replica::{self, Delta, RowChange, RowChanges, TableCursor};
 use crate::schema::{Table, table_id};
@@ -86,7 +87,7 @@ impl TableReader {
     pub async fn row(&self, id: &str) -> Result<Option<RowChange>> {
         let (table, id) = (self.structure().await?, id.to_owned());
         self.database
-            .read(move |db, config| RowChange::read(db, config.url.dialect, &table, &id))
+            .read(move |db, config| RowChange::read(db, config.url.dialect(), &table, &id))
             .await
     }
 
@@ -96,7 +97,7 @@ impl TableReader {
         }
         let label = self.label.clone();
         self.database
-            .read(move |db, config| replica::read_table(db, config.url.dialect, &label))
+            .read(move |db, config| replica::read_table(db, config.url.dialect(), &label))
             .await
     }
 
@@ -112,6 +113,6 @@ impl TableReader {
                     .await?
             }
         };
-        Delta::open(file, shared.config.url.dialect)
+        Delta::open(file, shared.config.url.dialect())
     }
 }

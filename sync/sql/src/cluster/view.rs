@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use basic_sql_types::State;
 use basic_writer::{Quorum, Record, Reports, Store};
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,7 @@ use super::fencing::{Fencing, Vote};
 use super::keyless::Multisets;
 use super::writer::{Claim, Election};
 use crate::Config;
+use crate::engine::HasDialect;
 use crate::error::Error;
 use crate::replica::Lineage;
 use crate::schema::Epoch;
@@ -20,34 +22,6 @@ use crate::vector::Vector;
 
 /// How long a node that takes no writes goes on reporting an unreachable peer as lagging.
 const LAG_EXPIRY: Duration = Duration::from_secs(10);
-
-/// The state of one node's database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-#[schema(as = database::State)]
-pub enum State {
-    /// The agent is connecting.
-    #[default]
-    Starting,
-    /// It needs to hear from other nodes before it can found or join the cluster.
-    Waiting,
-    /// It is making the initial copy or catching up.
-    Copying,
-    /// It captures and applies.
-    Ready,
-    /// A schema change or drift needs a decision.
-    Paused,
-    /// Its rows differ from the cluster's, and it needs `adopt`.
-    Blocked,
-    /// The agent's tables and triggers were removed.
-    Uninstalled,
-    /// Its agent does not respond, or has no database configured.
-    Unreachable,
-    /// Capture or apply fails.
-    #[serde(other)]
-    Unavailable,
-}
 
 /// What the agent knows about the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -251,7 +225,7 @@ impl Store for View {
         if self.config.shared {
             return Reports::new();
         }
-        self.own.writing = self.config.url.dialect.is_embedded()
+        self.own.writing = self.config.url.dialect().is_embedded()
             && self.in_flight.values().any(|count| *count > 0);
         if self
             .uncaptured

@@ -16,7 +16,7 @@ use std::time::SystemTime;
 pub(crate) use mysql::{FLOAT_COLUMNS, rounding};
 pub use sqlite::{copy_sqlite, replace_sqlite};
 
-use crate::engine::{self, Dialect, joined};
+use crate::engine::{self, Dialect, HasDialect, joined};
 use crate::error::Result;
 use crate::{Config, DatabaseUrl, Omission};
 
@@ -40,7 +40,7 @@ enum Scope {
 pub(crate) fn create(config: &Config) -> Result<Dump> {
     let (url, mut file) = (account(config), tempfile::tempfile_in(&config.directory)?);
     let mut omitted = Vec::new();
-    match url.dialect {
+    match url.dialect() {
         Dialect::Sqlite => file = sqlite::dump(url.name.as_ref(), &config.directory)?,
         Dialect::Mysql => omitted = mysql::dump(url, Scope::Application, &file)?,
         Dialect::Postgres => postgres::dump(url, Scope::Application, &file)?,
@@ -53,7 +53,7 @@ pub(crate) fn create(config: &Config) -> Result<Dump> {
 /// the agent's tables. If the database `has_tables`, it is first saved to the returned file.
 pub(crate) fn load(config: &Config, dump: &mut File, has_tables: bool) -> Result<Option<PathBuf>> {
     let url = account(config);
-    let extension = match url.dialect {
+    let extension = match url.dialect() {
         Dialect::Sqlite => "sqlite",
         _ => "sql",
     };
@@ -63,7 +63,7 @@ pub(crate) fn load(config: &Config, dump: &mut File, has_tables: bool) -> Result
         None => tempfile::tempfile_in(&config.directory)?,
     };
     dump.rewind()?;
-    let loaded = match url.dialect {
+    let loaded = match url.dialect() {
         Dialect::Sqlite => sqlite::load(url.name.as_ref(), dump, &mut before, &config.directory),
         Dialect::Mysql => mysql::load(url, dump, &mut before),
         Dialect::Postgres => postgres::load(url, dump, has_tables.then_some(&before)),

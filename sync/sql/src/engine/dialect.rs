@@ -1,5 +1,6 @@
 //! Statement building. Names are always quoted and row values are always bound.
 
+use basic_sql_types::{DatabaseUrl, Scheme};
 use serde::{Deserialize, Serialize};
 
 use crate::schema::{BYTES_FOLLOW, Column, Kind, PREFIX, Sequence, Table};
@@ -11,6 +12,21 @@ pub(crate) enum Dialect {
     Mysql,
     Postgres,
     Sqlite,
+}
+
+/// Gives a URL, which another crate defines, the dialect of its engine.
+pub(crate) trait HasDialect {
+    fn dialect(&self) -> Dialect;
+}
+
+impl HasDialect for DatabaseUrl {
+    fn dialect(&self) -> Dialect {
+        match self.scheme {
+            Scheme::Mysql => Dialect::Mysql,
+            Scheme::Postgres => Dialect::Postgres,
+            Scheme::Sqlite => Dialect::Sqlite,
+        }
+    }
 }
 
 /// The kinds of transaction.

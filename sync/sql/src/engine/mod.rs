@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
-pub(crate) use dialect::{Dialect, Event, Mode, Sql, joined};
+pub(crate) use dialect::{Dialect, Event, HasDialect, Mode, Sql, joined};
 
+use crate::DatabaseUrl;
 use crate::error::{Code, Error, Result};
 use crate::history::{Change, Rename, shared};
 use crate::schema::{Catalog, Column, Local, Part, PartKind, Reading, Sequence, Table};
-use crate::url::DatabaseUrl;
 use crate::value::Value;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -297,7 +297,7 @@ pub(crate) fn columns<const N: usize>(mut row: Vec<Value>) -> Result<[Value; N]>
 
 pub(crate) fn connect(url: &DatabaseUrl) -> Result<Box<dyn Engine>> {
     let connect = || -> Result<Box<dyn Engine>> {
-        Ok(match url.dialect {
+        Ok(match url.dialect() {
             Dialect::Mysql => Box::new(mysql::Mysql::connect(url)?),
             Dialect::Postgres => Box::new(postgres::Postgres::connect(url)?),
             Dialect::Sqlite => Box::new(sqlite::Sqlite::connect(url)?),

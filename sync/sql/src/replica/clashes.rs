@@ -2,7 +2,7 @@
 
 use std::slice::from_ref;
 
-use serde::{Deserialize, Serialize};
+pub use basic_sql_types::Clash;
 
 use super::Replica;
 use super::rows::row_json;
@@ -12,24 +12,6 @@ use crate::record::Instance;
 use crate::schema::{Column, Table, table_id};
 use crate::value::{Key, Value};
 
-/// One obstacle to restoring a withheld row. A violated `CHECK` constraint has none.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(default)]
-#[non_exhaustive]
-#[schema(as = database::Clash)]
-pub struct Clash {
-    /// The columns of the unique key or the foreign key.
-    pub columns: Vec<String>,
-    /// The other row that has this unique key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub row: Option<serde_json::Value>,
-    /// Whether the other row is withheld too.
-    pub withheld: bool,
-    /// The table that lacks the row to which this foreign key refers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub missing_parent: Option<String>,
-}
-
 impl Replica {
     /// Judged by the current rows, which may have changed since the row was withheld.
     pub(crate) fn clashes(&mut self, id: &str) -> Result<Vec<Clash>> {
@@ -38,11 +20,12 @@ impl Replica {
         for (rival, ids) in self.rivals(&table, &instance)? {
             let columns = table.stored().filter(|column| ids.contains(&column.id));
             let row = self.rows(&table, from_ref(&rival))?.remove(&rival);
-            clashes.push(Clash {
-                columns: columns.map(|column| column.name.clone()).collect(),
-                row: row.map(|row| row_json(&table, &row)),
-                ..Clash::default()
-            });
+            let columns = columns.map(|column| column.name.clone()).collect();
+            clashes.push(Clash::with_row(
+                columns,
+                row.map(|row| row_json(&table, &row)),
+                false,
+            ));
         }
         clashes.extend(self.foreign_key_clashes(&table, &instance)?);
         Ok(clashes)
@@ -59,11 +42,13 @@ impl Replica {
             .values()
             .flat_map(|shadow| &shadow.record.instances)
             .filter(|other| other.created != instance.created);
-        let clash = |other: &Instance| Clash {
-            columns: names(&table.key_columns()),
-            row: Some(row_json(table, &other.row())),
-            withheld: other.withheld.is_some(),
-            missing_parent: None,
+        let clash = |other: &Instance| {
+            let row = row_json(table, &other.row());
+            Clash::with_row(
+                names(&table.key_columns()),
+                Some(row),
+                other.withheld.is_some(),
+            )
         };
         Ok(others.map(clash).collect())
     }
@@ -89,11 +74,7 @@ impl Replica {
             let mut sql = self.dialect.select(&parent, &targets);
             sql.any_of(&targets, [&reference]).push(" LIMIT 1");
             if self.db.query(&sql.text, &sql.params)?.is_empty() {
-                clashes.push(Clash {
-                    columns: names(&columns),
-                    missing_parent: Some(parent.label()),
-                    ..Clash::default()
-                });
+                clashes.push(Clash::without_parent(names(&columns), parent.label()));
             }
         }
         Ok(clashes)

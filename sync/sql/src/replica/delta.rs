@@ -11,7 +11,7 @@ use tempfile::SpooledTempFile;
 
 use super::shadow::{prefix, range, table_of};
 use super::{Head, Lineage, read_state};
-use crate::engine::{Dialect, Engine, Mode, columns};
+use crate::engine::{Dialect, Engine, HasDialect, Mode, columns};
 use crate::error::{Code, Error, Result};
 use crate::object::Registers;
 use crate::record::Record;
@@ -57,7 +57,7 @@ pub(crate) fn export(
     base: &Vector,
     table: Option<u64>,
 ) -> Result<SpooledTempFile> {
-    let engine = config.url.dialect;
+    let engine = config.url.dialect();
     db.batch(engine.begin(Mode::Read))?;
     let head = Head::read(db, engine)?.head;
     // A peer that has the whole migration may still pull, and so withhold a row that blocks it.
@@ -131,7 +131,7 @@ pub(crate) fn export(
 impl Header {
     pub(super) fn new(config: &Config, head: Head) -> Self {
         Self {
-            engine: config.url.dialect,
+            engine: config.url.dialect(),
             head,
             schema: Schema::new(),
             objects: Registers::new(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{KeylessPolicy, Outcome, Replica, now_micros};
+use crate::engine::HasDialect;
 use crate::error::{Error, Result};
 use crate::schema::{Local, PREFIX};
 use crate::value::Value;
@@ -64,7 +65,7 @@ impl Plan {
 /// If the database cannot be read.
 pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
     let (database, shared) = (config.url.to_string(), config.shared);
-    if config.url.dialect.is_embedded() && !std::fs::exists(&config.url.name)? {
+    if config.url.dialect().is_embedded() && !std::fs::exists(&config.url.name)? {
         let error = Error::new(
             crate::Code::NotFound,
             format!("{database} does not exist yet"),

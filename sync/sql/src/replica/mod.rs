@@ -74,7 +74,7 @@ pub(crate) use rejoin::Former;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
 use crate::Config;
-use crate::engine::{self, Dialect, Engine, Mode, Select, Sql};
+use crate::engine::{self, Dialect, Engine, HasDialect, Mode, Select, Sql};
 use crate::error::{Code, Error, Result};
 use crate::record::Stamp;
 use crate::schema::{Catalog, Epoch};
@@ -227,7 +227,7 @@ impl Replica {
             getrandom::u64().map_err(|error| Error::new(Code::Other, error.to_string()))?;
         let mut replica = Self {
             db: engine::connect(&config.url)?,
-            dialect: config.url.dialect,
+            dialect: config.url.dialect(),
             config,
             origin: random >> 11,
             installation: 0,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use basic_os::program::Program;
 use tempfile::TempDir;
 
-use crate::engine::{self, Dialect, Engine, joined};
+use crate::engine::{self, Dialect, Engine, HasDialect, joined};
 use crate::error::Result;
 use crate::replica::{Audit, Delta, KeylessPolicy, Replica, export};
 use crate::schema::Table;
@@ -310,7 +310,7 @@ fn output(program: &str, arguments: &[&str]) -> String {
 
 /// An ordinary connection, in another time zone than the agent's. `AUTO` stands for a generated key.
 pub(super) fn app(config: &Config) -> App {
-    let (session, auto) = match config.url.dialect {
+    let (session, auto) = match config.url.dialect() {
         Dialect::Mysql => (
             "SET @basic_agent_applying = NULL, foreign_key_checks = 1, time_zone = '+08:00', sql_mode = 'STRICT_ALL_TABLES,ANSI_QUOTES,NO_AUTO_VALUE_ON_ZERO'",
             " BIGINT AUTO_INCREMENT PRIMARY KEY,",
@@ -353,7 +353,7 @@ impl Node {
         self.reader
             .batch(&format!(
                 "{}; {sql}; COMMIT",
-                self.config.url.dialect.begin(engine::Mode::Apply)
+                self.config.url.dialect().begin(engine::Mode::Apply)
             ))
             .unwrap();
     }
@@ -377,7 +377,7 @@ impl Node {
     }
 
     pub(super) fn delta(&mut self, base: &Vector) -> Delta {
-        Delta::open(self.export(base), self.config.url.dialect).unwrap()
+        Delta::open(self.export(base), self.config.url.dialect()).unwrap()
     }
 
     pub(super) fn capture(&mut self) -> Result<()> {
@@ -389,7 +389,7 @@ impl Node {
     /// Saves the rows of the agent's tables and of `tables`, like a dump.
     pub(super) fn snapshot(&mut self, tables: &[&str]) -> Snapshot {
         let own =
-            ["outbox", "shadow", "links", "state"].map(|name| self.config.url.dialect.own(name));
+            ["outbox", "shadow", "links", "state"].map(|name| self.config.url.dialect().own(name));
         let names = own
             .into_iter()
             .chain(tables.iter().map(|name| (*name).to_owned()));
@@ -402,7 +402,7 @@ impl Node {
 
     /// Puts those rows in place of the current ones while the agent is stopped.
     pub(super) fn load(&mut self, snapshot: &Snapshot) {
-        let dialect = self.config.url.dialect;
+        let dialect = self.config.url.dialect();
         self.reader
             .batch(dialect.begin(engine::Mode::Apply))
             .unwrap();
@@ -446,7 +446,7 @@ impl Node {
 
     /// The structure and rows of every table. Rows are not read through the agent's expressions.
     fn dump(&mut self) -> Vec<String> {
-        let (dialect, mut lines) = (self.config.url.dialect, Vec::new());
+        let (dialect, mut lines) = (self.config.url.dialect(), Vec::new());
         for table in self.replica.catalog.replicable() {
             let Table { name, options, .. } = table;
             let mut columns: Vec<_> = table.columns.iter().collect();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::lab::{Server, app, converge, pull};
 use crate::Code;
-use crate::engine::Dialect;
+use crate::engine::{Dialect, HasDialect};
 
 const TABLE: &str = "CREATE TABLE t (id AUTO, n INT); INSERT INTO t (n) VALUES (1), (2)";
 
@@ -137,7 +137,7 @@ pub(super) fn events_and_the_apps_other_databases_are_named(server: &Server) {
     let _sessions = [("shop", &node), ("shop", &queue), ("blog", &foreign)].map(|(user, of)| {
         let url = &of.config.url;
         let place = format!("{user}@{}:{}/{}", url.host, url.port, url.name);
-        runtime.block_on(open_session(url.dialect, &place))
+        runtime.block_on(open_session(url.dialect(), &place))
     });
     let events =
         "SET GLOBAL event_scheduler = ON; CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DO DO 1";

@@ -6,9 +6,9 @@ use mysql_async::prelude::{Protocol, Queryable};
 use mysql_async::{Conn, OptsBuilder, QueryResult, SslOpts, Value as Wire};
 
 use super::{Mysql, SQL};
+use crate::DatabaseUrl;
 use crate::engine::{Blocking, Engine, KEEPALIVE, Sink, check_version, with_grants};
-use crate::error::{Code, Error, Result};
-use crate::url::DatabaseUrl;
+use crate::error::Result;
 use crate::value::Value;
 
 /// The lock timeouts are short because a waiting statement stalls the application behind it.
@@ -149,64 +149,5 @@ fn from_wire(value: Wire, binary: bool) -> Value {
         Wire::Bytes(bytes) if binary => Value::Blob(bytes.into()),
         Wire::Bytes(bytes) => Value::Text(bytes.into()),
         Wire::Date(..) | Wire::Time(..) => value.as_sql(true).trim_matches('\'').into(),
-    }
-}
-
-impl From<mysql_async::Error> for Error {
-    fn from(error: mysql_async::Error) -> Self {
-        let mysql_async::Error::Server(error) = error else {
-            let mut cause: &dyn std::error::Error = &error;
-            while let Some(source) = cause.source() {
-                cause = source;
-            }
-            let message = cause.to_string();
-            let code = if message.contains("too large") {
-                Code::TooLarge
-            } else {
-                Code::Connection
-            };
-            return Self::new(code, message);
-        };
-        let code = match error.code {
-            1045 | 1698 => Code::Authentication,
-            1044 | 1142 | 1143 | 1227 | 1419 => Code::Privilege,
-            1040 | 1049 | 1053 | 1927 => Code::Connection,
-            1036 | 1290 | 1792 | 1836 => Code::ReadOnly,
-            1021 | 1114 => Code::Full,
-            1020 | 1205 | 1213 | 1412 | 1615 => Code::Busy,
-            1048 | 1062 | 1364 | 1586 | 3819 | 4025 => Code::Constraint,
-            _ if error.message.contains("max_allowed_packet") => Code::TooLarge,
-            _ => Code::Other,
-        };
-        // SIGNAL's message may hold any value.
-        if error.code == 1644 || error.state.starts_with("45") {
-            return Self::new(
-                code,
-                format!(
-                    "a trigger or routine raised an error (SQLSTATE {})",
-                    error.state
-                ),
-            );
-        }
-        // Other messages may quote a row's value, which comes before the name of its key or column.
-        let text = &error.message;
-        let names_only = !matches!(error.code, 1062 | 1586)
-            && (code != Code::Other || error.state.starts_with("42"));
-        let subject = text
-            .rfind(" for key '")
-            .or_else(|| text.rfind(" for column '"))
-            .or_else(|| text.rfind("' for column `"));
-        let mut quotes = text.match_indices('\'').map(|(at, _)| at);
-        let opening = quotes.find(|at| !text[..*at].ends_with(char::is_alphabetic));
-        let message =
-            match opening.filter(|quote| !names_only && subject.is_none_or(|at| *quote < at)) {
-                Some(quote) => format!(
-                    "{}(hidden){}",
-                    &text[..quote],
-                    &text[subject.unwrap_or(text.len())..]
-                ),
-                None => text.clone(),
-            };
-        Self::new(code, format!("{message} (error {})", error.code))
     }
 }

@@ -13,9 +13,9 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{FORMATS, Postgres, SQL};
+use crate::DatabaseUrl;
 use crate::engine::{Blocking, Engine, KEEPALIVE, Sink, with_grants};
 use crate::error::{Code, Error, Result};
-use crate::url::DatabaseUrl;
 use crate::value::Value;
 
 /// The lock timeout is below `deadlock_timeout`, so the agent yields before the application must.
@@ -215,46 +215,5 @@ impl FromSql<'_> for Value {
 
     fn accepts(_: &Type) -> bool {
         true
-    }
-}
-
-impl From<tokio_postgres::Error> for Error {
-    fn from(error: tokio_postgres::Error) -> Self {
-        let Some(error) = error.as_db_error() else {
-            let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
-            return Self::new(
-                Code::Connection,
-                format!("{error}{}", cause.unwrap_or_default()),
-            );
-        };
-        let state = error.code().code();
-        let code = match (state, state.get(..2).unwrap_or_default()) {
-            ("42501", _) => Code::Privilege,
-            ("25006", _) => Code::ReadOnly,
-            ("53100", _) => Code::Full,
-            ("55P03", _) | (_, "40") => Code::Busy,
-            (_, "28") => Code::Authentication,
-            (_, "08" | "3D" | "57") => Code::Connection,
-            (_, "23") => Code::Constraint,
-            _ => Code::Other,
-        };
-        // A routine's own message may hold any value.
-        if error.routine() == Some("exec_stmt_raise") || state.starts_with("P0") {
-            return Self::new(code, format!("a trigger or function raised an error (SQLSTATE {state})"))
-                .next("the database server's log has its message; correct the routine, or the rows that it rejects");
-        }
-        // Data exceptions quote the offending value.
-        let mut parts = error
-            .message()
-            .split(|c| c == '"' && state.starts_with("22"));
-        let error = Self::new(
-            code,
-            format!("{} (SQLSTATE {state})", parts.next().unwrap_or_default()),
-        );
-        match state {
-            "42704" | "42883" => error.next("create that type, collation or function on this node"),
-            "2BP01" | "0A000" => error.next("drop the table's excluded views and triggers on this node, and create them again afterwards"),
-            _ => error,
-        }
     }
 }

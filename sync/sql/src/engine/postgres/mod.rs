@@ -9,11 +9,11 @@ use std::collections::{BTreeSet, HashMap};
 use tokio_postgres::{Client, Statement};
 
 use super::{Blocking, Dialect, Edits, Engine, Event, Phase, Select, Sink, joined};
+use crate::DatabaseUrl;
 use crate::error::{Code, Error, Result};
 use crate::history::Change;
 use crate::object::Object;
 use crate::schema::{Catalog, Column, Kind, Local, Reading, Sequence, Table};
-use crate::url::DatabaseUrl;
 use crate::value::Value;
 
 const SQL: Dialect = Dialect::Postgres;

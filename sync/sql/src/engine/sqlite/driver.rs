@@ -7,12 +7,12 @@ use std::time::Duration;
 use basic_os::paths::{self, Intent};
 use rusqlite::config::DbConfig;
 use rusqlite::types::{Assign, ValueRef};
-use rusqlite::{Connection, ErrorCode, OpenFlags, ToSql, ffi};
+use rusqlite::{Connection, OpenFlags, ToSql, ffi};
 
 use super::Sqlite;
+use crate::DatabaseUrl;
 use crate::engine::{Engine, Sink};
 use crate::error::{Code, Error, Result};
-use crate::url::DatabaseUrl;
 use crate::value::Value;
 
 /// How often a lock is tried, a millisecond apart. SQLite's own backoff starves behind a busy application.
@@ -106,21 +106,5 @@ impl ToSql for Value {
             Self::Blob(bytes) => ValueRef::Blob(bytes),
         };
         value.to_sql(parameter)
-    }
-}
-
-impl From<rusqlite::Error> for Error {
-    fn from(error: rusqlite::Error) -> Self {
-        let code = match error.sqlite_error_code() {
-            Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => Code::Busy,
-            Some(ErrorCode::ConstraintViolation) => Code::Constraint,
-            Some(ErrorCode::ReadOnly) => Code::ReadOnly,
-            Some(ErrorCode::DiskFull) => Code::Full,
-            Some(ErrorCode::CannotOpen | ErrorCode::NotADatabase | ErrorCode::SystemIoFailure) => {
-                Code::Connection
-            }
-            _ => Code::Other,
-        };
-        Self::new(code, error.to_string())
     }
 }

@@ -6,23 +6,49 @@ use std::str::FromStr;
 
 use percent_encoding::percent_decode_str;
 
-use crate::engine::Dialect;
 use crate::error::{Code, Error, Result};
 
 /// The address and credentials of a database. Formatting never shows the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseUrl {
-    pub(crate) dialect: Dialect,
-    pub(crate) user: String,
-    pub(crate) password: Option<String>,
+    #[doc(hidden)]
+    pub scheme: Scheme,
+    #[doc(hidden)]
+    pub user: String,
+    #[doc(hidden)]
+    pub password: Option<String>,
     password_file: Option<PathBuf>,
     /// A host name, or an absolute path for a Unix socket.
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    #[doc(hidden)]
+    pub host: String,
+    #[doc(hidden)]
+    pub port: u16,
     /// The database's name, or SQLite's file.
-    pub(crate) name: String,
-    pub(crate) tls: bool,
-    pub(crate) ca_file: Option<PathBuf>,
+    #[doc(hidden)]
+    pub name: String,
+    #[doc(hidden)]
+    pub tls: bool,
+    #[doc(hidden)]
+    pub ca_file: Option<PathBuf>,
+}
+
+/// The engine that a URL names.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    Mysql,
+    Postgres,
+    Sqlite,
+}
+
+impl Scheme {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Mysql => "mysql",
+            Self::Postgres => "postgres",
+            Self::Sqlite => "sqlite",
+        }
+    }
 }
 
 /// The parts of a server's URL.
@@ -44,8 +70,8 @@ pub struct Endpoint<'a> {
 impl DatabaseUrl {
     /// Its parts; `None` for SQLite.
     pub fn endpoint(&self) -> Option<Endpoint<'_>> {
-        (self.dialect != Dialect::Sqlite).then_some(Endpoint {
-            is_postgres: self.dialect == Dialect::Postgres,
+        (self.scheme != Scheme::Sqlite).then_some(Endpoint {
+            is_postgres: self.scheme == Scheme::Postgres,
             host: &self.host,
             port: self.port,
             user: &self.user,
@@ -55,7 +81,7 @@ impl DatabaseUrl {
 
     /// The path of a SQLite database.
     pub fn sqlite_path(&self) -> Option<&str> {
-        (self.dialect == Dialect::Sqlite).then_some(&self.name)
+        (self.scheme == Scheme::Sqlite).then_some(&self.name)
     }
 
     /// Reads the password from this file at every connection.
@@ -86,14 +112,14 @@ impl DatabaseUrl {
         Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
     }
 
-    fn new(dialect: Dialect) -> Self {
+    fn new(scheme: Scheme) -> Self {
         Self {
-            dialect,
+            scheme,
             user: String::new(),
             password: None,
             password_file: None,
             host: "127.0.0.1".to_owned(),
-            port: if dialect == Dialect::Postgres {
+            port: if scheme == Scheme::Postgres {
                 5432
             } else {
                 3306
@@ -105,12 +131,12 @@ impl DatabaseUrl {
     }
 
     /// Parses `user:password@address/name?options`. The password ends at the last `@`.
-    fn server(dialect: Dialect, text: &str, escaped: bool) -> Result<Self> {
+    fn server(scheme: Scheme, text: &str, escaped: bool) -> Result<Self> {
         let unescape = |text: &str| match percent_decode_str(text).decode_utf8() {
             Ok(plain) if escaped => plain.into_owned(),
             _ => text.to_owned(),
         };
-        let mut url = Self::new(dialect);
+        let mut url = Self::new(scheme);
         let (credentials, rest) = text.rsplit_once('@').unwrap_or(("", text));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         url.user = unescape(user);
@@ -138,7 +164,7 @@ impl DatabaseUrl {
 
     /// Parses PostgreSQL's `host=... dbname=...` form.
     fn keywords(mut text: &str) -> Result<Self> {
-        let mut url = Self::new(Dialect::Postgres);
+        let mut url = Self::new(Scheme::Postgres);
         while let Some((key, rest)) = text.split_once('=') {
             let (value, rest) = match rest.strip_prefix('\'') {
                 Some(quoted) => quoted
@@ -189,9 +215,9 @@ impl DatabaseUrl {
     /// Parses a URL that may lack a user: it locates a database, and may not suffice to log in.
     pub fn parse_location(text: &str) -> Result<Self> {
         let text = text.trim();
-        let (scheme, rest) = text.split_once(':').unwrap_or_default();
+        let (prefix, rest) = text.split_once(':').unwrap_or_default();
         let url = match (
-            scheme.to_ascii_lowercase().as_str(),
+            prefix.to_ascii_lowercase().as_str(),
             rest.strip_prefix("//"),
         ) {
             ("sqlite" | "sqlite3", path) => {
@@ -202,17 +228,17 @@ impl DatabaseUrl {
                     .to_owned();
                 Self {
                     name,
-                    ..Self::new(Dialect::Sqlite)
+                    ..Self::new(Scheme::Sqlite)
                 }
             }
-            ("mysql" | "mariadb", Some(rest)) => Self::server(Dialect::Mysql, rest, true)?,
-            ("postgres" | "postgresql", Some(rest)) => Self::server(Dialect::Postgres, rest, true)?,
+            ("mysql" | "mariadb", Some(rest)) => Self::server(Scheme::Mysql, rest, true)?,
+            ("postgres" | "postgresql", Some(rest)) => Self::server(Scheme::Postgres, rest, true)?,
             (_, None) if text.contains("dbname=") => Self::keywords(text)?,
             _ if ["@tcp(", "@unix(", "@/"]
                 .iter()
                 .any(|mark| text.contains(mark)) =>
             {
-                Self::server(Dialect::Mysql, text, false)?
+                Self::server(Scheme::Mysql, text, false)?
             }
             _ => {
                 return Err(invalid(
@@ -232,7 +258,7 @@ impl FromStr for DatabaseUrl {
 
     fn from_str(text: &str) -> Result<Self> {
         let url = Self::parse_location(text)?;
-        if url.user.is_empty() && url.dialect != Dialect::Sqlite {
+        if url.user.is_empty() && url.scheme != Scheme::Sqlite {
             return Err(invalid("names no user"));
         }
         Ok(url)
@@ -253,9 +279,9 @@ impl fmt::Display for DatabaseUrl {
             name,
             ..
         } = self;
-        match self.dialect {
-            Dialect::Sqlite => write!(f, "sqlite:{name}"),
-            dialect => write!(f, "{}://{user}@{host}:{port}/{name}", dialect.as_str()),
+        match self.scheme {
+            Scheme::Sqlite => write!(f, "sqlite:{name}"),
+            scheme => write!(f, "{}://{user}@{host}:{port}/{name}", scheme.as_str()),
         }
     }
 }

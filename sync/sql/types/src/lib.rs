@@ -1,0 +1,17 @@
+//! The errors, URLs and reports of `basic_sql`, which re-exports them. This crate is internal.
+//!
+//! The settings and the API's types need only these, so a change to replication does not rebuild them.
+
+mod drivers;
+mod error;
+mod failover;
+mod omission;
+mod report;
+mod url;
+
+pub use error::{Code, Error};
+pub use failover::Failover;
+#[doc(hidden)]
+pub use omission::{Omission, OmissionKind};
+pub use report::{Clash, NodeReport, Report, State, Topology};
+pub use url::{DatabaseUrl, Endpoint, Scheme};
