@@ -12,6 +12,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::thread;
 
+use basic_os::meter;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::config::Config;
@@ -191,6 +192,7 @@ impl Cluster {
     }
 
     /// Watches the latest members. Changes to heartbeat ages and phi values alone do not notify.
+    /// A change to the [roster](Self::roster) does.
     pub fn watch(&self) -> watch::Receiver<Arc<Members>> {
         self.shared.changes.subscribe()
     }
@@ -275,6 +277,15 @@ impl Cluster {
     /// The current operator directives.
     pub fn directives(&self) -> Arc<Directives> {
         Arc::clone(&self.shared.directives.borrow())
+    }
+
+    /// Waits until the directives include the removal of a node.
+    #[doc(hidden)]
+    pub async fn until_any_removed(&self) {
+        let mut directives = self.shared.directives.subscribe();
+        let _ = directives
+            .wait_for(|all| all.iter().any(|(_, it)| it.removed.is_some()))
+            .await;
     }
 
     /// Every member ever seen and not removed, ordered by id. Includes this node and members that
@@ -369,7 +380,7 @@ impl GossipThread {
             Ok(runtime) => runtime,
             Err(error) => return drop(ready.send(Err(error))),
         };
-        runtime.block_on(async {
+        runtime.block_on(meter::named("gossip", async {
             match self.start().await {
                 Ok(driver) => {
                     if ready.send(Ok(())).is_ok() {
@@ -378,7 +389,7 @@ impl GossipThread {
                 }
                 Err(error) => drop(ready.send(Err(error))),
             }
-        });
+        }));
         // A pending DNS lookup must not delay shutdown.
         runtime.shutdown_background();
     }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use basic_os::meter;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
@@ -157,11 +158,14 @@ impl Driver {
         let connectivity = Connectivity::new(now);
         let (found, resolved) = mpsc::channel(4);
         for name in &seeds.names {
-            tokio::spawn(seeds::resolve(
-                name.clone(),
-                Arc::clone(&channels.shared.journal),
-                connectivity.alone(),
-                found.clone(),
+            tokio::spawn(meter::named(
+                "seed lookups",
+                seeds::resolve(
+                    name.clone(),
+                    Arc::clone(&channels.shared.journal),
+                    connectivity.alone(),
+                    found.clone(),
+                ),
             ));
         }
         let memory = Memory::open(
@@ -294,9 +298,9 @@ impl Driver {
         let directives = Arc::clone(&self.directives.borrow_and_update());
         let outcome = self.view.observe(observations, &directives, held, now);
         let members = Arc::new(self.view.members());
-        self.memory.record(&members, &directives, now);
+        let has_new_roster = self.memory.record(&members, &directives, now);
         self.shared.members.store(Arc::clone(&members));
-        if outcome.changed {
+        if outcome.changed || has_new_roster {
             self.shared.changes.send_replace(members);
         }
         for event in outcome.events {

@@ -8,7 +8,7 @@
 //! - `paths`: file access where another account can put a link. `credentials` gives a thread that account's rights.
 //! - `atomic`: files that are replaced atomically, and the only sync of a directory.
 //! - `saved`: copies of data that the agent has replaced.
-//! - `backoff`: the delay between attempts.
+//! - `backoff`: the delay between attempts. `pace`: the timing of periodic work, and `meter`: what each task costs.
 //! - `text`: files with keys and secrets, as editors save them.
 //!
 //! It depends on none of our crates, and knows nothing of the cluster or the configuration. The tests in `boundary`
@@ -30,6 +30,10 @@ pub mod journal;
 pub mod lines;
 #[doc(hidden)]
 pub mod listeners;
+#[doc(hidden)]
+pub mod meter;
+#[doc(hidden)]
+pub mod pace;
 #[doc(hidden)]
 pub mod paths;
 pub mod process;

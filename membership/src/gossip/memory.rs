@@ -42,10 +42,16 @@ impl Memory {
         }
     }
 
-    /// Updates the roster from the current members.
-    pub(super) fn record(&mut self, members: &Members, directives: &Directives, now: Moment) {
-        let mut roster = self.shared.roster();
-        self.changed |= roster.record(members, directives, now.wall);
+    /// Updates the roster from the current members, and returns whether more than a last-seen time has changed.
+    pub(super) fn record(
+        &mut self,
+        members: &Members,
+        directives: &Directives,
+        now: Moment,
+    ) -> bool {
+        let has_changed = self.shared.roster().record(members, directives, now.wall);
+        self.changed |= has_changed;
+        has_changed
     }
 
     /// The address to contact on this tick, if any.

@@ -1,8 +1,9 @@
 //! Notices a disk that no longer completes syncs. A server on it still answers queries, but cannot commit.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -16,7 +17,10 @@ pub(crate) const SLOW_MIN: Duration = Duration::from_secs(2);
 /// When the oldest sync began that has not succeeded.
 type Pending = Mutex<Option<Instant>>;
 
-/// Rewrites and syncs one byte of an unnamed file, on a thread that ends when this is dropped.
+/// The running probes of this process, by device.
+static PROBES: Mutex<BTreeMap<u64, Weak<Pending>>> = Mutex::new(BTreeMap::new());
+
+/// Rewrites and syncs one byte of an unnamed file. The probes of one disk share a thread, which ends with the last.
 #[derive(Debug)]
 pub(crate) struct DiskProbe {
     directory: PathBuf,
@@ -25,10 +29,20 @@ pub(crate) struct DiskProbe {
 
 impl DiskProbe {
     pub(crate) fn start(directory: &Path) -> io::Result<Self> {
-        let (file, pending) = (tempfile::tempfile_in(directory)?, Arc::default());
-        let shared = Arc::downgrade(&pending);
-        let thread = std::thread::Builder::new().name("disk-probe".to_owned());
-        thread.spawn(move || run(&file, &shared))?;
+        let file = tempfile::tempfile_in(directory)?;
+        let device = file.metadata()?.dev();
+        let mut probes = PROBES.lock().unwrap_or_else(PoisonError::into_inner);
+        let pending = match probes.get(&device).and_then(Weak::upgrade) {
+            Some(pending) => pending,
+            None => {
+                let pending = Arc::default();
+                let shared = Arc::downgrade(&pending);
+                let thread = std::thread::Builder::new().name("disk-probe".to_owned());
+                thread.spawn(move || run(&file, &shared))?;
+                probes.insert(device, Arc::downgrade(&pending));
+                pending
+            }
+        };
         let directory = directory.to_owned();
         Ok(Self { directory, pending })
     }
@@ -66,4 +80,18 @@ fn is_full(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_directories_of_one_disk_share_a_probe() {
+        let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [first, second] = directories
+            .each_ref()
+            .map(|it| DiskProbe::start(it.path()).unwrap());
+        assert!(Arc::ptr_eq(&first.pending, &second.pending));
+    }
 }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_os::meter;
 use futures_util::future::BoxFuture;
 use futures_util::{SinkExt, StreamExt, stream};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -277,12 +278,12 @@ impl Voter {
         let expected = |inputs: &Inputs| Vec::from_iter(inputs.members.expected.clone());
         let follow = |peer: String| {
             let (this, connect) = (self.clone(), connect.clone());
-            async move {
+            meter::named("votes", async move {
                 if let Err(error) = this.follow(&peer, &connect).await {
                     tracing::debug!(%error, peer, "no votes from a peer");
                 }
                 this.notify(Event::Disconnected(peer));
-            }
+            })
         };
         follow_peers(self.inputs.subscribe(), expected, follow).await;
     }

@@ -9,6 +9,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::Stream;
 
 const BYTES_MAX: u32 = 32 << 20;
+/// A frame without a message.
+pub(crate) const EMPTY: [u8; 4] = [0; 4];
 
 /// Encodes a message.
 ///
@@ -25,7 +27,11 @@ pub fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
 /// # Errors
 /// If the connection fails.
 pub async fn write(stream: &mut impl Stream, message: &impl Serialize) -> io::Result<()> {
-    stream.write_all(&encode(message)?).await?;
+    write_encoded(stream, &encode(message)?).await
+}
+
+pub(crate) async fn write_encoded(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
     stream.flush().await
 }
 

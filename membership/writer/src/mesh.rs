@@ -5,11 +5,18 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::{fmt, io};
 
+use basic_os::meter;
+use futures_util::FutureExt;
+use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::reconnect::hear_within;
 use crate::{Record, Store, Stream, Voter, follow_peers, frame};
+
+/// The receiver of statuses sends this byte to say that it understands [`frame::EMPTY`] as "unchanged". Earlier releases
+/// neither send nor read it, so with them every status travels whole.
+const ACCEPTS_UNCHANGED: u8 = 1;
 
 /// The time, which a simulation replaces.
 pub type Clock = Box<dyn Fn() -> Instant + Send + Sync>;
@@ -120,13 +127,13 @@ impl<S: Store> Mesh<S> {
         };
         let follow_and_forget = |peer: String| {
             let (this, following) = (self.clone(), follow(peer.clone()));
-            async move {
+            meter::named("statuses from peers", async move {
                 if let Err(error) = following.await {
                     let store = std::any::type_name::<S>();
                     tracing::debug!(%error, peer, store, "no status from a peer");
                 }
                 this.update(|view| view.peers_mut().remove(&peer));
-            }
+            })
         };
         follow_peers(self.members.subscribe(), staying, follow_and_forget).await;
     }
@@ -141,17 +148,27 @@ impl<S: Store> Mesh<S> {
         mut stream: impl Stream,
         mut on_status: impl FnMut(&S),
     ) -> io::Result<()> {
+        timeout(
+            S::SILENCE_MAX,
+            frame::write_encoded(&mut stream, &[ACCEPTS_UNCHANGED]),
+        )
+        .await??;
         while self.members.borrow().contains_key(peer) {
-            let status = hear_within(S::SILENCE_MAX, frame::read(&mut stream)).await??;
-            // Most statuses are heartbeats, from which nothing follows.
-            let mut is_new = true;
-            self.update_silently(|view| is_new = view.peers_mut().get(peer) != Some(&status));
-            if is_new {
-                self.update(|view| view.peers_mut().insert(peer.to_owned(), status));
+            let json = hear_within(S::SILENCE_MAX, frame::read_json(&mut stream)).await??;
+            if !json.is_empty() {
+                self.store_status(peer, serde_json::from_slice(&json)?);
             }
             on_status(&self.view());
         }
         Ok(())
+    }
+
+    fn store_status(&self, peer: &str, status: S::Status) {
+        let mut is_new = true;
+        self.update_silently(|view| is_new = view.peers_mut().get(peer) != Some(&status));
+        if is_new {
+            self.update(|view| view.peers_mut().insert(peer.to_owned(), status));
+        }
     }
 
     /// Sends this node's status until the connection fails. After each, `next_is_due` gets it and the
@@ -165,9 +182,23 @@ impl<S: Store> Mesh<S> {
         next_is_due: impl Fn(S::Status, watch::Receiver<S::Status>) -> F,
     ) -> io::Result<()> {
         let mut statuses = self.status.subscribe();
+        statuses.mark_changed();
+        let mut accepts_unchanged = false;
         loop {
-            let status = statuses.borrow_and_update().clone();
-            timeout(S::SILENCE_MAX, frame::write(stream, &status)).await??;
+            let (status, has_changed) = {
+                let current = statuses.borrow_and_update();
+                (current.clone(), current.has_changed())
+            };
+            if !has_changed && !accepts_unchanged {
+                accepts_unchanged =
+                    matches!(stream.read_u8().now_or_never(), Some(Ok(ACCEPTS_UNCHANGED)));
+            }
+            let message = if accepts_unchanged && !has_changed {
+                frame::EMPTY.to_vec()
+            } else {
+                frame::encode(&status)?
+            };
+            timeout(S::SILENCE_MAX, frame::write_encoded(stream, &message)).await??;
             next_is_due(status, statuses.clone()).await;
         }
     }
@@ -187,3 +218,6 @@ pub fn publish<T: Clone + PartialEq>(channel: &watch::Sender<T>, value: &T) -> b
     }
     is_new
 }
+
+#[cfg(test)]
+mod tests;

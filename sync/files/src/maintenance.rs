@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use basic_os::pace;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -29,7 +30,7 @@ const TOMBSTONE_RETENTION: u64 = 7 * 24 * 3600 * 1_000_000_000;
 pub(crate) async fn run(tree: Arc<Tree>, members: watch::Receiver<Members>) {
     let saving = async {
         loop {
-            sleep(CHECKPOINT_INTERVAL).await;
+            pace::tick(CHECKPOINT_INTERVAL).await;
             let tree = tree.clone();
             // A failure is reported as a problem of the index or of the directory.
             let _ = spawn_blocking(move || {

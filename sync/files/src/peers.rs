@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_os::backoff::Backoff;
+use basic_os::pace;
 use futures_util::future::{join, join_all};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -165,7 +166,7 @@ impl Directories {
     /// would keep this node from fetching the same files elsewhere.
     async fn probe(&self, node: &str) {
         loop {
-            sleep(PROBE_INTERVAL).await;
+            pace::tick(PROBE_INTERVAL).await;
             // Every release responds to it at once.
             let mut call = std::pin::pin!(self.call(node, Request::CatchUp(Vec::new())));
             if timeout(SILENCE_MAX, &mut call).await.is_err() {

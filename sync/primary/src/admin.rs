@@ -132,6 +132,10 @@ impl basic_sql::Primary for Primary {
         view.startup == Startup::Placed && view.own.relaying
     }
 
+    fn writer_changes(&self) -> Option<watch::Receiver<Option<String>>> {
+        Some(self.0.writer.subscribe())
+    }
+
     fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
         self.0.serving.subscribe()
     }

@@ -45,6 +45,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use basic_os::meter;
 use basic_sql::{Connect, DatabaseUrl, Endpoint, Error, Member, Membership};
 use basic_writer::{Mesh, Threads, Voter, publish};
 use tokio::runtime::Handle;
@@ -202,6 +203,8 @@ struct Shared {
     /// Projections of the view, which notify only when they change.
     access: watch::Sender<Access>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
+    writer: watch::Sender<Option<String>>,
+    is_open_writer: watch::Sender<bool>,
     /// Counts what this node's server has sent to clients.
     traffic: AtomicU64,
     activity: Activity,
@@ -221,12 +224,21 @@ impl Primary {
         let quorum = voter.quorum().borrow().clone();
         let access = watch::Sender::default();
         let serving = watch::Sender::new(Some(BTreeSet::new()));
+        let writer = watch::Sender::default();
+        let is_open_writer = watch::Sender::default();
         let on_update = {
+            let writer = writer.clone();
+            let is_open_writer = is_open_writer.clone();
             let access = access.clone();
             let serving = serving.clone();
             move |view: &View| {
                 publish(&access, &view.access());
                 publish(&serving, &Some(view.serving()));
+                publish(&writer, &view.record().map(|it| it.writer.name.clone()));
+                publish(
+                    &is_open_writer,
+                    &(view.own.role == state::status::Role::Open),
+                );
             }
         };
         let view = View::new(config.clone(), quorum, Instant::now());
@@ -243,6 +255,8 @@ impl Primary {
             voter,
             access,
             serving,
+            writer,
+            is_open_writer,
             traffic: AtomicU64::new(0),
             activity: Activity::default(),
             writes: AtomicU64::new(0),
@@ -273,7 +287,7 @@ impl Primary {
         // The reconciler waits for disks and processes, so it must not share a task with the
         // others.
         let mut reconciler = tokio::task::JoinSet::new();
-        reconciler.spawn(async move {
+        reconciler.spawn(meter::named("database reconciler", async move {
             if !primary.0.config.has_server() {
                 primary.update(|view| view.listening = Some(Ok(())));
                 primary
@@ -286,7 +300,7 @@ impl Primary {
                 return tracing::error!("cannot listen on the loopback interface");
             }
             std::future::pending::<()>().await;
-        });
+        }));
         let has_server = self.0.config.has_server();
         tokio::select! {
             _ = reconciler.join_next() => {}

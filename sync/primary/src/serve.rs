@@ -4,6 +4,7 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use basic_os::pace;
 use basic_sql::{Code, Error, Stream};
 use basic_writer::frame::{read, write};
 use tokio::time::timeout;
@@ -57,7 +58,8 @@ impl Primary {
 
     async fn send_statuses(&self, peer: &str, mut stream: Box<dyn Stream>) -> io::Result<()> {
         write(&mut stream, &Ok::<(), Error>(())).await?;
-        let next_is_due = |sent, later| timeout(HEARTBEAT_INTERVAL, self.news(peer, sent, later));
+        let next_is_due =
+            |sent, later| pace::until_tick(HEARTBEAT_INTERVAL, self.news(peer, sent, later));
         self.0.mesh.send_statuses(&mut stream, next_is_due).await
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use basic_os::meter;
 use parking_lot::RwLock;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -196,11 +197,14 @@ pub fn start(
         disk: disk.clone(),
         started,
     };
-    runtime.spawn(verifier.clone().heal(storage.clone(), links.clone()));
+    runtime.spawn(meter::named(
+        "replica repair",
+        verifier.clone().heal(storage.clone(), links.clone()),
+    ));
     let connections = runtime.handle().clone();
     std::thread::Builder::new()
         .name("replication".to_owned())
-        .spawn(move || runtime.block_on(driver.run()))
+        .spawn(move || runtime.block_on(meter::named("replication", driver.run())))
         .map_err(StartError::Thread)?;
     let incoming = Incoming {
         greeting,

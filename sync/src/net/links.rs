@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_os::backoff::Backoff;
+use basic_os::meter;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, ReadHalf, WriteHalf};
@@ -248,10 +249,14 @@ impl PeerConnection {
         };
         let snapshot = Arc::new(AtomicU64::new(0));
         let tasks = [
-            shared.runtime.spawn(task.run_live(live_queue)),
-            shared
-                .runtime
-                .spawn(bulk_task.run_bulk(bulk_queue, snapshot.clone())),
+            shared.runtime.spawn(meter::named(
+                "replication to peers",
+                task.run_live(live_queue),
+            )),
+            shared.runtime.spawn(meter::named(
+                "replication to peers",
+                bulk_task.run_bulk(bulk_queue, snapshot.clone()),
+            )),
         ];
         Self {
             live,

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{Balancer, EndpointSnapshot};
+use basic_os::pace;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The finding needs `BAD_INTERVALS` among the last `INTERVALS`, and no good one.
@@ -105,7 +105,7 @@ impl ErrorRate {
         (this.clone(), async move {
             let mut before = Responses::default();
             loop {
-                sleep(INTERVAL).await;
+                pace::tick(INTERVAL).await;
                 let endpoints = balancer.snapshot(Instant::now());
                 let total = endpoints
                     .iter()

@@ -18,6 +18,7 @@ use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
 use basic_membership::Cluster;
+use basic_os::pace;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -562,7 +563,8 @@ async fn next_due(settings: &JobSettings) -> Timestamp {
     let mut due = settings.due_after(now);
     loop {
         let left = due.and_then(|due| Duration::try_from(due.duration_since(now)).ok());
-        sleep(left.map_or(CLOCK_INTERVAL, |left| left.min(CLOCK_INTERVAL))).await;
+        let next_look = pace::remaining(CLOCK_INTERVAL);
+        sleep(left.map_or(next_look, |left| left.min(next_look))).await;
         if std::mem::replace(&mut now, Timestamp::now()) > now {
             due = settings.due_after(now);
         }

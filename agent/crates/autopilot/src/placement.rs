@@ -11,6 +11,7 @@ use basic_agent_api_types::autopilot::Phase;
 use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
 use basic_membership::{Cluster, Member, MemberState};
+use basic_os::pace;
 use basic_primary::Primary;
 use basic_writer::{Clearance, Lease, Quorum, Version, Voter};
 use futures_util::future::join_all;
@@ -132,7 +133,7 @@ impl Placement {
             loop {
                 let _ = self.lease.subscribe().wait_for(Lease::is_held).await;
                 self.update(Lease::renew);
-                sleep(RENEWAL_INTERVAL).await;
+                pace::tick(RENEWAL_INTERVAL).await;
             }
         };
         let serving = async {

@@ -21,6 +21,7 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_balancer::Target;
 use basic_balancer::probe::{AppHealth, AppState};
+use basic_os::pace;
 use basic_os::unit::{self, Unit};
 use basic_primary::Primary;
 use futures_util::future::join_all;
@@ -381,7 +382,7 @@ impl Supervisor {
         let mut changed = self.context.changed.subscribe();
         loop {
             self.update_health();
-            let _ = timeout(TICK_INTERVAL, changed.changed()).await;
+            let _ = pace::until_tick(TICK_INTERVAL, changed.changed()).await;
         }
     }
 

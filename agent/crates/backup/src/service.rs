@@ -136,6 +136,10 @@ impl Node {
 }
 
 impl CurrentBackups {
+    pub(crate) fn changes(&self) -> watch::Receiver<Option<Arc<Backups>>> {
+        self.0.clone()
+    }
+
     pub fn get(&self) -> Option<Arc<Backups>> {
         self.0.borrow().clone()
     }

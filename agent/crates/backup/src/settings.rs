@@ -11,6 +11,7 @@ use std::time::Duration;
 use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
 use basic_agent_control::generation::Generation;
 use basic_agent_wiring::choices::{self, Choices, SITE_FILE};
+use basic_os::pace;
 use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -51,7 +52,7 @@ pub(crate) async fn keep(
             continue;
         }
         while !settings.has_changed().unwrap_or(false) && stamps(&files).await == before {
-            sleep(INTERVAL).await;
+            pace::tick(INTERVAL).await;
         }
     }
 }

@@ -25,9 +25,10 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use basic_membership::{Cluster, Members};
+use basic_os::pace;
 use basic_sync::net::Handle;
 use parking_lot::Mutex;
-use tokio::time::{Duration, MissedTickBehavior, interval};
+use tokio::time::Duration;
 use tracing::{error, info, warn};
 
 use basic_agent_api_types::millis;
@@ -86,10 +87,8 @@ impl ClockGuard {
     /// Samples the clock offsets until the agent stops.
     pub async fn watch(self, cluster: Cluster, replica: Handle) {
         let mut detector = SkewDetector::default();
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
+            pace::tick(LOOK).await;
             let stalled = cluster.diagnostics().removals_held;
             let now = Reading {
                 wall_ms: millis(SystemTime::now()),

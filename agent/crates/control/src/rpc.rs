@@ -12,6 +12,7 @@ use std::{fmt, io};
 use basic_agent_peer::framing::{read_frame, write_frame};
 use basic_agent_peer::{Connector, Incoming, PeerStream, Protocol};
 use basic_membership::{Cluster, Member, MemberState, NodeId};
+use basic_os::meter;
 use dashmap::DashMap;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
@@ -154,7 +155,10 @@ impl Rpc {
             if calls.len() >= CALLS_MAX {
                 calls.join_next().await;
             }
-            calls.spawn(self.clone().respond(opened));
+            calls.spawn(meter::named(
+                "calls from peers",
+                self.clone().respond(opened),
+            ));
         }
     }
 

@@ -16,9 +16,11 @@ use basic_agent_control::owner;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_membership::{Cluster, NodeId};
+use basic_os::pace;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::domains::AWAIT_DOMAIN;
@@ -54,7 +56,7 @@ pub struct Acme {
     pub(crate) advice: Mutex<HashMap<String, Advice>>,
     pub(crate) rpc: Rpc,
     cluster: Cluster,
-    added: Mutex<BTreeMap<String, Added>>,
+    added: watch::Sender<BTreeMap<String, Added>>,
     state: Mutex<State>,
     /// By domain, the record that is being served, or why the stored one is not.
     loaded: Mutex<HashMap<String, Result<Issued, String>>>,
@@ -93,7 +95,7 @@ impl Acme {
             ports: OnceLock::new(),
             survey: Mutex::default(),
             advice: Mutex::default(),
-            added: Mutex::default(),
+            added: watch::Sender::default(),
             store: Store::new(&config, records, keys),
             config,
             authority,
@@ -155,7 +157,7 @@ impl Acme {
         loop {
             self.load();
             // The key that decrypts a certificate is in another table, and may arrive later.
-            let _ = timeout(CALL_TIMEOUT, changes.changed()).await;
+            let _ = pace::until_tick(CALL_TIMEOUT, changes.changed()).await;
         }
     }
 
@@ -183,7 +185,7 @@ impl Acme {
                 }
                 *self.state.lock() = State::Idle;
             }
-            sleep(INTERVAL).await;
+            self.next_round(INTERVAL).await;
         }
     }
 
@@ -194,12 +196,28 @@ impl Acme {
 
     /// Whether `domain` is one of this node's.
     pub fn has(&self, domain: &str) -> bool {
-        self.is_configured(domain) || self.added.lock().contains_key(domain)
+        self.is_configured(domain) || self.added.borrow().contains_key(domain)
+    }
+
+    /// Waits for the next tick, and then for as long as there is no domain.
+    pub(crate) async fn next_round(&self, interval: Duration) {
+        pace::tick(interval).await;
+        self.until_used().await;
+    }
+
+    pub(crate) async fn until_used(&self) {
+        if self.config.domains.is_empty() {
+            let _ = self
+                .added
+                .subscribe()
+                .wait_for(|added| !added.is_empty())
+                .await;
+        }
     }
 
     /// Those of the settings, and then the added ones.
     pub(crate) fn domains(&self) -> Vec<String> {
-        let added = self.added.lock();
+        let added = self.added.borrow();
         let added = added.keys().filter(|domain| !self.is_configured(domain));
         self.config.domains.iter().chain(added).cloned().collect()
     }
@@ -213,7 +231,7 @@ impl Acme {
     /// Whether this node may ask its authority about `domain`.
     fn orders(&self, domain: &str) -> bool {
         let is_own = |added: &Added| added.authority == self.store.authority;
-        self.is_configured(domain) || self.added.lock().get(domain).is_some_and(is_own)
+        self.is_configured(domain) || self.added.borrow().get(domain).is_some_and(is_own)
     }
 
     /// When the next attempt may begin.
@@ -274,7 +292,7 @@ impl Acme {
         let ports = self.ports.get();
         if ports.is_some_and(|ports| !ports.is_witness) {
             match self.store.added() {
-                Ok(added) => *self.added.lock() = added,
+                Ok(added) => drop(self.added.send_replace(added)),
                 Err(error) => warn!(
                     error = describe(&error),
                     "cannot read the cluster's domains"

@@ -11,7 +11,6 @@ use instant_acme::CertificateIdentifier;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, Der};
 use serde_json::Value;
-use tokio::time::sleep;
 use tracing::debug;
 use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
@@ -80,7 +79,7 @@ impl Acme {
                     self.update_advice(domain, &issued).await;
                 }
             }
-            sleep(INTERVAL).await;
+            self.next_round(INTERVAL).await;
         }
     }
 

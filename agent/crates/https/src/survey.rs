@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{Finding, Kind};
+use basic_os::pace;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 use crate::CALL_TIMEOUT;
 use crate::duty::Acme;
@@ -123,11 +123,12 @@ impl Acme {
             let is_recent = last.is_some_and(|last| last.elapsed() < INTERVAL_LONG);
             if domains.is_empty() {
                 *self.survey.lock() = Survey::default();
+                self.until_used().await;
             } else if !(is_complete && is_recent) {
                 self.take_survey().await;
                 last = Some(Instant::now());
             }
-            sleep(INTERVAL_SHORT).await;
+            pace::tick(INTERVAL_SHORT).await;
         }
     }
 }

@@ -9,11 +9,12 @@ use basic_agent_api_types::candidacy::Duty;
 use basic_agent_control::conditions::Conditions;
 use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
+use basic_os::pace;
 use basic_primary::Primary;
 use basic_sql::{Acknowledgement, Database, Member, Membership, Permit, Stream};
 use basic_sync::net::Handle;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::debug;
 
 use super::writer::for_client;
@@ -25,6 +26,8 @@ use basic_agent_peer::{Connector, Incoming, Protocol};
 /// The key of the record that holds [`basic_sql::Remembered`].
 pub(super) const WRITER: &str = "writer";
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+/// The id offsets that a database allows have no signal.
+const ID_OFFSETS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting proxy waits to learn which nodes serve.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -97,20 +100,24 @@ pub fn open_with(
                 false => membership(&database, &conditions, &records),
             });
         };
-        let following_records = async {
-            let mut stored = records.changes(System::Database);
+        let following_database = async {
+            let mut writer = database.writer_changes();
             loop {
-                stored.changed().await;
+                tokio::select! {
+                    Ok(()) = writer.changed() => {}
+                    () = pace::tick(ID_OFFSETS_INTERVAL), if !is_shared => {}
+                    else => std::future::pending().await,
+                }
                 apply();
             }
         };
         tokio::select! {
             // The members must be known before the database decides whether it is alone.
             biased;
-            () = stores::follow_conditions(&conditions, apply) => {}
-            () = following_records => {}
+            () = stores::follow_conditions(&conditions, &records, apply) => {}
+            () = following_database => {}
             () = keep_records(&database, &conditions, &replica, &records), if !is_shared => {}
-            () = stores::serve(incoming, |_, stream| Some(database.clone().serve(stream))) => {}
+            () = stores::serve("database for peers", incoming, |_, stream| Some(database.clone().serve(stream))) => {}
             () = replicating => {}
         }
     };
@@ -174,7 +181,7 @@ async fn keep_records(
         if let Err(error) = stored.await {
             debug!(%error, "cannot store the database records");
         }
-        sleep(REFRESH_INTERVAL).await;
+        pace::tick(REFRESH_INTERVAL).await;
     }
 }
 

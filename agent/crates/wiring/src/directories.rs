@@ -92,7 +92,7 @@ pub fn open_with(
     let directories = Directories::with_sqlite(settings, connect, sqlite)?;
     let (handle, cluster, incoming) = (directories.clone(), cluster.clone(), rpc.accept(METHOD));
     let task = async move {
-        let serving = stores::serve(incoming, |peer, stream| {
+        let serving = stores::serve("directories for peers", incoming, |peer, stream| {
             stream.allow_unread_data().ok()?;
             Some(directories.clone().serve(peer, stream))
         });
@@ -111,7 +111,7 @@ pub fn open_with(
         };
         tokio::select! {
             biased;
-            () = stores::follow_members(&cluster, apply) => {}
+            () = stores::follow_members(&cluster, Some(&records), apply) => {}
             () = following_votes => {}
             () = serving => {}
             Err(error) = directories.run() => error!(%error, "cannot replicate the directories"),

@@ -167,7 +167,13 @@ impl Generations {
     /// Returns once a peer has shown that the agent must start again.
     pub async fn changed(&self) -> Change {
         let asking = async {
+            let mut members = self.cluster.watch();
             loop {
+                // A node that hears no other goes on, because its seeds' names may resolve differently.
+                while self.has_company()
+                    && self.missing().await.is_empty()
+                    && members.changed().await.is_ok()
+                {}
                 sleep(ASK_INTERVAL).await;
                 if let Some(change) = self.ask().await {
                     return change;
@@ -228,6 +234,13 @@ impl Generations {
             let _ = std::fs::remove_file(&self.roster);
         }
         IS_RESTART_WANTED.store(true, Ordering::Relaxed);
+    }
+
+    fn has_company(&self) -> bool {
+        self.cluster
+            .members()
+            .iter()
+            .any(|it| !it.is_self && it.is_present())
     }
 
     /// The addresses of the members that do not gossip, and the seeds of a node that hears none.

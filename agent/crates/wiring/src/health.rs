@@ -6,9 +6,10 @@ use basic_agent_api_types::app_reason::AppReason;
 pub use basic_agent_api_types::millis;
 use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Cluster, Member};
+use basic_os::pace;
 use basic_sync::net::Handle;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 /// How often to look for changes that send no notification.
@@ -31,10 +32,15 @@ pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) 
             warn!(%error, "the health of the app could not be announced");
         }
         // The probe only signals a new verdict, but the cause can change under the same one.
+        let interval = if found.is_healthy() {
+            Duration::MAX
+        } else {
+            POLL_INTERVAL
+        };
         loop {
-            match timeout(POLL_INTERVAL, health.changed()).await {
+            match pace::until_tick(interval, health.changed()).await {
                 Ok(Err(_)) => std::future::pending().await,
-                Err(_) if found.is_healthy() || health.borrow().last_error == found.last_error => {}
+                Err(_) if health.borrow().last_error == found.last_error => {}
                 _ => break,
             }
         }
@@ -84,7 +90,7 @@ pub async fn announced_healthy(cluster: &Cluster) {
 /// Announces whether this node refuses writes, for `status` on the other nodes.
 pub async fn announce_writes(cluster: Cluster, replica: Handle) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        pace::tick(POLL_INTERVAL).await;
         let disk = replica.disk();
         let refused =
             disk.stuck.is_some() || disk.failure.is_some() || replica.writes_refused().is_some();

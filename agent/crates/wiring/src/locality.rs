@@ -14,9 +14,9 @@ use basic_agent_peer::Connector;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_balancer::{Balancer, EndpointId};
 use basic_membership::Cluster;
+use basic_os::pace;
 use basic_writer::Voter;
 use tokio::sync::watch;
-use tokio::time::sleep;
 use tracing::info;
 
 /// Hosts with a shorter round trip share the load evenly.
@@ -107,7 +107,7 @@ impl Locality {
                     last = seen;
                 }
             }
-            sleep(MEASURE_INTERVAL).await;
+            pace::tick(MEASURE_INTERVAL).await;
         }
     }
 

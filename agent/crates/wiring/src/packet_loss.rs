@@ -7,6 +7,7 @@ use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_peer::Connector;
 use basic_membership::MemberState;
+use basic_os::pace;
 use basic_writer::Voter;
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -28,7 +29,7 @@ const PEERS: usize = 2;
 pub async fn watch(voter: Voter, connector: Connector, conditions: Conditions) {
     let mut was_lossy = false;
     loop {
-        sleep(INTERVAL).await;
+        pace::tick(INTERVAL).await;
         let quorum = voter.quorum().borrow().clone();
         if !was_lossy && (voter.echoed().elapsed() < ECHO_AGE_MAX || !quorum.has_majority()) {
             continue;

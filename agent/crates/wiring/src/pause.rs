@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use basic_agent_control::records::{RecordError, Records, Table};
+use basic_os::pace;
 use basic_writer::Voter;
-use tokio::time::timeout;
 
 use crate::health::millis;
 
@@ -31,8 +31,14 @@ pub async fn set(records: &Records, time: Duration) -> Result<(), RecordError> {
 pub async fn follow(records: Records, voter: Voter) {
     let mut changes = records.changes(TABLE);
     loop {
-        let found = records.find::<u64>(TABLE, KEY).unwrap_or_default();
-        voter.set_paused(found.is_some_and(|(end, _)| end > millis(SystemTime::now())));
-        let _ = timeout(Duration::from_secs(1), changes.changed()).await;
+        let found = records.find::<u64>(TABLE, KEY);
+        let is_paused = matches!(found, Ok(Some((end, _))) if end > millis(SystemTime::now()));
+        voter.set_paused(is_paused);
+        if is_paused || found.is_err() {
+            // The end is a time of the wall clock, which may be set.
+            let _ = pace::until_tick(Duration::from_secs(1), changes.changed()).await;
+        } else {
+            changes.changed().await;
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
@@ -12,6 +13,7 @@ use basic_agent_peer::Incoming;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
 use basic_membership::Cluster;
+use basic_os::pace;
 use basic_primary::HostReport;
 use basic_primary::{Launcher, Primary};
 use basic_sql::Membership;
@@ -23,6 +25,8 @@ use crate::{database, isolation, multiplex, stores};
 
 const METHOD: &str = "primary.1";
 const CLIENTS_METHOD: &str = "primary.clients.1";
+/// How often the state of this node's files, and that of a restore, are turned into conditions.
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of the server or the SQLite file; `None` unless the topology is `primary`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
@@ -148,24 +152,39 @@ impl OpenedPrimary {
         } = self;
         let cluster = conditions.cluster();
         let apply = || inform(&primary, &conditions, duty, &records, directories.as_ref());
-        let following_lag = async {
-            while let Some(directories) = &directories {
-                directories.lag_begins().await;
+        let observing = async {
+            loop {
+                let lag_begins = async {
+                    match &directories {
+                        Some(directories) => directories.lag_begins().await,
+                        None => std::future::pending().await,
+                    }
+                };
+                let _ = pace::until_tick(OBSERVATION_INTERVAL, lag_begins).await;
                 apply();
             }
-            std::future::pending::<()>().await;
         };
         let next_runtime = || primary.next_runtime();
-        let serving = stores::serve_on(next_runtime, incoming, |peer, stream| {
-            stream.allow_unread_data().ok()?;
-            Some(primary.clone().serve(peer, stream))
-        });
-        let serving_clients = stores::serve_on(next_runtime, incoming_clients, |peer, socket| {
-            socket.limit_unsent_data().ok()?;
-            let primary = primary.clone();
-            let serve = move |stream| primary.clone().serve(peer.clone(), stream);
-            Some(multiplex::serve(socket, serve))
-        });
+        let serving = stores::serve_on(
+            "database server for peers",
+            next_runtime,
+            incoming,
+            |peer, stream| {
+                stream.allow_unread_data().ok()?;
+                Some(primary.clone().serve(peer, stream))
+            },
+        );
+        let serving_clients = stores::serve_on(
+            "database server for peers",
+            next_runtime,
+            incoming_clients,
+            |peer, socket| {
+                socket.limit_unsent_data().ok()?;
+                let primary = primary.clone();
+                let serve = move |stream| primary.clone().serve(peer.clone(), stream);
+                Some(multiplex::serve(socket, serve))
+            },
+        );
         let releasing = async {
             if let Some(seed) = seed {
                 isolation::await_seed(&seed, cluster, own).await;
@@ -177,8 +196,8 @@ impl OpenedPrimary {
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
             biased;
-            () = stores::follow_conditions(&conditions, apply) => {}
-            () = following_lag => {}
+            () = stores::follow_conditions(&conditions, &records, apply) => {}
+            () = observing => {}
             () = releasing => {}
             () = serving => {}
             () = serving_clients => {}

@@ -115,18 +115,22 @@ impl RedisNode {
                 let is_drained = conditions.candidacy(Duty::Redis).rank < Rank::Fit;
                 redis.set_members(database::others(&cluster, &records), is_drained);
             };
-            let serving = stores::serve(incoming, |peer, stream| {
+            let serving = stores::serve("Redis for peers", incoming, |peer, stream| {
                 stream.allow_unread_data().ok()?;
                 Some(redis.clone().serve(peer, stream))
             });
             let next_runtime = || redis.next_runtime();
-            let serving_clients =
-                stores::serve_on(next_runtime, incoming_clients, |peer, socket| {
+            let serving_clients = stores::serve_on(
+                "Redis for peers",
+                next_runtime,
+                incoming_clients,
+                |peer, socket| {
                     socket.limit_unsent_data().ok()?;
                     let redis = redis.clone();
                     let serve = move |stream| redis.clone().serve(peer.clone(), stream);
                     Some(multiplex::serve(socket, serve))
-                });
+                },
+            );
             let discovering = async {
                 is_starting.notified().await;
                 if let Some(seed) = seed {
@@ -139,7 +143,7 @@ impl RedisNode {
             tokio::select! {
                 biased;
                 () = discovering => {}
-                () = stores::follow_members(&cluster, set_members) => {}
+                () = stores::follow_conditions(&conditions, &records, set_members) => {}
                 () = pause::follow(records.clone(), voter) => {}
                 () = voting => {}
                 () = serving => {}

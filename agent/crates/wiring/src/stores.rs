@@ -1,42 +1,57 @@
 //! What the voter and every replicated store need of the agent: the members, and their connections.
 
-use std::time::Duration;
-
 use basic_agent_control::conditions::Conditions;
+use basic_agent_control::records::{Changes, Records, System};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::{Incoming, PeerStream};
 use basic_membership::Cluster;
+use basic_os::meter;
+use basic_os::pace;
 use basic_sql::{Connect, Stream};
+use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use crate::multiplex;
 
-/// The roster has no signal.
-const ROSTER_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Calls `apply` at once, and whenever the members may have changed. Never returns.
-pub(crate) async fn follow_members(cluster: &Cluster, mut apply: impl FnMut()) {
+/// Calls `apply` at once, and whenever the members, the roster, or the records of removals and witnesses change. Never
+/// returns.
+pub(crate) async fn follow_members(
+    cluster: &Cluster,
+    records: Option<&Records>,
+    mut apply: impl FnMut(),
+) {
     let mut members = cluster.watch();
+    let mut removals = records.map(|it| it.changes(System::Members));
+    let mut witnesses = records.map(|it| it.changes(System::Database));
     loop {
         apply();
-        if let Ok(Err(_)) = timeout(ROSTER_INTERVAL, members.changed()).await {
-            return std::future::pending().await;
+        tokio::select! {
+            Ok(()) = members.changed() => {}
+            Some(()) = OptionFuture::from(removals.as_mut().map(Changes::changed)) => {}
+            Some(()) = OptionFuture::from(witnesses.as_mut().map(Changes::changed)) => {}
+            () = pace::tick(pace::SAFETY_INTERVAL) => {}
         }
     }
 }
 
 /// Like [`follow_members`], and also whenever this node's conditions change.
-pub(crate) async fn follow_conditions(conditions: &Conditions, apply: impl Fn()) {
+pub(crate) async fn follow_conditions(
+    conditions: &Conditions,
+    records: &Records,
+    apply: impl Fn(),
+) {
     let mut changes = conditions.changes();
     let following = async {
         while changes.changed().await.is_ok() {
             apply();
         }
     };
-    tokio::join!(follow_members(conditions.cluster(), &apply), following);
+    tokio::join!(
+        follow_members(conditions.cluster(), Some(records), &apply),
+        following
+    );
 }
 
 /// Opens connections whose reader may pause for long, as that of a relayed client does.
@@ -72,14 +87,16 @@ pub(crate) fn connect_clients(
 
 /// Serves each connection in a task, which ends when this is dropped.
 pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
+    name: &'static str,
     incoming: mpsc::Receiver<Incoming>,
     serve: impl Fn(String, Box<PeerStream>) -> Option<F>,
 ) {
-    serve_on(Handle::current, incoming, serve).await;
+    serve_on(name, Handle::current, incoming, serve).await;
 }
 
 /// The same, on the runtime that `next_runtime` chooses for each.
 pub(crate) async fn serve_on<F: Future<Output = ()> + Send + 'static>(
+    name: &'static str,
     next_runtime: impl Fn() -> Handle,
     mut incoming: mpsc::Receiver<Incoming>,
     serve: impl Fn(String, Box<PeerStream>) -> Option<F>,
@@ -92,7 +109,7 @@ pub(crate) async fn serve_on<F: Future<Output = ()> + Send + 'static>(
         // If this fails, each packet first wakes the thread that has accepted the connection.
         let _ = opened.stream.move_to_current_runtime();
         if let Some(serving) = serve(opened.peer.into_string(), Box::new(opened.stream)) {
-            connections.spawn(serving);
+            connections.spawn(meter::named(name, serving));
         }
     }
 }

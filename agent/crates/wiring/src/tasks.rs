@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::future::Future;
 
+use basic_os::meter;
 use tokio::runtime::Handle;
 use tokio::task::{Id, JoinError, JoinSet};
 
@@ -35,7 +36,7 @@ pub struct Tasks {
 impl Tasks {
     /// Starts a task.
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let id = self.running.spawn(task).id();
+        let id = self.running.spawn(meter::named(name, task)).id();
         self.names.insert(id, name);
     }
 
@@ -46,7 +47,10 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let id = self.running.spawn_on(task, runtime).id();
+        let id = self
+            .running
+            .spawn_on(meter::named(name, task), runtime)
+            .id();
         self.names.insert(id, name);
     }
 

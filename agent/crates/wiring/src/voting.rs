@@ -3,7 +3,7 @@
 use std::io;
 use std::num::NonZeroUsize;
 use std::path::{PathBuf, absolute};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, Settings};
@@ -12,6 +12,7 @@ use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
 use basic_membership::{Cluster, MemberState};
+use basic_os::meter;
 use basic_os::reserved::ReservedFile;
 use basic_writer::{Connect, Members, Register, Stream, Threads, Voter};
 use tokio::sync::mpsc;
@@ -148,7 +149,7 @@ impl Ballot {
         let server = voter.clone();
         let voting = async move {
             tokio::select! {
-                () = stores::serve(incoming, |peer, stream| Some(server.clone().serve(peer, stream))) => {}
+                () = stores::serve("votes", incoming, |peer, stream| Some(server.clone().serve(peer, stream))) => {}
                 () = running => {}
                 // The task below reads records, so a hung disk may block it.
                 () = server.watch_disks(disks) => {}
@@ -158,7 +159,7 @@ impl Ballot {
             tokio::select! {
                 // A leader that knew no members would take the absent voters for gone.
                 biased;
-                () = stores::follow_members(&cluster, || voter.set_members(members(&cluster, records.as_ref()))) => {}
+                () = stores::follow_members(&cluster, records.as_ref(), || voter.set_members(members(&cluster, records.as_ref()))) => {}
                 () = on_own_thread(voting) => {}
             }
         };
@@ -166,11 +167,11 @@ impl Ballot {
     }
 }
 
-/// A heartbeat then wakes one thread, and no other work of the agent delays it.
+/// A heartbeat then wakes one thread, and no other work of the agent delays it. All voters share that thread.
 async fn on_own_thread(voting: impl Future<Output = ()> + Send + 'static) {
-    let thread = Threads::new("votes", NonZeroUsize::MIN);
+    static THREAD: LazyLock<Threads> = LazyLock::new(|| Threads::new("votes", NonZeroUsize::MIN));
     let mut task = JoinSet::new();
-    task.spawn_on(voting, &thread.next_runtime());
+    task.spawn_on(meter::named("votes", voting), &THREAD.next_runtime());
     task.join_next().await;
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use basic_agent_control::records::{Records, System};
 use basic_membership::{Cluster, Incarnation, MemberState, NodeId, RosterEntry};
-use tokio::time::sleep;
+use basic_os::pace;
 use tracing::debug;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub async fn announce(cluster: Cluster, records: Records) {
             // A failing store has findings of its own.
             debug!(%error, "cannot store the witness record");
         }
-        sleep(REFRESH_INTERVAL).await;
+        pace::tick(REFRESH_INTERVAL).await;
     }
 }
 

@@ -16,6 +16,7 @@ use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_membership::Cluster;
 use basic_primary::{Permit, Primary};
 use basic_sql::{Code, Consent, Database, Error, Override, Primary as _, Topology};
+use tokio::sync::watch;
 
 use self::candidates::choose_successor;
 use crate::redis::RedisNode;
@@ -78,6 +79,15 @@ impl Writer {
     /// The Redis that follows this writer.
     pub fn redis(&self) -> &RedisNode {
         &self.redis
+    }
+
+    /// The writer's name, as it changes. `None` if this cluster never has one.
+    #[doc(hidden)]
+    pub fn changes(&self) -> Option<watch::Receiver<Option<String>>> {
+        match &self.bare {
+            Some(bare) => bare.writer_changes(),
+            None => self.database.as_ref().map(Database::writer_changes),
+        }
     }
 
     /// Who the writer is.

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 use self::launch::Launch;
 use crate::lines::Lines;
+use crate::meter;
 use crate::program::{Program, is_setting};
 use crate::unit::Unit;
 
@@ -176,9 +177,9 @@ impl Process {
         if let Some(mut lease) = lease {
             let mut socket =
                 std::os::unix::net::UnixStream::from(socket.as_fd().try_clone_to_owned()?);
-            renewing.spawn(async move {
+            renewing.spawn(meter::named("lease renewals", async move {
                 while lease.changed().await.is_ok() && socket.write_all(&[reaper::RENEW]).is_ok() {}
-            });
+            }));
         }
         Ok(Self {
             reaper,

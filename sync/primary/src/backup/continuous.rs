@@ -25,6 +25,12 @@ impl Primary {
         self.view().own.role == Role::Open
     }
 
+    /// Waits until [`Primary::is_open_writer`] holds.
+    #[doc(hidden)]
+    pub async fn until_open_writer(&self) {
+        let _ = self.0.is_open_writer.subscribe().wait_for(|it| *it).await;
+    }
+
     /// Whether this node is the writer, and another could take the role over.
     #[doc(hidden)]
     pub fn can_hand_over(&self) -> bool {

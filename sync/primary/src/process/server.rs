@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use basic_os::meter;
 use basic_sql::{Code, Error};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -65,7 +66,9 @@ impl Process {
         let is_starting = launch.is_starting.clone();
         let (exited, exit) = watch::channel(None);
         let running = launcher(launch);
-        tokio::spawn(async move { exited.send_replace(Some(running.await)) });
+        tokio::spawn(meter::named("server processes", async move {
+            exited.send_replace(Some(running.await))
+        }));
         let stop = Arc::new(stop.drop_guard());
         Self {
             stop,

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_os::pace;
 use basic_sql::{Code, Error};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -262,7 +263,7 @@ impl Reconciler {
     /// Returns if this standby has applied something that the writer never reports.
     async fn until_ahead_of(&self, source: &str) {
         loop {
-            sleep(MAINTENANCE_INTERVAL).await;
+            pace::tick(MAINTENANCE_INTERVAL).await;
             let applied = self.primary.found(|view| view.own.applied.clone()).await;
             // Only a writer with standbys reports fresh observations.
             let may_have_it = |view: &View| {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use basic_os::pace;
 use basic_sql::State;
 use futures_util::TryFutureExt as _;
 use tokio::time::{sleep, timeout};
@@ -105,7 +106,7 @@ impl Primary {
             tokio::select! {
                 () = self.until(is_due) => {}
                 () = self.0.activity.resumed(), if is_idle => {}
-                () = sleep(if is_idle { IDLE_INTERVAL } else { interval }) => {}
+                () = sleep(if is_idle { pace::remaining(IDLE_INTERVAL) } else { interval }) => {}
             }
         }
     }

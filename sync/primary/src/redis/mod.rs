@@ -50,11 +50,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use basic_os::meter;
+use basic_os::pace;
 use basic_sql::{Connect, Failover, Member, Report};
 use basic_writer::{Mesh, Threads, Voter, publish};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
 use self::handover::Stage;
@@ -185,7 +187,7 @@ impl Redis {
     /// Runs the node until the future is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.
     pub async fn run(&self, cluster: Option<Voter>) {
         let mut reconciler = JoinSet::new();
-        reconciler.spawn(self.clone().reconcile());
+        reconciler.spawn(meter::named("Redis reconciler", self.clone().reconcile()));
         tokio::select! {
             _ = reconciler.join_next() => {}
             () = self.0.mesh.follow_voter(&self.0.voter, || {}) => {}
@@ -256,7 +258,7 @@ impl Redis {
     async fn tick(&self) {
         if *self.0.is_at_rest.borrow() {
             let mut is_at_rest = self.0.is_at_rest.subscribe();
-            let _ = timeout(REST_INTERVAL, is_at_rest.wait_for(|it| !it)).await;
+            let _ = pace::until_tick(REST_INTERVAL, is_at_rest.wait_for(|it| !it)).await;
         } else {
             sleep(TICK).await;
         }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::pace;
 use basic_sql::Stream;
 use basic_writer::Version;
 use basic_writer::frame::{read, write};
@@ -160,7 +161,7 @@ impl Redis {
             } else if sent.is_leading {
                 sleep(WRITER_STATUS_DELAY).await;
             }
-            let _ = timeout(HEARTBEAT_INTERVAL, later.changed()).await;
+            let _ = pace::until_tick(HEARTBEAT_INTERVAL, later.changed()).await;
         };
         self.0.mesh.send_statuses(&mut stream, next_is_due).await
     }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use basic_os::pace;
 use basic_sql::{Code, Error};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -180,14 +181,16 @@ impl Redis {
     /// Distinguishes a server that is stopped from one that is busy.
     async fn watch_process(&self, id: Option<i32>) -> Result<Infallible> {
         loop {
-            sleep(WATCH_INTERVAL).await;
+            pace::tick(WATCH_INTERVAL).await;
             let seen = self.view().local.observation.as_ref().map(|it| it.at);
             let is_suspended =
                 match id.filter(|_| seen.is_none_or(|at| at.elapsed() > WATCH_INTERVAL)) {
                     Some(id) => blocking(move || is_suspended(id)).await?,
                     None => false,
                 };
-            self.update(|view| view.local.is_suspended = is_suspended);
+            if self.view().local.is_suspended != is_suspended {
+                self.update(|view| view.local.is_suspended = is_suspended);
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use basic_os::pace;
 use basic_sql::{Code, Error};
 use basic_writer::Version;
 use tokio::task::yield_now;
@@ -250,7 +251,7 @@ impl<'a> Reconciler<'a> {
             view.local.users = users.to_hex()[..16].to_owned();
             view.local.warnings = warnings;
         });
-        self.next_check = Instant::now() + CHECK_INTERVAL;
+        self.next_check = Instant::now() + pace::remaining(CHECK_INTERVAL);
         self.record_offset().await
     }
 

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::task::Poll;
 
+use basic_os::meter;
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
 use basic_writer::frame::{read, write};
@@ -186,7 +187,7 @@ async fn on_own_task(
         Some(tunnel) => tunnel.as_mut().poll(context),
         None => Poll::Ready(Ok(())),
     });
-    task.spawn_on(running, &runtime);
+    task.spawn_on(meter::named("database tunnels", running), &runtime);
     task.join_next().await.unwrap_or(Ok(Ok(())))?
 }
 

@@ -36,6 +36,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use basic_os::pace;
 use basic_writer::{Clock, Mesh, Voter, publish};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -97,6 +98,7 @@ struct Shared {
     barrier: OnceLock<Barrier>,
     mesh: Arc<Mesh<View>>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
+    writer: watch::Sender<Option<String>>,
     jobs: mpsc::SyncSender<Job>,
     worker: Arc<OnceLock<Thread>>,
     stopped: AtomicBool,
@@ -142,10 +144,13 @@ impl Database {
         let config = Arc::new(config);
         let (jobs, queue) = mpsc::sync_channel(JOBS_MAX);
         let (serving, worker) = (watch::Sender::default(), Arc::<OnceLock<Thread>>::default());
+        let writer = watch::Sender::default();
         let on_update = {
+            let writer = writer.clone();
             let (serving, worker) = (serving.clone(), worker.clone());
             move |view: &View| {
                 publish(&serving, &view.serving());
+                publish(&writer, &view.own.writer().map(str::to_owned));
                 if let Some(worker) = worker.get()
                     && view.fencing.election.preparing().is_some()
                 {
@@ -162,6 +167,7 @@ impl Database {
             primary: primary.map(OnceLock::from).unwrap_or_default(),
             barrier: OnceLock::new(),
             serving,
+            writer,
             jobs,
             worker,
             stopped: AtomicBool::new(false),
@@ -228,6 +234,14 @@ impl Database {
     /// The nodes whose application may be sent requests; `None` means all.
     pub fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
         (self.primary()).map_or_else(|| self.0.serving.subscribe(), |primary| primary.serving())
+    }
+
+    /// The writer of [`Database::report`], as it changes.
+    #[doc(hidden)]
+    pub fn writer_changes(&self) -> watch::Receiver<Option<String>> {
+        self.primary()
+            .and_then(Primary::writer_changes)
+            .unwrap_or_else(|| self.0.writer.subscribe())
     }
 
     /// What the agent should store for the cluster, if this node is the writer.
@@ -334,12 +348,15 @@ impl Database {
     async fn watch_for_stalls(&self) {
         let mut idle = None;
         loop {
-            sleep(Duration::from_secs(1)).await;
+            pace::tick(Duration::from_secs(1)).await;
             if self.0.config.url.dialect().is_embedded() {
                 return std::future::pending().await;
             }
             let (config, db) = (self.0.config.clone(), idle.take());
             if self.captures_nothing() {
+                drop(db);
+                self.until(|view| view.sink_tables.as_ref().is_some_and(|it| !it.is_empty()))
+                    .await;
                 continue;
             }
             let mut ping = std::pin::pin!(blocking(move || {

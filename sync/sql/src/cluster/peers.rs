@@ -4,11 +4,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::pace;
 use basic_writer::frame;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use super::hold::Flushes;
 use super::view::{Status, View};
@@ -47,7 +47,7 @@ impl Database {
                         true => HEARTBEAT_UNUSED,
                         false => HEARTBEAT,
                     };
-                    let _ = timeout(interval, changes.changed()).await;
+                    let _ = pace::until_tick(interval, changes.changed()).await;
                 };
                 let sending = self.0.mesh.send_statuses(&mut connection.0, next_is_due);
                 return sending.await.map_err(broken);

@@ -24,6 +24,10 @@ pub trait Primary: Send + Sync {
     fn failover(&self) -> Failover;
     fn is_ready(&self) -> bool;
     fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>>;
+    #[doc(hidden)]
+    fn writer_changes(&self) -> Option<watch::Receiver<Option<String>>> {
+        None
+    }
     /// Identifies the writer's database among all that were ever founded.
     fn cluster(&self) -> Option<u64>;
     async fn started(&self);

@@ -3,7 +3,7 @@
 use std::iter::Peekable;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::super::{Finish, StoreError, Table, Writer};
 use super::log::Log;
@@ -162,15 +162,19 @@ impl Shared {
         }
         loop {
             let memtables = self.memtables();
-            let old = |since: Instant| since.elapsed() >= ACTIVE_AGE_MAX;
+            // A write that comes during this wait is not due before its end.
+            let age = memtables
+                .active_since
+                .map_or(Duration::ZERO, |since| since.elapsed());
             let due = memtables.frozen.is_some()
                 || memtables.active.bytes() >= ACTIVE_BYTES_MAX
-                || memtables.active_since.is_some_and(old);
+                || age >= ACTIVE_AGE_MAX;
             drop(memtables);
             if due || checkpoints.stopping || checkpoints.wanted {
                 return checkpoints.stopping;
             }
-            self.changed.wait_for(&mut checkpoints, POLL_INTERVAL);
+            self.changed
+                .wait_for(&mut checkpoints, ACTIVE_AGE_MAX - age);
         }
     }
 

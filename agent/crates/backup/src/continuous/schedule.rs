@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use basic_agent_http::retry::RetryPolicy;
+use basic_os::pace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
@@ -26,12 +27,11 @@ use crate::storage::{Error, Result};
 
 const RETRY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(500), Duration::from_secs(120));
-const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between base copies, unless `retention` is shorter.
 const BASE_INTERVAL: Duration = Duration::from_secs(86_400);
 const BASE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-const DRILL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// A chain that ended longer ago is not continued, because the directories may have forgotten deletions since.
 const PAUSE_MAX_MS: u64 = 3_600_000;
 
@@ -47,7 +47,7 @@ impl Continuous {
                 self.failure.send_replace(None);
                 self.maintenance_failure.send_replace(None);
                 self.has_twin.store(false, Ordering::Relaxed);
-                sleep(WRITER_POLL_INTERVAL).await;
+                self.primary.until_open_writer().await;
             }
             let entry = self.enter().await;
             // Otherwise it would be reported for as long as a base copy takes.
@@ -235,9 +235,10 @@ impl Continuous {
 
     /// Returns once a drill has failed on the log.
     async fn failed_drill(&self) {
-        sleep(DRILL_POLL_INTERVAL).await;
+        sleep(CHECK_INTERVAL_MIN).await;
+        let mut changes = self.records.changes(STATE);
         while failed_moment(&self.records).is_none() {
-            sleep(DRILL_POLL_INTERVAL).await;
+            let _ = pace::until_tick(pace::SAFETY_INTERVAL, changes.changed()).await;
         }
     }
 }

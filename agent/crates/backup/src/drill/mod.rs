@@ -24,6 +24,7 @@ use basic_agent_control::rpc::Rpc;
 use basic_agent_observe::logs::redact;
 use basic_agent_wiring::writer::Writer;
 use basic_membership::{AnnouncedState, Cluster, MemberState};
+use basic_os::pace;
 use jiff::Timestamp;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
@@ -146,11 +147,21 @@ impl Drills {
             }
         };
         let attending = async {
+            let mut own = self.own.subscribe();
+            let mut published = self.published.subscribe();
             loop {
-                if let Err(error) = self.attend().await {
+                let outcome = self.attend().await;
+                if let Err(error) = &outcome {
                     debug!(%error, "the state of the backup drill cannot be published");
                 }
-                sleep(INTERVAL).await;
+                if outcome.is_err() || own.borrow().is_some() {
+                    pace::tick(INTERVAL).await;
+                    continue;
+                }
+                tokio::select! {
+                    _ = own.changed() => {}
+                    _ = published.changed() => {}
+                }
             }
         };
         tokio::join!(following, attending);

@@ -10,8 +10,9 @@ use std::time::Duration;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::OffsiteConfig;
 use basic_agent_control::records::{Records, Table};
+use basic_os::pace;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::storage::{Access, Error, Location, Owner, Result, Secrets, Storage, Title};
@@ -97,7 +98,7 @@ impl Place {
         let mut owner = None;
         let mut due = Instant::now();
         loop {
-            sleep(SECRETS_INTERVAL).await;
+            pace::tick(SECRETS_INTERVAL).await;
             let before = std::mem::replace(&mut secrets, self.access.secrets().await);
             let mut has_changed = before != secrets;
             if has_changed || Instant::now() >= due {

@@ -20,10 +20,10 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_wiring::writer::Writer;
 use basic_membership::{AnnouncedState, Cluster, Member, MemberState};
+use basic_os::pace;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::timeout;
 use tracing::debug;
 
 use self::site::Visitors;
@@ -163,6 +163,9 @@ impl SafetyMonitor {
         let mut changes = self.records.changes(SCHEDULES);
         let mut is_stale = true;
         let mut follows_another = false;
+        let mut backups = self.backups.changes();
+        let mut members = self.cluster.watch();
+        let mut writer = self.writer.changes();
         loop {
             if is_stale && let Ok(schedules) = self.records.all(SCHEDULES) {
                 self.schedules.send_replace(schedules);
@@ -173,22 +176,33 @@ impl SafetyMonitor {
             {
                 debug!(%error, "the backup schedule cannot be published");
             }
-            let status = self.writer.status();
+            let current = writer
+                .as_mut()
+                .and_then(|it| it.borrow_and_update().clone());
             let node = self.node();
-            if status.is_writer && follows_another {
+            let is_taking_over = current.as_ref() == Some(&node) && follows_another;
+            if is_taking_over && self.writer.status().is_writer {
                 let takeover = Takeover {
                     node,
                     at: Timestamp::now(),
                 };
                 follows_another = self.records.put(TAKEOVERS, LAST, &takeover).await.is_err();
             } else {
-                follows_another |= status
-                    .status
-                    .report
-                    .writer
-                    .is_some_and(|writer| writer != node);
+                follows_another |= current.is_some_and(|writer| writer != node);
             }
-            is_stale |= timeout(INTERVAL, changes.changed()).await.is_ok();
+            // The progress of a schedule or a takeover has no signal.
+            let interval = if is_taking_over || backups.borrow().is_some() {
+                INTERVAL
+            } else {
+                pace::SAFETY_INTERVAL
+            };
+            tokio::select! {
+                () = changes.changed() => is_stale = true,
+                Some(()) = async { writer.as_mut()?.changed().await.ok() } => {}
+                Ok(()) = backups.changed() => {}
+                Ok(()) = members.changed() => {}
+                () = pace::tick(interval) => {}
+            }
         }
     }
 

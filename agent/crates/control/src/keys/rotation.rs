@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use basic_balancer::AffinityKeys;
 use basic_membership::{Cluster, KeyId, Keyring, Member, MemberState, NodeId};
+
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
@@ -28,8 +29,8 @@ use super::record::{Change, KeyRecords, MadeKey, RetiredKey, made_key, retired_k
 use super::ring::{InstalledKey, KeyRing};
 use super::sealed::SealedSecret;
 
-/// The polling interval when nothing changes.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between two checks, because membership changes come in bursts.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -283,20 +284,26 @@ impl Keys {
     pub async fn follow(self) {
         let mut records = self.parts.records.changes(System::Keys);
         let mut members = self.parts.cluster.watch();
+        let mut data_keys = self.parts.records.changes(data::DATA_KEYS);
         let mut logged = Logged::default();
         loop {
+            let mut has_failed = false;
             if let Err(error) = self.apply(&mut logged).await {
+                has_failed = true;
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
                 error!(%error, cause, "cannot update the keys; the previous ones stay in use");
             }
             if let Err(error) = self.sweep().await {
+                has_failed = true;
                 warn!(%error, "cannot remove secrets encrypted under a retired key from the records; will retry");
             }
             sleep(CHECK_INTERVAL_MIN).await;
+
             tokio::select! {
                 () = records.changed() => {}
                 Ok(()) = members.changed() => {}
-                () = sleep(CHECK_INTERVAL) => {}
+                () = data_keys.changed() => {}
+                () = sleep(RETRY_INTERVAL), if has_failed => {}
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use basic_membership::{Cluster, Identity, MemberState, NodeId};
 use basic_sync::model::PeerId;
 use basic_sync::net::Handle;
+use futures_util::FutureExt;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -82,7 +83,7 @@ pub async fn keep_giving_up(cluster: Cluster, records: Records, replica: Handle)
         }
         tokio::select! {
             () = decisions.changed() => {}
-            () = sleep(RECHECK_INTERVAL) => {}
+            () = cluster.until_any_removed().then(|()| sleep(RECHECK_INTERVAL)) => {}
         }
     }
 }

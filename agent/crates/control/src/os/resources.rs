@@ -4,6 +4,7 @@
 //! `status` and `doctor` share the thresholds defined here. [`Usage`] is for metrics. Each reading takes one or two
 //! system calls, has no side effects, and fails only if the system does not provide the value.
 
+mod threads;
 mod usage;
 
 use std::fs;
@@ -12,6 +13,7 @@ use std::path::Path;
 
 use rustix::process::{Resource, Rlimit};
 
+pub use threads::thread_readings;
 pub use usage::Usage;
 
 /// Space on the file system that holds a directory, in bytes.

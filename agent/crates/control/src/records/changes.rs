@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::meter;
 use basic_sync::model::Collection;
 use basic_sync::net::{Handle, Watch, WatchError};
 use dashmap::DashMap;
@@ -100,7 +101,9 @@ impl Signals {
     pub(super) fn of(self: &Arc<Self>, table: Table, replica: &Handle) -> Changes {
         let sender = self.0.entry(table).or_insert_with(|| {
             let (signals, replica) = (Arc::clone(self), replica.clone());
-            tokio::spawn(async move { follow_always(&replica, table, &signals).await });
+            tokio::spawn(meter::named("record changes", async move {
+                follow_always(&replica, table, &signals).await;
+            }));
             watch::Sender::new(())
         });
         Changes {

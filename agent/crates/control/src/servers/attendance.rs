@@ -69,10 +69,14 @@ impl Attendance {
 pub(super) async fn give_signs(
     records: Records,
     own: NodeId,
-    servers: watch::Receiver<std::sync::Arc<Servers>>,
+    mut servers: watch::Receiver<std::sync::Arc<Servers>>,
 ) {
     loop {
-        if !servers.borrow().is_empty() {
+        if servers
+            .wait_for(|servers| !servers.is_empty())
+            .await
+            .is_ok()
+        {
             let sign = Sign {
                 at_ms: millis(SystemTime::now()),
             };

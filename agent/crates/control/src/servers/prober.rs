@@ -92,7 +92,7 @@ async fn probe(registry: Registry, cluster: Cluster, own: NodeId, pace: Pace) {
             Ok(()) = servers.changed() => prober.forget_unregistered(&seen).await,
             Ok(()) = members.changed() => {}
             () = prober.names.resolved() => {}
-            _ = look.tick() => {}
+            _ = look.tick(), if !known.is_empty() => {}
             Some(_) = prober.tasks.join_next() => {}
         }
     }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use basic_membership::{Cluster, Member, MemberState, NodeId};
+use basic_os::pace;
 use basic_sync::model::document::Revision;
 use basic_sync::model::{Collection, Key};
 use basic_sync::net::WriteError;
@@ -56,7 +57,10 @@ pub(super) async fn keep_taking_over(shared: &Shared) {
             was_refused = taken.is_err();
             searched = taken.is_ok().then(|| (nodes, Instant::now()));
         }
-        sleep(POLL_INTERVAL).await;
+        if !was_refused {
+            shared.cluster.until_any_removed().await;
+        }
+        pace::tick(POLL_INTERVAL).await;
     }
 }
 

@@ -9,6 +9,7 @@
 //! never error text. High-cardinality families are capped, and a separate family reports the uncapped count.
 
 mod accept;
+mod background;
 mod database;
 mod events;
 mod gossip;
@@ -56,6 +57,7 @@ impl Monitor {
         own.register_collector(Box::new(tasks::Tasks::of(sources)));
         own.register_collector(Box::new(proxy::Proxy::of(sources)));
         own.register_collector(Box::new(events::Events::of(sources)));
+        own.register_collector(Box::new(background::Background::now()));
         if let Some(configured) = &sources.database {
             own.register_collector(Box::new(database::Database(
                 configured.report(),

@@ -14,6 +14,7 @@ use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
 use basic_membership::{AnnouncedState, MemberState};
+use basic_os::pace;
 use basic_os::{atomic, paths};
 use futures_util::future::BoxFuture;
 use rustix::process::Signal;
@@ -187,7 +188,7 @@ impl Courier {
             return std::future::pending().await;
         };
         loop {
-            sleep(EDIT_POLL).await;
+            pace::tick(EDIT_POLL).await;
             let content = delivered.content.clone();
             if matches!(
                 self.on_disk(move |swap| Ok(swap.holds(&content))).await,

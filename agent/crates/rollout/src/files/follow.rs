@@ -194,6 +194,9 @@ impl Files {
     pub fn listen(&self, id: FileId, name: &str, kind: ListenerKind) -> Follower {
         let mut topic = self.0.topics.entry(id.clone()).or_default();
         topic.update(self.released(&id));
+        if topic.unreadable.is_some() {
+            self.0.listener_added.notify_one();
+        }
         let slot = topic.listeners.insert(Progress {
             name: name.to_owned(),
             kind,
@@ -299,15 +302,22 @@ impl Files {
             tokio::task::yield_now().await;
         }
         let mut retry = interval(REREAD_INTERVAL);
+        retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut may_be_unreadable = true;
         loop {
             tokio::select! {
                 changes = feed.next_ready() => {
                     let mut ids: Vec<_> = changes?.iter().filter_map(|seen| FileId::of_key(seen.item.change.key.name())).collect();
                     ids.dedup();
                     ids.iter().try_for_each(|id| self.refresh(id))?;
+                    may_be_unreadable = true;
                     tokio::task::yield_now().await;
                 }
-                _ = retry.tick() => self.reread(|topic| topic.unreadable.is_some()),
+                () = self.0.listener_added.notified() => may_be_unreadable = true,
+                _ = retry.tick(), if may_be_unreadable => {
+                    self.reread(|topic| topic.unreadable.is_some());
+                    may_be_unreadable = self.0.topics.iter().any(|topic| topic.unreadable.is_some());
+                }
             }
         }
     }
@@ -332,6 +342,7 @@ impl Files {
         }
         if history.has_conflict() || history.gray().or(history.aborted()).is_some() {
             self.0.notable.insert(id.clone(), history);
+            self.0.gray_found.notify_one();
         } else {
             self.0.notable.remove(id);
         }

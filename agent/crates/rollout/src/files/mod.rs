@@ -30,6 +30,7 @@ use basic_membership::Cluster;
 use basic_sync::net::Handle;
 use dashmap::{DashMap, DashSet};
 use rustix::process::Signal;
+use tokio::sync::Notify;
 use tokio::sync::{Mutex, watch};
 
 pub use basic_agent_api_types::files::FileId;
@@ -66,6 +67,10 @@ struct Shared {
     topics: DashMap<FileId, follow::Topic>,
     /// Files with a gray release, a conflict or an aborted last version.
     notable: DashMap<FileId, history::History>,
+    /// Wakes the guard of gray releases.
+    gray_found: Notify,
+    /// Wakes the tracker, because a new listener's file may be unreadable.
+    listener_added: Notify,
     /// Version numbers that this node has reserved for a writer, and when.
     claims: DashMap<(FileId, u64), Instant>,
     /// Serialise this node's edits, by a hash of the file.
@@ -126,6 +131,8 @@ impl Files {
             phase: watch::Sender::new(Phase::CatchingUp),
             topics: DashMap::new(),
             notable: DashMap::new(),
+            gray_found: Notify::new(),
+            listener_added: Notify::new(),
             claims: DashMap::new(),
             editing: std::array::from_fn(|_| Mutex::new(())),
             applying: Mutex::new(()),

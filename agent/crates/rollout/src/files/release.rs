@@ -92,6 +92,9 @@ impl Files {
                 .filter_map(|file| Some((file.key().clone(), file.gray()?.clone())))
                 .collect();
             let mut earlier = std::mem::take(&mut watches);
+            if releases.is_empty() {
+                self.0.gray_found.notified().await;
+            }
             for (id, gray) in releases {
                 let key = id.key(&gray.version);
                 let mut watch = earlier.remove(&key).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use basic_agent_api_types::exact::{Finding, Kind};
@@ -83,15 +83,26 @@ impl Follower {
         if !self.responder.ability.is_compared() {
             return std::future::pending().await;
         }
+        let mut differs_since = None;
         loop {
             sleep(SHORT_INTERVAL).await;
-            if self.cluster.metadata().announced == AnnouncedState::Active && self.compare().await {
-                let _ = timeout(INTERVAL, self.responder.settled.notified()).await;
+            if self.cluster.metadata().announced != AnnouncedState::Active || !self.compare().await
+            {
+                differs_since = None;
+                continue;
             }
+            let delay = if self.findings.borrow().is_empty() {
+                differs_since = None;
+                INTERVAL
+            } else {
+                // A new difference is likely to be corrected soon, and an old one is not.
+                INTERVAL.min(differs_since.get_or_insert_with(Instant::now).elapsed() / 10)
+            };
+            let _ = timeout(delay, self.responder.settled.notified()).await;
         }
     }
 
-    /// Returns whether all is settled.
+    /// Returns whether no change is under way.
     async fn compare(&self) -> bool {
         let own_id = self.cluster.identity().id.to_string();
         let mut states = BTreeMap::new();
@@ -125,7 +136,7 @@ impl Follower {
         if !is_changing {
             self.findings.send_replace(findings(&own_id, &states));
         }
-        !is_changing && self.findings.borrow().is_empty()
+        !is_changing
     }
 
     async fn follow(&self, id: &str, source: &str) -> io::Result<()> {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use basic_os::meter;
 use basic_sql::{Code, Error};
 use basic_writer::Confirmation;
 use tokio::time::sleep;
@@ -474,7 +475,7 @@ pub(super) async fn connect(
         };
         login_failed(Error { code, ..error })
     })?;
-    tokio::spawn(connection);
+    tokio::spawn(meter::named("PostgreSQL sessions", connection));
     if column(&client, "SHOW is_superuser").await? != ["on"] {
         return Err(login_failed(Error::new(
             Code::Privilege,

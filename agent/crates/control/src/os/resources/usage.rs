@@ -34,7 +34,7 @@ impl Usage {
     }
 
     /// `boot` is the time of the boot since the Unix epoch.
-    fn new(stat: &Stat, boot: Option<Duration>) -> Self {
+    pub(super) fn new(stat: &Stat, boot: Option<Duration>) -> Self {
         let ticks_per_second =
             u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(u32::MAX);
         let time = |ticks| Duration::from_secs(ticks) / ticks_per_second.max(1);
