@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::COMMAND_LABEL;
 use basic_agent_config::{Installation, Settings};
-use basic_agent_setup::inspect::names;
+use basic_agent_inspect::names;
 use basic_os::process::User;
 use basic_os::process::launch::Launch;
 use basic_os::program::Program;

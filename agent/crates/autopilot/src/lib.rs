@@ -54,9 +54,9 @@ pub use basic_agent_backup::unfinished;
 pub use basic_agent_backup::{
     continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
 };
-pub use basic_agent_setup::inspect::periodic as inspection;
+pub use basic_agent_inspect::periodic as inspection;
 #[doc(hidden)]
-pub use basic_agent_setup::public::{
+pub use basic_agent_inspect::site::{
     helper as network_helper, rules as network_rules, watch as site,
 };
 #[doc(hidden)]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::str::Chars;
 use std::{io, mem};
 
-use basic_agent_setup::inspect::roots::matching;
+use basic_agent_inspect::roots::matching;
 use basic_os::paths;
 use basic_os::unit::Properties;
 

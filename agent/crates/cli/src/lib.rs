@@ -329,9 +329,8 @@ impl Cli {
                 Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
             }
             Command::AwaitUndo { guardian } => basic_agent_setup::journal::await_undo(guardian),
-            Command::WatchWrites { socket } => {
-                Ok(basic_agent_setup::inventory::watch_writes(&socket)?)
-            }
+            Command::WatchWrites { socket } => basic_agent_setup::inventory::watch_writes(&socket)
+                .map_err(|error| CliError::Agent(error.into())),
             Command::NetworkHelper { request } => {
                 basic_agent_setup::public::helper::serve(&request)
                     .map_err(|error| CliError::Agent(error.into()))

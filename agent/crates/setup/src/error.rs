@@ -71,6 +71,21 @@ impl Error {
     }
 }
 
+impl From<crate::inspect::Error> for Error {
+    fn from(error: crate::inspect::Error) -> Self {
+        use crate::inspect::Error as Inspection;
+        let next = match error {
+            Inspection::File(path, source) => return Self::File(path, source),
+            Inspection::NoSuchOwner { .. } => "create that account, as on the other hosts",
+            Inspection::ServerWithoutUnit(_) => "stop it, and start it with systemctl",
+            Inspection::ServerWithoutFile(_) => {
+                "start it with a main file in its usual format, such as a Caddyfile"
+            }
+        };
+        refuse(error.to_string(), next)
+    }
+}
+
 fn list(refusals: &[Refusal]) -> String {
     let item = |Refusal { what, next }: &Refusal| match next.as_str() {
         "" => format!("\n- {what}"),

@@ -4,8 +4,7 @@
 //! Nothing changes until the operator has confirmed the plan, and what changes afterwards is undone unless the set-up
 //! succeeds. In the order of a set-up:
 //!
-//! - [`inspect`]: finds what belongs to a running app, and where it keeps its state.
-//! - `inventory`: gives each place of its files a class, at the set-up and for as long as the agent runs.
+//! - [`inspect`]: finds what belongs to a running app, and where it keeps its state. It is a crate of its own.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`, `platform`, `reach`: the new configuration file, and its checks against this host and the cluster.
 //! - `apply`: turns that into `steps`, shows them, and asks. They hand the app to the agent, through `systemd` or at its
@@ -23,14 +22,9 @@ pub mod configure;
 #[doc(hidden)]
 pub mod containers;
 mod error;
-#[doc(hidden)]
-pub mod fetch;
 mod host;
 #[doc(hidden)]
 pub mod id;
-pub mod inspect;
-#[doc(hidden)]
-pub mod inventory;
 #[doc(hidden)]
 pub mod join;
 #[doc(hidden)]
@@ -66,6 +60,9 @@ use std::net::SocketAddr;
 use basic_agent_backup::Console;
 use basic_agent_config::{Config, Printable};
 
+pub use basic_agent_inspect as inspect;
+#[doc(hidden)]
+pub use basic_agent_inspect::{fetch, inventory};
 pub use error::{Error, Refusal, SetupError};
 
 /// The person who runs the set-up.
@@ -84,14 +81,7 @@ pub trait Operator: Console {
 /// Runs a step on this thread, which is enough for one request at a time.
 #[doc(hidden)]
 pub fn block_on<T>(step: impl Future<Output = T>) -> Result<T, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(Error::Runtime)?;
-    let outcome = runtime.block_on(step);
-    // Abandoned work, such as a pending DNS lookup, must not delay the exit.
-    runtime.shutdown_background();
-    Ok(outcome)
+    basic_agent_host::block_on(step).map_err(Error::Runtime)
 }
 
 /// Text from the host, with control characters escaped.

@@ -20,6 +20,7 @@ use basic_os::paths;
 use basic_os::program::Program;
 
 use crate::error::{Error, Result, SetupError};
+pub(crate) use crate::inspect::unmanaged::quoted;
 
 /// Name of the configuration file where none is given.
 pub const FILE_DEFAULT: &str = "basic-agent.toml";
@@ -158,18 +159,6 @@ pub(crate) fn own_program() -> io::Result<Program> {
 /// Words as a shell command.
 pub(crate) fn line(words: &[impl AsRef<str>]) -> String {
     Vec::from_iter(words.iter().map(|word| quoted(word.as_ref().as_ref()))).join(" ")
-}
-
-/// A path as one word for a shell.
-pub(crate) fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let plain =
-        |c: char| c.is_alphanumeric() || matches!(c, '/' | '.' | '_' | '-' | '+' | ':' | '@');
-    if !text.is_empty() && text.chars().all(plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
 }
 
 /// The secret that the node will use. If it already has cluster keys, they determine it. Otherwise

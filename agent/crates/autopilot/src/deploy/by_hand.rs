@@ -210,8 +210,7 @@ fn changes(
 
 /// A template is edited like a settings file, and belongs to a version.
 fn is_named_like_settings(path: &Path) -> bool {
-    basic_agent_setup::inspect::names::is_edited(path)
-        && path.extension().is_none_or(|it| it != "html")
+    basic_agent_inspect::names::is_edited(path) && path.extension().is_none_or(|it| it != "html")
 }
 
 fn read(path: &Path) -> io::Result<Recorded> {

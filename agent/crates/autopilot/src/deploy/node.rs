@@ -132,10 +132,9 @@ impl Deployments {
     async fn replicated_writes(&self) -> Vec<PathBuf> {
         let data_dir = self.parts.settings.node.data_dir.clone();
         // The inspection reports a record that cannot be read.
-        let read = tokio::task::spawn_blocking(move || {
-            basic_agent_setup::inspect::update::replicated(&data_dir)
-        })
-        .await;
+        let read =
+            tokio::task::spawn_blocking(move || basic_agent_inspect::update::replicated(&data_dir))
+                .await;
         read.into_iter()
             .flatten()
             .flat_map(|files| files.into_values())

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use std::{env, process};
 
+use basic_agent_inspect::update::{self, UNIT};
 use basic_agent_observe::logs;
-use basic_agent_setup::inspect::update::{self, UNIT};
 use basic_os::account::Account;
 use basic_os::atomic;
 use basic_os::process::{Process, own_binary};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_compose::server::Server;
 use basic_agent_config::{Installation, Settings};
-use basic_agent_setup::inspect::names;
+use basic_agent_inspect::names;
 use basic_os::paths;
 
 use crate::command::UnitFacts;

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::project::Project;
-use basic_agent_setup::inspect::names;
+use basic_agent_inspect::names;
 use tracing::warn;
 
 use super::files::Hashes;

@@ -13,7 +13,7 @@ use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::os::addresses;
-use basic_agent_setup::public::rules::{self, LISTENER_PORT};
+use basic_agent_inspect::site::rules::{self, LISTENER_PORT};
 use basic_balancer::probe::{AppHealth, AppState};
 use basic_membership::{Member, MemberState};
 use basic_os::program::Program;

@@ -1,11 +1,11 @@
 //! Sockets that accept connections to any address, or connect from any. They need `CAP_NET_RAW`, and the kernel's
-//! [`rules`](basic_agent_setup::public::rules).
+//! [`rules`](basic_agent_inspect::site::rules).
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
-use basic_agent_setup::public::rules::SOURCE_PORTS_END;
+use basic_agent_inspect::site::rules::SOURCE_PORTS_END;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 

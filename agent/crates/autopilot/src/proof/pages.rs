@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use basic_agent_config::{AppUrl, Settings};
 use basic_agent_control::os::addresses;
+use basic_agent_inspect::fetch::{self, GetError, HttpResponse};
 use basic_agent_observe::logs;
-use basic_agent_setup::fetch::{self, GetError, HttpResponse};
 use basic_agent_wiring::settings;
 use basic_balancer::{Entrance, Target};
 use serde::{Deserialize, Serialize};

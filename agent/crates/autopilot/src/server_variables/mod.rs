@@ -11,7 +11,7 @@ mod uwsgi;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use basic_agent_setup::inspect::roots::matching;
+use basic_agent_inspect::roots::matching;
 use basic_os::account::Account;
 use basic_os::program::Program;
 

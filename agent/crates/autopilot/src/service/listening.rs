@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::ServiceKind;
 use basic_agent_control::records::Table;
-use basic_agent_setup::inspect::sockets::listening_ports;
+use basic_agent_inspect::sockets::listening_ports;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-use basic_os::account::{self, Names};
 use basic_os::{atomic, paths};
 use serde::{Deserialize, Serialize};
 
 use super::edits::Edit;
 use crate::error::{Error, Result, about, refuse};
+pub(crate) use crate::inspect::ownership::NamedAccess;
 use crate::public::site::SiteFiles;
 
 /// A node that has missed more changes than this gets a finding about its settings instead.
@@ -58,17 +58,6 @@ pub(crate) struct NamedFile {
     pub(crate) access: NamedAccess,
     /// It is only an argument of a command, and may be the app's code or data. A node that has one keeps it.
     pub(crate) is_argument: bool,
-}
-
-/// Who may use a file or a directory. An account has another number on each host, so they are named.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct NamedAccess {
-    user: String,
-    group: Option<String>,
-    pub(crate) mode: u32,
-    /// For a directory of the app's data, the same about each directory above it.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) above: BTreeMap<PathBuf, NamedAccess>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -183,53 +172,6 @@ impl NamedFile {
             is_argument,
             path,
         }))
-    }
-}
-
-impl NamedAccess {
-    /// A container's users have no accounts on the host, and the same numbers on each.
-    pub(crate) fn of(metadata: &fs::Metadata, path: &Path) -> Result<Self> {
-        let user = account::name_of(metadata.uid()).map_err(about(path))?;
-        let group = Names::groups().name(metadata.gid()).map(str::to_owned);
-        Ok(Self {
-            user: user.unwrap_or_else(|| metadata.uid().to_string()),
-            group,
-            // New files in a directory may have to get its group.
-            mode: metadata.mode() & if metadata.is_dir() { 0o3777 } else { 0o777 },
-            above: BTreeMap::new(),
-        })
-    }
-
-    /// Like [`NamedAccess::of`], and includes the directories above.
-    pub(crate) fn of_directory(metadata: &fs::Metadata, path: &Path) -> Result<Self> {
-        let mut access = Self::of(metadata, path)?;
-        for parent in path.ancestors().skip(1) {
-            let metadata = parent.metadata().map_err(about(parent))?;
-            access
-                .above
-                .insert(parent.to_owned(), Self::of(&metadata, parent)?);
-        }
-        Ok(access)
-    }
-
-    /// The numbers of the user and the group on this host.
-    pub(crate) fn resolve(&self, path: &Path) -> Result<(u32, u32)> {
-        let group = self.group.as_deref().and_then(|it| Names::groups().id(it));
-        match (
-            account::Account::find(&self.user).map_err(about(path))?,
-            self.user.parse(),
-        ) {
-            (Some(found), _) => Ok((found.user, group.unwrap_or(found.group))),
-            (None, Ok(number)) => Ok((number, group.unwrap_or(number))),
-            (None, Err(_)) => Err(refuse(
-                format!(
-                    "the user {}, who owns {}, does not exist",
-                    self.user,
-                    path.display()
-                ),
-                "create that account, as on the other hosts",
-            )),
-        }
     }
 }
 

@@ -183,7 +183,7 @@ fn plan(change: &Change) -> Result<Planned> {
         }
         directories.push(NewDirectory {
             path: path.clone(),
-            owner: obstacles.note(access.resolve(path)),
+            owner: obstacles.note(access.resolve(path).map_err(Error::from)),
             mode: Some(access.mode),
         });
     }

@@ -46,13 +46,11 @@ use crate::node::{NewNode, flag, quoted};
 use crate::systemd::units;
 pub(crate) use account::AgentAccount;
 pub(crate) use client::Client;
-pub(crate) use compose::directories::is_shipped_code;
 pub(crate) use compose::servers::administrator_in;
 pub(crate) use decisions::Plan;
 use group::Group;
 use observe::Observed;
 use recipe::Recipe;
-pub(crate) use recipe::has_plugins;
 pub(crate) use redis::LocalRedis;
 pub(crate) use server::PASSWORD_FILE;
 

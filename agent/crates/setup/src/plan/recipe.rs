@@ -1,18 +1,17 @@
 //! Applies what `recipes.toml` knows about particular apps.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::inspect::roots::program_names;
 use basic_os::paths::{self, Intent};
-use toml_edit::{DocumentMut, Item, Table, value};
+use toml_edit::{Item, Table, value};
 
 use super::Request;
 use super::client::Client;
 use super::decisions::Plan;
 use super::observe::Observed;
-
-const RECIPES: &str = include_str!("recipes.toml");
+use crate::inspect::recipes::all;
 
 /// The recipes that match an app.
 pub(super) struct Recipe(Vec<Table>);
@@ -108,21 +107,6 @@ impl Recipe {
             text(recipe, "note").inspect(|note| plan.note(*note));
         }
     }
-}
-
-/// Whether a recipe names this directory as one in which its app installs plugins.
-pub(crate) fn has_plugins(directory: &Path) -> bool {
-    let mut recipes = all();
-    recipes.retain(|it| it.contains_key("installs_plugins"));
-    Recipe(recipes)
-        .list("directories")
-        .any(|it| directory.ends_with(it))
-}
-
-fn all() -> Vec<Table> {
-    let document: DocumentMut = RECIPES.parse().expect("the recipes are valid");
-    let recipes = document["recipe"].as_array_of_tables();
-    recipes.into_iter().flatten().cloned().collect()
 }
 
 fn text<'a>(recipe: &'a Table, key: &str) -> Option<&'a str> {

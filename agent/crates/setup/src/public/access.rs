@@ -12,6 +12,7 @@ use super::server::WebServer;
 use super::{openings, server};
 use crate::Refusal;
 use crate::error::{Error, Result};
+use crate::inspect::sockets::has_ipv6;
 
 /// For the host on which the ports are decided.
 pub(super) fn decide(
@@ -75,7 +76,7 @@ pub(super) fn decide(
     );
     decided
         .obstacles
-        .extend(open.into_iter().map(openings::Opening::refusal).collect());
+        .extend(open.into_iter().map(refusal).collect());
     Ok(())
 }
 
@@ -98,7 +99,7 @@ pub(crate) fn check(settings: &Settings, notes: &mut Vec<String>) -> Result<Opti
     open.extend(of_proxy.take_if(|_| !settings.is_public()));
     if !open.is_empty() {
         return Err(Error::from_refusals(
-            open.into_iter().map(openings::Opening::refusal).collect(),
+            open.into_iter().map(refusal).collect(),
         ));
     }
     let shut = settings.public_ports().into_iter().filter(|port| {
@@ -110,16 +111,6 @@ pub(crate) fn check(settings: &Settings, notes: &mut Vec<String>) -> Result<Opti
         .unzip();
     notes.extend(note);
     Ok(listen)
-}
-
-/// Whether this host has an IPv6 address of global scope. A host without that file has no IPv6.
-pub(super) fn has_ipv6() -> bool {
-    match std::fs::read_to_string("/proc/net/if_inet6") {
-        Ok(addresses) => addresses
-            .lines()
-            .any(|line| line.split_whitespace().nth(3) == Some("00")),
-        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
-    }
 }
 
 /// The proxy's address on loopback, and the plan's note.
@@ -138,4 +129,14 @@ fn read_firewall(notes: &mut Vec<String>) -> Firewall {
         notes.push(format!("the firewall cannot be read ({error}), so check yourself that it treats the site's ports alike on every host"));
         Firewall::default()
     })
+}
+
+fn refusal(opening: openings::Opening) -> Refusal {
+    Refusal::new(
+        opening.fact,
+        format!(
+            "{}. If that is intended, add {} to [app] dismiss",
+            opening.remedy, opening.subject
+        ),
+    )
 }

@@ -9,38 +9,22 @@
 //! | Caddy, or a container with TLS | It moves to loopback and runs on the writer. Every node forwards the ports to it |
 //! | Another port of the app or a service | Every other node forwards it |
 //!
-//! - `server`, `configuration`: which web server the host has, and what its files say.
-//! - `rewrite`: moves that server's ports in the text of its files, and back. No IO.
-//! - `listeners`: the other ports, and which of all addresses work only on one host.
+//! What the host has is read by [`basic_agent_inspect::site`]. Here are the decisions:
+//!
 //! - `decide`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
-//! - `firewall`, `openings`, `access`: who could reach the site before, so that nobody new can afterwards.
+//! - `access`: who could reach the site before, so that nobody new can afterwards.
 //! - `differences`, `visits`: whether the site responds as before.
-//! - [`rules`], [`helper`]: the kernel's part of passthrough, and the process that has the privilege for it.
-//! - `site`, `install`: the server's files as they travel to another host, and the steps that put them there.
+//! - `install`: the steps that put the server's files on another host.
 //! - `former`: the settings that `uninstall` has kept, without these decisions.
-//! - [`watch`], `dns`: follow the files and the site's DNS records while the agent runs.
 
 pub(crate) mod access;
-mod configuration;
 pub(crate) mod decide;
 mod differences;
-mod dns;
-mod firewall;
 pub(crate) mod former;
-pub mod helper;
 pub(crate) mod install;
-pub(crate) mod listeners;
-mod openings;
 pub(crate) mod passthrough;
 pub(crate) mod project;
-pub(crate) mod rewrite;
-pub mod rules;
-pub(crate) mod server;
-pub(crate) mod site;
-#[cfg(test)]
-mod tests;
 pub(crate) mod visits;
-pub mod watch;
 pub(crate) mod web;
 
 use std::path::PathBuf;
@@ -51,6 +35,10 @@ use crate::configure::change::Change;
 use crate::configure::edits::{self, Edit};
 use crate::error::{Result, about, refuse};
 use crate::inspect::app::Hidden;
+pub(crate) use crate::inspect::site::{
+    configuration, files as site, firewall, listeners, openings, rewrite, rules, server,
+};
+pub use crate::inspect::site::{helper, watch};
 use crate::{Operator, shown};
 
 /// How the visitors of every node reach the site.

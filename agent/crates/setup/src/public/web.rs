@@ -12,7 +12,7 @@ use super::differences::{self, CONDITIONS, quote};
 use super::listeners::{Owner, address_of};
 use super::rewrite::{self, DROP_IN, certbot};
 use super::server::WebServer;
-use super::server::{self, HTTP, HTTPS, Moved};
+use super::server::{self, CERTBOT_TIMERS, HTTP, HTTPS, Moved};
 use super::site::{SiteFiles, leads_to_app};
 use super::visits::DIFFERENCES;
 use crate::Refusal;
@@ -24,24 +24,11 @@ use crate::inspect::sockets::{self, Address};
 use crate::plan::{Client, health};
 use crate::systemd::units;
 
-/// Debian's and the snap's.
-const CERTBOT_TIMERS: [&str; 3] = [
-    "certbot.timer",
-    "certbot-renew.timer",
-    "snap.certbot.renew.timer",
-];
 /// The names in `[services]`.
 pub(super) const CADDY_SERVICE: &str = "caddy";
 pub(super) const CERTBOT_SERVICE: &str = "certbot";
 /// The limit of `[public] names`.
 const NAMES_MAX: usize = 50;
-
-/// Whether a unit is the web server's or certbot's, and so no part of the app whose writes are watched.
-pub(crate) fn is_infrastructure(unit: &str, settings: &Settings) -> bool {
-    let server = settings.public.web_server();
-    CERTBOT_TIMERS.contains(&unit)
-        || server.is_some_and(|it| it.kind == WebServerKind::Caddy && it.unit == unit)
-}
 
 pub(super) fn decide(
     decided: &mut Decided,

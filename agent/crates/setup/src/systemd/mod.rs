@@ -4,7 +4,6 @@
 //! - `installation`, `server_package`: the other files that the service needs, each a `host_file`.
 //! - `trial`: runs a scratch database server in the unit, before the real one stops.
 //! - `update`: brings those files up to date on an existing node.
-//! - `units`: finds the units of the app and its servers.
 
 pub(crate) mod failure;
 pub(crate) mod host_file;
@@ -12,5 +11,6 @@ pub(crate) mod installation;
 pub mod server_package;
 pub mod service;
 pub(crate) mod trial;
-pub(crate) mod units;
 pub mod update;
+
+pub(crate) use basic_agent_host::units;

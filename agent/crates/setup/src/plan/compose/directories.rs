@@ -11,8 +11,7 @@ use crate::inspect::mounted::Nature;
 use crate::inspect::names::{self, file_name};
 use crate::inspect::roots::children;
 use crate::inspect::volumes::{files_in, is_disposable, is_sqlite};
-use crate::inventory::code::Code;
-use crate::inventory::tracked::Tracked;
+use crate::inventory::code::{Code, is_shipped_code};
 use crate::plan::NO_DATABASE;
 use crate::plan::directories::is_on_network;
 
@@ -152,31 +151,6 @@ impl Places {
             path.display()
         ));
     }
-}
-
-/// Whether the project ships a directory as code. One for data may hold what the app has installed by itself.
-pub(crate) fn is_shipped_code(directory: &Path) -> bool {
-    let name = file_name(directory);
-    let tracked = Tracked::around([directory].into_iter());
-    if crate::plan::has_plugins(directory) {
-        return false;
-    } else if tracked.fills(directory) && !names::means_uploads(name) {
-        return true;
-    }
-    let is_deep = |path: &Path| {
-        path.strip_prefix(directory)
-            .is_ok_and(|it| it.iter().count() > 2)
-    };
-    let proof = Code::default()
-        .find_in(directory, &is_deep)
-        .map(|it| it.file);
-    if names::means_state(name) {
-        return proof.is_some_and(|it| it.ends_with("__init__.py") || tracked.contains(&it));
-    }
-    proof.is_some()
-        || files_in(directory, &|it| it.is_dir())
-            .iter()
-            .any(|it| names::is_code(it))
 }
 
 /// The largest file is `[database] url`. The others are replicated with their directories.

@@ -1,0 +1,297 @@
+//! A process as proc(5) shows it. What is hidden from this user, or gone, reads as nothing.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+use std::{fmt, fs, io, iter};
+
+use serde::{Deserialize, Serialize};
+
+/// The descriptors that are read of one process. Files usually have low numbers.
+const DESCRIPTORS_MAX: usize = 4096;
+
+/// A process. With its start time, it is told apart from a later one with the same id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Process {
+    /// The process id.
+    pub pid: u32,
+    /// The parent's id.
+    pub parent: u32,
+    /// The name of its program, cut off by the kernel after 15 bytes.
+    pub name: String,
+    /// The start time, in clock ticks since the boot.
+    started: u64,
+}
+
+/// An open file descriptor.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Descriptor {
+    #[doc(hidden)]
+    pub number: u32,
+    /// A path, or a text such as `socket:[77]`.
+    #[doc(hidden)]
+    pub target: PathBuf,
+}
+
+impl Process {
+    /// All visible processes, the oldest first.
+    pub fn all() -> Vec<Self> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let mut all: Vec<_> = pids.filter_map(Self::of).collect();
+        all.sort_by_key(|process| (process.started, process.pid));
+        all
+    }
+
+    /// `None` also for a zombie.
+    pub fn of(pid: u32) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        Self::parse(pid, &String::from_utf8_lossy(&stat))
+    }
+
+    /// This process.
+    pub fn current() -> Option<Self> {
+        Self::of(std::process::id())
+    }
+
+    /// The name may contain spaces and parentheses.
+    fn parse(pid: u32, stat: &str) -> Option<Self> {
+        let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let fields: Vec<_> = rest.split_ascii_whitespace().collect();
+        if *fields.first()? == "Z" {
+            return None;
+        }
+        Some(Self {
+            pid,
+            parent: fields.get(1)?.parse().ok()?,
+            name: name.to_owned(),
+            started: fields.get(19)?.parse().ok()?,
+        })
+    }
+
+    /// Whether it still runs.
+    pub fn is_alive(&self) -> bool {
+        Self::of(self.pid).is_some_and(|now| now.started == self.started)
+    }
+
+    /// The process's parent, that one's parent, and so on.
+    pub fn ancestors(&self) -> impl Iterator<Item = Self> + use<> {
+        iter::successors(Self::of(self.parent), |process| Self::of(process.parent))
+    }
+
+    /// When it started.
+    pub fn start_time(&self) -> Option<SystemTime> {
+        let uptime = fs::read_to_string("/proc/uptime").ok()?;
+        let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
+        // Rounded up, so that a file that was written just before does not seem newer.
+        let after_boot = (self.started + 1) * 1000 / rustix::param::clock_ticks_per_second();
+        SystemTime::now().checked_sub(uptime.saturating_sub(Duration::from_millis(after_boot)))
+    }
+
+    /// The command line, unless the process has overwritten it. It may hold secrets.
+    pub fn arguments(&self) -> Vec<String> {
+        let text = self.read("cmdline");
+        text.split_terminator('\0').map(str::to_owned).collect()
+    }
+
+    /// The variables that it started with. They may hold secrets.
+    pub fn environment(&self) -> Vec<(String, String)> {
+        let text = self.read("environ");
+        let pairs = text.split('\0').filter_map(|entry| entry.split_once('='));
+        pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    }
+
+    /// The process's working directory.
+    pub fn directory(&self) -> Option<PathBuf> {
+        fs::read_link(self.path("cwd")).ok()
+    }
+
+    /// The path of its program, even if an upgrade has replaced the file.
+    pub fn program(&self) -> Option<PathBuf> {
+        let path = fs::read_link(self.path("exe")).ok()?;
+        Some(path.to_str()?.trim_end_matches(" (deleted)").into())
+    }
+
+    /// The process's effective user.
+    pub fn user(&self) -> Option<u32> {
+        let status = self.read("status");
+        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+        ids.split_whitespace().nth(1)?.parse().ok()
+    }
+
+    /// The process's umask, in octal.
+    pub fn umask(&self) -> Option<String> {
+        let status = self.read("status");
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix("Umask:"))?;
+        Some(mask.trim().to_owned())
+    }
+
+    /// The service of a user's own systemd that it runs in.
+    pub fn user_unit(&self) -> Option<String> {
+        let groups = self.read("cgroup");
+        let (_, below) = groups.lines().find_map(|line| line.split_once("/user@"))?;
+        let unit = below
+            .split('/')
+            .skip(1)
+            .find(|name| name.ends_with(".service"));
+        unit.map(str::to_owned)
+    }
+
+    /// The system's service unit that it runs in. A user's own units do not count.
+    pub fn unit(&self) -> Option<String> {
+        let groups = self.read("cgroup");
+        let mut names = groups.lines().flat_map(|line| line.split('/'));
+        let unit = names.find(|name| name.ends_with(".service"))?;
+        (!unit.starts_with("user@")).then(|| unit.to_owned())
+    }
+
+    /// Whether its namespace of a kind such as `pid` is known to differ from this process's.
+    #[doc(hidden)]
+    pub fn has_other_namespace(&self, kind: &str) -> bool {
+        let own = fs::read_link(format!("/proc/self/ns/{kind}"));
+        let its = fs::read_link(self.path(&format!("ns/{kind}")));
+        matches!((own, its), (Ok(own), Ok(its)) if own != its)
+    }
+
+    /// Whether a mapped file has one of the words in its path.
+    #[doc(hidden)]
+    pub fn has_loaded(&self, words: &[&str]) -> bool {
+        let maps = self.read("maps");
+        words.iter().any(|word| maps.contains(word))
+    }
+
+    /// The files that it has mapped into memory for writing. No event reports their changes.
+    #[doc(hidden)]
+    pub fn mapped_files(&self) -> Vec<PathBuf> {
+        self.mapped_with(" rw-s ")
+    }
+
+    /// The program and the libraries that it has mapped into memory.
+    #[doc(hidden)]
+    pub fn executed_files(&self) -> Vec<PathBuf> {
+        self.mapped_with(" r-xp ")
+    }
+
+    fn mapped_with(&self, permissions: &str) -> Vec<PathBuf> {
+        let maps = self.read("maps");
+        let wanted = maps.lines().filter(|line| line.contains(permissions));
+        wanted
+            .filter_map(|line| Some(line[line.find(" /")? + 1..].into()))
+            .collect()
+    }
+
+    #[doc(hidden)]
+    pub fn descriptors(&self) -> io::Result<Vec<Descriptor>> {
+        let mut descriptors = Vec::new();
+        for entry in fs::read_dir(self.path("fd"))?.take(DESCRIPTORS_MAX) {
+            let entry = entry?;
+            let number = entry.file_name().to_string_lossy().parse();
+            match (number, fs::read_link(entry.path())) {
+                (Ok(number), Ok(target)) => descriptors.push(Descriptor { number, target }),
+                (_, Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        Ok(descriptors)
+    }
+
+    /// The inodes of its sockets.
+    pub fn sockets(&self) -> Vec<u64> {
+        let descriptors = self.descriptors().unwrap_or_default();
+        descriptors.iter().filter_map(Descriptor::socket).collect()
+    }
+
+    /// The mode of a descriptor's link tells how it was opened.
+    #[doc(hidden)]
+    pub fn writes_to(&self, descriptor: &Descriptor) -> bool {
+        let link = self.path(&format!("fd/{}", descriptor.number));
+        fs::symlink_metadata(link).is_ok_and(|link| link.mode() & 0o200 != 0)
+    }
+
+    /// The device and inode of each file that it has open for writing.
+    #[doc(hidden)]
+    pub fn written_files(&self) -> Vec<(u64, u64)> {
+        let descriptors = self.descriptors().unwrap_or_default().into_iter();
+        let written = descriptors.filter(|it| it.target.is_absolute() && self.writes_to(it));
+        let files =
+            written.filter_map(|it| self.path(&format!("fd/{}", it.number)).metadata().ok());
+        files.map(|it| (it.dev(), it.ino())).collect()
+    }
+
+    /// This process and its descendants among `all`.
+    #[doc(hidden)]
+    pub fn family(pid: u32, all: &[Self]) -> Vec<&Self> {
+        let mut family: Vec<&Self> = Vec::new();
+        for process in all {
+            if process.pid == pid || family.iter().any(|it| it.pid == process.parent) {
+                family.push(process);
+            }
+        }
+        family
+    }
+
+    #[doc(hidden)]
+    pub fn locks(&self, descriptor: &Descriptor) -> bool {
+        let details = self.read(&format!("fdinfo/{}", descriptor.number));
+        details.contains("\nlock:")
+    }
+
+    /// Whether the lock is one of flock(2), as bbolt's is. SQLite takes POSIX locks.
+    #[doc(hidden)]
+    pub fn flocks(&self, descriptor: &Descriptor) -> bool {
+        let details = self.read(&format!("fdinfo/{}", descriptor.number));
+        details.contains(" FLOCK ")
+    }
+
+    fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.path(name)).unwrap_or_default()).into_owned()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        format!("/proc/{}/{name}", self.pid).into()
+    }
+}
+
+impl Descriptor {
+    #[doc(hidden)]
+    pub fn socket(&self) -> Option<u64> {
+        let inode = self.target.to_str()?.strip_prefix("socket:[")?;
+        inode.strip_suffix(']')?.parse().ok()
+    }
+}
+
+impl fmt::Display for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "process {} ({})", self.pid, self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_name_may_contain_parentheses() {
+        let stat = "7 (a) Z (b) S 3 7 7 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 4242 0 0";
+        let process = Process::parse(7, stat).unwrap();
+        assert_eq!((&*process.name, process.parent), ("a) Z (b", 3));
+        assert_eq!(process.started, 4242);
+        assert_eq!(Process::parse(7, &stat.replace(") S", ") Z")), None);
+    }
+
+    #[test]
+    fn a_reused_pid_is_another_process() {
+        let mut process = Process::current().unwrap();
+        assert!(process.is_alive());
+        process.started -= 1;
+        assert!(!process.is_alive());
+    }
+}

@@ -1,0 +1,118 @@
+//! Finds the units of the app and of its servers.
+
+use std::path::{Path, PathBuf};
+
+use basic_os::program::{Failure, Program};
+
+use crate::process::Process;
+
+/// The agent's own unit.
+pub const AGENT: &str = "basic-agent.service";
+pub const MYSQL_UNITS: [&str; 5] = [
+    "mariadb.socket",
+    "mariadb-extra.socket",
+    "mariadb.service",
+    "mysql.service",
+    "mysqld.service",
+];
+
+/// A unit's property, which is empty if there is no systemd.
+pub fn property(unit: &str, name: &str) -> String {
+    basic_os::unit::property(unit, name).unwrap_or_default()
+}
+
+pub fn exists(unit: &str) -> bool {
+    property(unit, "LoadState") == "loaded"
+}
+
+/// The name under which a service's processes run, for a short name or an alias.
+pub fn full_name(given: &str) -> String {
+    let name = format!("{}.service", given.trim_end_matches(".service"));
+    Some(property(&name, "Id"))
+        .filter(|id| !id.is_empty())
+        .unwrap_or(name)
+}
+
+/// The service that has launched a process, unless that cannot be started again or also runs this command.
+pub fn unit_of(process: &Process) -> Option<String> {
+    let own = Process::current().and_then(|own| own.unit());
+    let unit = process.unit().filter(|unit| Some(unit) != own.as_ref())?;
+    // What cron or a login has left in the background stays in their unit.
+    let has_launched = match property(&unit, "MainPID").parse().ok()? {
+        0 => property(&unit, "Type") == "forking" && unit != "rc-local.service",
+        main => process.pid == main || process.ancestors().any(|it| it.pid == main),
+    };
+    (has_launched && property(&unit, "Transient") == "no").then_some(unit)
+}
+
+/// Whether a package or a generator has made the unit with this file, rather than an administrator.
+pub fn is_packaged(fragment: &str) -> bool {
+    ["/lib/", "/usr/lib/", "/run/"]
+        .iter()
+        .any(|tree| fragment.starts_with(tree))
+}
+
+pub fn environment_files(unit: &str) -> Vec<PathBuf> {
+    let files = property(unit, "EnvironmentFiles");
+    files
+        .lines()
+        .filter_map(|line| Some(line.rsplit_once(" (")?.0.into()))
+        .collect()
+}
+
+/// A service, after the sockets that would start it.
+pub fn with_sockets(unit: &str) -> Vec<String> {
+    let triggers = property(unit, "TriggeredBy");
+    let sockets = triggers
+        .split_whitespace()
+        .filter(|name| name.ends_with(".socket"));
+    sockets.chain([unit]).map(str::to_owned).collect()
+}
+
+/// The units that can start a server on a data directory: the one that runs it, and the distribution's.
+pub fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String> {
+    let mut units = packaged_for(data_dir);
+    units.extend(running.as_deref().map(with_sockets).unwrap_or_default());
+    let mut found = Vec::new();
+    for id in units
+        .iter()
+        .filter(|unit| exists(unit))
+        .map(|unit| property(unit, "Id"))
+    {
+        if !found.contains(&id) {
+            found.push(id);
+        }
+    }
+    found
+}
+
+/// The units with which the distributions run a server on this data directory. The host need not have them.
+pub fn packaged_for(data_dir: &Path) -> Vec<String> {
+    let Ok(below) = data_dir.strip_prefix("/var/lib") else {
+        return Vec::new();
+    };
+    match Vec::from_iter(below.iter().map(|it| it.to_str().unwrap_or_default()))[..] {
+        ["mysql"] => MYSQL_UNITS.map(str::to_owned).into(),
+        ["postgresql", version, name] => vec![format!("postgresql@{version}-{name}.service")],
+        [name @ ("redis" | "valkey")] => vec![format!("{name}-server.service")],
+        _ => Vec::new(),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("`{command}` has failed: {failure}")]
+pub struct CommandError {
+    command: String,
+    failure: Failure,
+}
+
+/// Runs one of systemd's programs, and returns its output. It blocks.
+pub fn run(words: &[&str]) -> Result<String, CommandError> {
+    match Program::new(words[0]).args(&words[1..]).run() {
+        Ok(output) => Ok(output.trim().to_owned()),
+        Err(failure) => Err(CommandError {
+            command: words.join(" "),
+            failure,
+        }),
+    }
+}

@@ -1,0 +1,155 @@
+//! The sites of nginx.
+
+use std::mem::take;
+use std::path::{Path, PathBuf};
+
+use super::directives::{self, Directive, Tree, flatten};
+use super::{Site, authority, directory, local_address, option};
+use crate::process::Process;
+use crate::sockets::Address;
+
+const USUAL_FILES: [&str; 3] = [
+    "/etc/nginx/nginx.conf",
+    "/usr/local/nginx/conf/nginx.conf",
+    "/usr/local/openresty/nginx/conf/nginx.conf",
+];
+const PASSES: [&str; 5] = [
+    "proxy_pass",
+    "fastcgi_pass",
+    "uwsgi_pass",
+    "scgi_pass",
+    "grpc_pass",
+];
+
+pub(super) fn sites_of(master: &Process) -> Vec<Site> {
+    main_file(master)
+        .map(|file| sites(&file))
+        .unwrap_or_default()
+}
+
+pub(crate) fn main_file(master: &Process) -> Option<PathBuf> {
+    let prefix = option(master, "-p").unwrap_or_default();
+    let given = option(master, "-c").map(|file| {
+        master
+            .directory()
+            .unwrap_or_default()
+            .join(prefix)
+            .join(file)
+    });
+    let usual = || {
+        USUAL_FILES
+            .into_iter()
+            .map(PathBuf::from)
+            .find(|it| it.exists())
+    };
+    given.or_else(usual)
+}
+
+pub(super) fn sites(file: &Path) -> Vec<Site> {
+    let configuration = directives::read(file, file.parent().unwrap_or(file), parse);
+    let sites = sites_in(&configuration.directives);
+    sites.into_iter().map(|(_, site)| site).collect()
+}
+
+/// Each site with its block.
+pub(crate) fn sites_in(configuration: &[Directive]) -> Vec<(&Directive, Site)> {
+    let all = flatten(configuration, |it| {
+        matches!(&*it.name, "server" | "upstream" | "stream" | "mail")
+    });
+    let groups = Vec::from_iter(all.iter().copied().filter(|it| it.name == "upstream"));
+    let servers = all.iter().filter(|it| it.name == "server");
+    servers
+        .map(|server| (*server, site(server, &groups)))
+        .collect()
+}
+
+fn site(server: &Directive, groups: &[&Directive]) -> Site {
+    let mut site = Site::default();
+    let inner = server.inner();
+    let front_page = inner
+        .iter()
+        .filter(|it| it.name == "location" && it.words == ["/"]);
+    let front_page = front_page.flat_map(|it| it.inner());
+    for pass in front_page.chain(inner.iter().copied()) {
+        if PASSES.contains(&&*pass.name) {
+            site.upstreams.extend(upstreams(pass.word(0), groups));
+        }
+    }
+    for directive in inner {
+        let value = directive.word(0);
+        match &*directive.name {
+            "listen" => {
+                let port = value.rsplit(':').next().and_then(|it| it.parse().ok());
+                site.ports.push(port.unwrap_or(80));
+                site.is_default |= directive.words.iter().any(|it| it.starts_with("default"));
+            }
+            "server_name" => site.add_names(&directive.words),
+            "root" => site.roots.extend(directory(value)),
+            "alias" => site.aliases.extend(directory(value)),
+            _ => {}
+        }
+    }
+    if site.ports.is_empty() {
+        site.ports.push(80);
+    }
+    site
+}
+
+fn upstreams(target: &str, groups: &[&Directive]) -> Vec<Address> {
+    let Some(group) = groups.iter().find(|it| it.word(0) == authority(target)) else {
+        return Vec::from_iter(local_address(target));
+    };
+    let servers = group.inner().into_iter().filter(|it| it.name == "server");
+    servers.filter_map(|it| local_address(it.word(0))).collect()
+}
+
+pub fn parse(text: &str) -> Vec<Directive> {
+    let mut tree = Tree::default();
+    let mut words = Vec::new();
+    let mut spans = Vec::new();
+    let mut word = String::new();
+    let mut start = 0;
+    let mut chars = text.char_indices();
+    while let Some((at, c)) = chars.next() {
+        if word.is_empty() {
+            start = at;
+        }
+        let mut rest = chars.by_ref().map(|(_, c)| c);
+        match c {
+            '\\' => word.extend(rest.next()),
+            '#' if word.is_empty() => drop(rest.find(|it| *it == '\n')),
+            '"' | '\'' if word.is_empty() => {
+                while let Some(inner) = rest.next().filter(|it| *it != c) {
+                    word.extend(if inner == '\\' {
+                        rest.next()
+                    } else {
+                        Some(inner)
+                    });
+                }
+            }
+            // As in `${name}`.
+            '{' if word.ends_with('$') => word.extend(rest.take_while(|it| *it != '}')),
+            ';' | '{' | '}' | ' ' | '\t' | '\r' | '\n' => {
+                if !word.is_empty() {
+                    words.push(take(&mut word));
+                    spans.push(start..at);
+                }
+                if c.is_whitespace() {
+                    continue;
+                }
+                let directive = Directive {
+                    spans: spans.drain(..).skip(1).collect(),
+                    body: (c == '{').then_some(at + 1),
+                    ..Directive::new(take(&mut words))
+                };
+                match c {
+                    ';' => tree.add(directive),
+                    '{' => tree.open(directive),
+                    _ => tree.close(),
+                }
+            }
+            _ => word.push(c),
+        }
+    }
+    tree.finish()
+}

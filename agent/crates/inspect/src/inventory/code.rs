@@ -1,0 +1,246 @@
+//! Tells the app's code from its data.
+//!
+//! A file's extension only suggests code, because users upload scripts too. What proves it is that a process of the app
+//! executes or maps the file, that it is a compiled program or part of a package, or that git tracks it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+use std::fs::Metadata;
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use basic_os::paths;
+use rustix::fs::OFlags;
+
+use super::tracked::Tracked;
+use crate::app::App;
+use crate::files::{DIRECTORY_ENTRIES_MAX, ENTRIES_MAX};
+use crate::names::{self, file_name};
+use crate::process::Process;
+use crate::roots::entries;
+
+/// How far below a directory the names of files may suggest a program.
+const DEPTH_MAX: usize = 3;
+/// The workers of one server run the same code.
+const PROCESSES_MAX: usize = 64;
+const ELF: &[u8] = b"\x7fELF";
+
+/// The code of the app and of all its services. That of one service is code for all.
+#[derive(Debug, Default)]
+pub struct Code {
+    /// What the processes execute or map.
+    running: BTreeSet<PathBuf>,
+    pub tracked: Tracked,
+}
+
+/// A file that is code beyond doubt.
+#[derive(Debug)]
+pub struct Proof {
+    pub file: PathBuf,
+    why: &'static str,
+}
+
+impl fmt::Display for Proof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.file.display(), self.why)
+    }
+}
+
+impl Code {
+    /// `roots` are the directories that may be in a git repository.
+    pub fn of<'a>(
+        apps: impl Iterator<Item = &'a App>,
+        roots: impl Iterator<Item = &'a Path>,
+    ) -> Self {
+        let mut running = BTreeSet::new();
+        for app in apps {
+            running.extend(app.family.iter().take(PROCESSES_MAX).flat_map(run_by));
+            let served = app.front.iter().flat_map(|it| it.scripts());
+            running.extend(served.filter_map(|it| Some(it.canonicalize().ok()?.join("index.php"))));
+        }
+        running.retain(|path| !names::is_system(path));
+        Self {
+            running,
+            tracked: Tracked::around(roots),
+        }
+    }
+
+    /// Whether a directory is a program's, so that it must not be replicated whole. In one that `is_for_data`, a few
+    /// files with the names of scripts are data too.
+    pub fn is_program(&self, directory: &Path, is_for_data: bool) -> bool {
+        if self.find_in(directory, &|_| false).is_some() {
+            true
+        } else if names::means_uploads(file_name(directory)) {
+            false
+        } else if is_for_data || names::means_state(file_name(directory)) {
+            is_mostly_code(directory, 0) || is_mostly_code(directory, DEPTH_MAX)
+        } else {
+            has_code(directory, DEPTH_MAX)
+        }
+    }
+
+    /// The nearest file in a directory that is code beyond doubt. It does not look at what `is_skipped`.
+    pub(crate) fn find_in(&self, top: &Path, is_skipped: &dyn Fn(&Path) -> bool) -> Option<Proof> {
+        let proof = |file: &Path, why| Proof {
+            file: file.to_owned(),
+            why,
+        };
+        let mut running = self.running.iter();
+        if let Some(file) = running.find(|it| it.starts_with(top) && !is_skipped(it)) {
+            return Some(proof(file, "is run by the app"));
+        }
+        let nested = Tracked::around(
+            [top]
+                .into_iter()
+                .filter(|it| !self.tracked.has_files_in(it)),
+        );
+        let mut queue = VecDeque::from([(top.to_owned(), nested)]);
+        let mut entry_count = 0;
+        while let Some((directory, nested)) =
+            queue.pop_front().filter(|_| entry_count < ENTRIES_MAX)
+        {
+            let tracked = [&self.tracked, &nested]
+                .into_iter()
+                .flat_map(|it| it.below(&directory));
+            let mut tracked = tracked.filter(|it| is_source(it) && !is_skipped(it));
+            if let Some(file) = tracked.next() {
+                return Some(proof(file, "is tracked by git"));
+            }
+            // Users may upload a program, and some apps make every upload executable.
+            let mut own_names = directory.ancestors().take_while(|it| it.starts_with(top));
+            let has_uploads = own_names.any(|it| names::means_uploads(file_name(it)));
+            let listed = paths::read_dir(&directory).into_iter().flatten().flatten();
+            for entry in listed.take(DIRECTORY_ENTRIES_MAX) {
+                entry_count += 1;
+                let path = directory.join(entry.file_name());
+                let Some(metadata) = entry.metadata().ok().filter(|_| !is_skipped(&path)) else {
+                    continue;
+                };
+                let name = file_name(&path);
+                if matches!(name, "__init__.py" | "__pycache__" | "node_modules") {
+                    return Some(proof(&path, "is part of a package"));
+                } else if metadata.is_dir() && !names::is_disposable_name(name) {
+                    let own = [&*path]
+                        .into_iter()
+                        .filter(|it| it.join(".git/index").exists());
+                    let nested = Tracked::around(own);
+                    queue.push_back((path, nested));
+                } else if !has_uploads && magic(&path, &metadata).starts_with(ELF) {
+                    return Some(proof(&path, "is a compiled program"));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// The program of a process, its libraries, and the script that its first arguments name.
+fn run_by(process: &Process) -> Vec<PathBuf> {
+    let directory = process.directory().unwrap_or_default();
+    // A process that sets its title, as under pm2, has all its arguments in one.
+    let arguments = process.arguments();
+    let words = arguments
+        .iter()
+        .flat_map(|it| [it.as_str()].into_iter().chain(it.split(' ').skip(1)));
+    let words = words.filter(|it| !it.starts_with('-')).take(4);
+    let named = words.filter_map(|word| directory.join(word).canonicalize().ok());
+    let scripts = named.filter(|path| path.is_file() && looks_like_code(path));
+    scripts
+        .chain(process.program())
+        .chain(process.executed_files())
+        .collect()
+}
+
+/// Whether a file is named like code, or is an executable program or script.
+pub fn looks_like_code(file: &Path) -> bool {
+    names::is_code(file)
+        || file
+            .symlink_metadata()
+            .is_ok_and(|it| is_executable(file, &it))
+}
+
+pub(super) fn is_executable(file: &Path, metadata: &Metadata) -> bool {
+    let start = magic(file, metadata);
+    start.starts_with(ELF) || start.starts_with(b"#!")
+}
+
+/// The first bytes of a file that may be executed. Otherwise nothing.
+///
+/// It never opens a SQLite database that the agent may have open, because closing that would release the agent's locks.
+fn magic(file: &Path, metadata: &Metadata) -> Vec<u8> {
+    let mut start = Vec::new();
+    if !metadata.is_file() || metadata.mode() & 0o111 == 0 || names::is_disposable_file(file) {
+        return start;
+    }
+    let mut log = file.as_os_str().to_owned();
+    log.push("-wal");
+    if !names::is_database(file) && !Path::new(&log).exists() {
+        let opened = paths::open_with(file, OFlags::NONBLOCK | OFlags::NOFOLLOW, 0);
+        // A file that cannot be read proves nothing.
+        let _ = opened.and_then(|it| it.take(ELF.len() as u64).read_to_end(&mut start));
+    }
+    start
+}
+
+/// An `index.php` often only keeps a web server from listing a directory of data.
+pub(super) fn is_source(file: &Path) -> bool {
+    names::is_code(file) && file_name(file) != "index.php"
+}
+
+/// Code in a subdirectory for data was uploaded.
+fn has_code(directory: &Path, depth: usize) -> bool {
+    entries(directory).iter().any(|entry| match entry.is_dir() {
+        true if matches!(file_name(entry), ".git" | "site-packages") => true,
+        true => {
+            depth > 0
+                && !entry.is_symlink()
+                && !names::means_state(file_name(entry))
+                && has_code(entry, depth - 1)
+        }
+        false => looks_like_code(entry),
+    })
+}
+
+/// Whether at least half of the files down to a depth are named like code. Caches and uploads do not count.
+fn is_mostly_code(directory: &Path, depth: usize) -> bool {
+    let mut level = entries(directory);
+    let mut files = Vec::new();
+    for _ in 0..=depth {
+        let (directories, own): (Vec<_>, Vec<_>) = level.into_iter().partition(|it| it.is_dir());
+        files.extend(own.into_iter().filter(|it| !file_name(it).starts_with('.')));
+        let counts = |it: &&PathBuf| {
+            let name = file_name(it);
+            !it.is_symlink() && !names::is_disposable_name(name) && !names::means_uploads(name)
+        };
+        let below = directories.iter().filter(counts).flat_map(|it| entries(it));
+        level = below.take(ENTRIES_MAX).collect();
+    }
+    let code_count = files.iter().filter(|it| is_source(it)).count();
+    code_count > 0 && 2 * code_count >= files.len()
+}
+
+/// Whether the project ships a directory as code. One for data may hold what the app has installed by itself.
+pub fn is_shipped_code(directory: &Path) -> bool {
+    let name = file_name(directory);
+    let tracked = Tracked::around([directory].into_iter());
+    if crate::recipes::has_plugins(directory) {
+        return false;
+    } else if tracked.fills(directory) && !names::means_uploads(name) {
+        return true;
+    }
+    let is_deep = |path: &Path| {
+        path.strip_prefix(directory)
+            .is_ok_and(|it| it.iter().count() > 2)
+    };
+    let proof = Code::default()
+        .find_in(directory, &is_deep)
+        .map(|it| it.file);
+    if names::means_state(name) {
+        return proof.is_some_and(|it| it.ends_with("__init__.py") || tracked.contains(&it));
+    }
+    proof.is_some()
+        || crate::volumes::files_in(directory, &|it| it.is_dir())
+            .iter()
+            .any(|it| names::is_code(it))
+}

@@ -1,0 +1,356 @@
+//! The directories in which an app may keep files.
+
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use wildmatch::WildMatch;
+
+use super::app::{App, Usage};
+use super::names::{self, file_name};
+use super::process::Process;
+use crate::inventory::suggest;
+use basic_os::paths::{self, Intent};
+
+/// Programs whose name is not the app's.
+const INTERPRETERS: [&str; 9] = [
+    "python", "node", "java", "ruby", "perl", "php", "gunicorn", "uvicorn", "apache",
+];
+const OWNED_MAX: usize = 2000;
+pub(crate) const WEB_ACCOUNTS: [&str; 3] = ["www-data", "apache", "nginx"];
+const FIRST_PERSON: u32 = 1000;
+
+/// A directory in which the app may keep files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Root {
+    /// The directory, without symbolic links.
+    pub path: PathBuf,
+    /// Why it may be the app's.
+    pub reason: String,
+    /// The directory is meant for data, whatever it holds. Otherwise it may be the program's.
+    pub is_for_data: bool,
+}
+
+/// An account of this host.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Account {
+    /// Its name.
+    pub name: String,
+    /// Its number.
+    pub user: u32,
+    /// The number of its group.
+    pub group: u32,
+    #[doc(hidden)]
+    pub home: PathBuf,
+    /// It is neither root nor a person's.
+    pub is_for_service: bool,
+}
+
+impl Account {
+    /// Looks up a name or a number.
+    pub fn find(key: &str) -> Option<Self> {
+        let account = basic_os::account::Account::find(key).ok()??;
+        let user = account.user;
+        let has_no_shell = account.shell.ends_with("nologin") || account.shell.ends_with("false");
+        Some(Self {
+            is_for_service: user != 0
+                && account.name != "nobody"
+                && (user < FIRST_PERSON || has_no_shell),
+            name: account.name,
+            user,
+            group: account.group,
+            home: account.home,
+        })
+    }
+
+    /// Whether it has no processes but the app's, and an agent's.
+    pub fn runs_only(&self, app: &App) -> bool {
+        let is_other = |it: &Process| {
+            it.name != "basic-agent" && !app.family.contains(it) && it.user() == Some(self.user)
+        };
+        self.user != 0 && !Process::all().iter().any(is_other)
+    }
+
+    /// Whether a file is its own, or writable for its group.
+    pub fn may_own(&self, file: &Metadata) -> bool {
+        file.uid() == self.user || file.gid() == self.group && file.mode() & 0o020 != 0
+    }
+}
+
+/// The roots that an app's processes point to.
+#[derive(Clone, Debug, Default)]
+pub struct Roots {
+    directories: Vec<Root>,
+    /// Files that may be the app's databases, wherever they are.
+    #[doc(hidden)]
+    pub databases: BTreeSet<PathBuf>,
+    /// The working directory, if it is a home or another that may hold more than the app.
+    shared: Option<PathBuf>,
+}
+
+impl Roots {
+    /// `account` is that of [`App::user`].
+    pub fn of(app: &App, account: Option<&Account>, usage: &Usage) -> Self {
+        let mut roots = Self::default();
+        let directory = app.main.directory().unwrap_or_default();
+        let is_usual = ["/home", "/root", "/opt", "/srv", "/var/www"]
+            .iter()
+            .any(|it| directory.starts_with(it));
+        roots.shared = Some(directory.clone()).filter(|it| is_usual && names::is_shared(it));
+        let arguments = app.main.arguments();
+        let values = app.main.environment().into_iter().map(|(_, value)| value);
+        for value in values.chain(arguments.clone()) {
+            // As in `--db=sqlite:///srv/app.db?mode=rwc`.
+            let path = value
+                .split('?')
+                .next()
+                .and_then(|it| it.rsplit(['=', ':']).next());
+            roots.add_database(&directory.join(path.unwrap_or_default()));
+        }
+        for (before, argument) in arguments.iter().zip(arguments.iter().skip(1)) {
+            let (option, value) = argument.split_once('=').unwrap_or((before, argument));
+            let is_for_data = option.starts_with('-') && names::means_state(option);
+            let path = directory.join(value);
+            let path = if names::is_code(&path) {
+                path.parent().unwrap_or(&path)
+            } else {
+                &path
+            };
+            roots.add(path, "the app's command line names it", is_for_data);
+        }
+        for (name, value) in app.main.environment() {
+            if names::means_state(&name) && !name.starts_with("XDG_") && !value.is_empty() {
+                roots.add(
+                    &directory.join(&value),
+                    &format!("the app's {name} names it"),
+                    // A bare word, as in `DB_NAME=shop`, may be the name of a directory only by chance.
+                    value.contains('/'),
+                );
+            }
+        }
+        roots.add(&directory, "it is the app's working directory", false);
+        if let Some(front) = &app.front {
+            let served = front.roots.iter().chain(&front.aliases);
+            for directory in front.projects().iter().chain(served) {
+                roots.add(directory, &format!("{} serves it", front.server), false);
+            }
+        }
+        for directory in &usage.directories {
+            roots.add(directory, "one of the app's processes works in it", false);
+        }
+        let is_temporary =
+            |path: &&PathBuf| path.starts_with("/tmp") || path.starts_with("/var/tmp");
+        let lasting = usage.files.iter().filter(|path| !is_temporary(path));
+        for file in lasting.filter(|path| !is_in_cache(path)) {
+            let reason = format!("the app has {} open", file_name(file));
+            roots.add(file.parent().unwrap_or(file), &reason, false);
+        }
+        if let Some(account) = account {
+            let programs = program_names(app, usage);
+            let home = app
+                .main
+                .environment()
+                .into_iter()
+                .find(|(name, _)| name == "HOME");
+            let home = home.map_or_else(|| account.home.clone(), |(_, path)| path.into());
+            roots.add_conventional(&programs, account, &home);
+        }
+        roots
+    }
+
+    /// Adds a directory if it exists. Of one that others use too, only subdirectories that are named for data count.
+    pub fn add(&mut self, path: &Path, reason: &str, is_for_data: bool) {
+        let path = paths::canonicalize(path, Intent::Look);
+        let Some(path) = path.ok().filter(|path| path.is_dir()) else {
+            return;
+        };
+        if names::is_disposable_directory(&path) {
+            return;
+        }
+        let is_shared = names::is_shared(&path);
+        let is_home = path.starts_with("/home") || path.starts_with("/root");
+        for child in children(&path).filter(|_| is_home || !is_shared) {
+            if names::means_state(file_name(&child)) && (is_shared || child.is_symlink()) {
+                self.insert(&child, "it is named like a directory for data", true);
+            }
+        }
+        self.insert(&path, reason, is_for_data);
+    }
+
+    /// Adds a file if it exists and is named like a database.
+    pub fn add_database(&mut self, path: &Path) {
+        let path = paths::canonicalize(path, Intent::Write)
+            .ok()
+            .filter(|it| names::is_database(it) && it.is_file());
+        self.databases
+            .extend(path.filter(|it| !names::is_system(it)));
+    }
+
+    fn insert(&mut self, path: &Path, reason: &str, is_for_data: bool) {
+        // The settings get the real path, so this is the only check of the app's links.
+        let intent = if is_for_data {
+            Intent::Write
+        } else {
+            Intent::Read
+        };
+        let path = paths::canonicalize(path, intent).ok();
+        let path = path.filter(|it| !names::is_system(it));
+        let Some(path) =
+            path.filter(|it| !names::is_shared(it) || Some(it) == self.shared.as_ref())
+        else {
+            return;
+        };
+        match self.directories.iter_mut().find(|root| root.path == path) {
+            Some(root) => root.is_for_data |= is_for_data,
+            None => self.directories.push(Root {
+                path,
+                reason: reason.to_owned(),
+                is_for_data,
+            }),
+        }
+    }
+
+    fn add_conventional(&mut self, programs: &[String], account: &Account, home: &Path) {
+        for name in programs {
+            for path in [
+                home.join(format!(".{name}")),
+                home.join(".config").join(name),
+                home.join(".local/share").join(name),
+                Path::new("/var/lib").join(name),
+            ] {
+                if path.metadata().is_ok_and(|it| it.uid() == account.user) {
+                    self.add(&path, "it is named after the app", true);
+                }
+            }
+        }
+    }
+
+    /// Adds the directories that a scan has found to be those of a service's account, wherever they are.
+    #[doc(hidden)]
+    pub fn add_owned(&mut self, programs: &[String], account: &Account, tops: &[PathBuf]) {
+        let is_related = |path: &Path| {
+            path.iter()
+                .any(|part| programs.iter().any(|name| part == name.as_str()))
+                || self
+                    .iter()
+                    .any(|root| path.starts_with(&root.path) || root.path.starts_with(path))
+        };
+        // Several apps may share the web server's account.
+        let is_shared = WEB_ACCOUNTS.contains(&&*account.name)
+            && !(programs.is_empty() && self.directories.is_empty());
+        let is_apps = |path: &&PathBuf| {
+            suggest::of_directory(path, &BTreeSet::new()).is_none()
+                && (!is_shared || is_related(path))
+        };
+        let reason = format!("it belongs to the app's user, {}", account.name);
+        for path in Vec::from_iter(tops.iter().filter(is_apps).take(OWNED_MAX)) {
+            self.add(path, &reason, path.starts_with("/var/lib"));
+        }
+    }
+
+    /// Whether a path is in one of them.
+    pub fn contain(&self, path: &Path) -> bool {
+        self.iter().any(|root| path.starts_with(&root.path))
+    }
+
+    /// The roots, in the order in which they were added.
+    pub fn iter(&self) -> impl Iterator<Item = &Root> {
+        self.directories.iter()
+    }
+}
+
+/// The entries of a directory that is not huge.
+pub fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = paths::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .take(super::files::DIRECTORY_ENTRIES_MAX)
+        .map(|entry| directory.join(entry.file_name()))
+        .collect()
+}
+
+/// The subdirectories, also linked ones, of a directory that is not huge.
+pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = paths::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.take(super::files::DIRECTORY_ENTRIES_MAX);
+    let candidates = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
+    let directory = directory.to_owned();
+    candidates
+        .map(move |entry| directory.join(entry.file_name()))
+        .filter(|path| path.is_dir())
+}
+
+/// The existing paths that match a pattern with `*` and `?`, in order. As in a shell, those match no hidden name.
+#[doc(hidden)]
+pub fn matching(pattern: &Path) -> Vec<PathBuf> {
+    let mut found = vec![PathBuf::new()];
+    for part in pattern {
+        let text = part.to_string_lossy();
+        if text.contains(['*', '?']) {
+            let wanted = WildMatch::new(&text);
+            let fits =
+                |it: &PathBuf| wanted.matches(file_name(it)) && !file_name(it).starts_with('.');
+            let below = found.iter().flat_map(|it| entries(it)).filter(fits);
+            found = below.take(super::files::DIRECTORY_ENTRIES_MAX).collect();
+        } else {
+            found.iter_mut().for_each(|path| path.push(part));
+        }
+    }
+    found.retain(|path| path.exists());
+    found.sort();
+    found
+}
+
+/// What the app may be called: its process, its unit, its directories, and what an interpreter runs.
+pub fn program_names(app: &App, usage: &Usage) -> Vec<String> {
+    let words = app
+        .main
+        .arguments()
+        .into_iter()
+        .filter(|word| !word.starts_with('-'));
+    let directories = usage
+        .directories
+        .iter()
+        .filter(|path| !names::is_shared(path));
+    let words = (words.take(2).filter(|word| !word.contains(' ')))
+        .chain([app.main.name.clone()])
+        .chain(app.main.unit())
+        .chain(app.front.iter().flat_map(|it| it.project_names()))
+        .chain(directories.map(|path| file_name(path).to_owned()));
+    let stem = |word: String| {
+        let name = word
+            .rsplit('/')
+            .next()?
+            .split(['.', ':', '@', ' '])
+            .next()?;
+        let is_generic = name.is_empty()
+            || INTERPRETERS.iter().any(|it| {
+                name.strip_prefix(it)
+                    .is_some_and(|rest| !rest.starts_with('-') || rest == "-fpm")
+            });
+        (!is_generic).then(|| name.to_owned())
+    };
+    words.filter_map(stem).collect()
+}
+
+/// A cache spreads its files over subdirectories, and the one that happens to be open says nothing about the app.
+fn is_in_cache(file: &Path) -> bool {
+    const LEVELS_MAX: usize = 4;
+    let above = file.ancestors().skip(1).take(LEVELS_MAX).map(file_name);
+    let mut above = above.take_while(|it| !names::means_state(it) && !names::means_uploads(it));
+    above.any(|it| it == "cache") && !names::is_database(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_file_deep_in_a_cache_is_no_state_but_an_upload_there_is() {
+        assert!(is_in_cache("/srv/site/tmp/cache/contexts/7/7916".as_ref()));
+        assert!(!is_in_cache("/srv/site/cache/uploads/7/7916".as_ref()));
+        assert!(!is_in_cache("/srv/cache-server/7/7916".as_ref()));
+    }
+}

@@ -1,0 +1,227 @@
+//! A web server's files as they travel to another host: with `join`, with `configure --public`, and in a backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Settings, WebServerKind};
+use basic_os::{account, paths};
+use serde::{Deserialize, Serialize};
+
+use super::configuration::{Configuration, HostedSite};
+use super::rewrite::{self, DROP_IN, certbot};
+use super::server::{Moved, WebServer};
+use crate::front::text::Text;
+use crate::ownership::NamedAccess;
+
+/// The document root of the packages' own welcome pages.
+const PLACEHOLDER_ROOTS: [&str; 3] = ["/var/www/html", "/usr/share/nginx/html", "/usr/share/caddy"];
+
+/// It holds private keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SiteFiles {
+    pub server: WebServer,
+    /// Set if the agent has the server's ports. The files have been changed for that.
+    pub moved: Option<Moved>,
+    /// Set if the server gets its ports back from these, for passthrough. The files have been changed for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returned: Option<Moved>,
+    pub files: Vec<SiteFile>,
+    /// Apache's modules, which its packages install and enable.
+    pub modules: BTreeSet<String>,
+    /// The directories that the sites serve and the cluster does not replicate, each with its site.
+    pub roots: BTreeMap<PathBuf, String>,
+    /// The replicated directories of certificates, each with its owner.
+    pub stores: BTreeMap<PathBuf, String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SiteFile {
+    pub path: PathBuf,
+    pub text: Text,
+    pub access: NamedAccess,
+    pub defines_site: bool,
+}
+
+impl SiteFiles {
+    /// With `moved`, the files are as they will be once the agent has the ports.
+    pub fn gather(
+        configuration: &Configuration,
+        settings: &Settings,
+        moved: Option<Moved>,
+    ) -> io::Result<Self> {
+        if let Some(error) = configuration.read.errors.first() {
+            return Err(io::Error::other(error.clone()));
+        }
+        let server = &configuration.server;
+        let is_passthrough = settings.public.is_passthrough();
+        let sites = Vec::from_iter(
+            configuration
+                .sites
+                .iter()
+                .filter(|it| moved.is_some() || is_passthrough || leads_to_app(it, settings)),
+        );
+        let mut texts = BTreeMap::new();
+        let copied = if is_passthrough {
+            configuration.all_files()
+        } else {
+            configuration.files()
+        };
+        for (path, text) in copied {
+            let is_main = path == server.configuration;
+            let rewritten = moved.filter(|_| !path.ends_with(DROP_IN));
+            let rewritten = rewritten
+                .map(|moved| text.map(|it| rewrite::to_loopback(server.kind, it, is_main, moved)));
+            texts.insert(path.to_owned(), rewritten.unwrap_or_else(|| text.clone()));
+        }
+        for path in configuration.secrets() {
+            // Apache's packages name files that do not exist, for modules that are not loaded.
+            let named = |error: io::Error| {
+                io::Error::other(format!("cannot read {}: {error}", path.display()))
+            };
+            let text = paths::if_present(Text::read(&path)).map_err(named)?;
+            texts.extend(text.map(|it| (path, it)));
+        }
+        let own = moved.filter(|_| server.kind != WebServerKind::Caddy);
+        texts.extend(
+            own.map(|it| drop_in(configuration, settings, it))
+                .transpose()?,
+        );
+        let mut files = Vec::new();
+        for (path, text) in texts {
+            let original = if path.ends_with(DROP_IN) {
+                &server.configuration
+            } else {
+                &path
+            };
+            files.push(SiteFile {
+                access: NamedAccess::of(&original.metadata()?, original)
+                    .map_err(io::Error::other)?,
+                defines_site: sites.iter().any(|it| it.file == path),
+                path,
+                text,
+            });
+        }
+        Ok(Self {
+            server: server.clone(),
+            moved,
+            returned: None,
+            files,
+            modules: configuration.modules(),
+            roots: roots(&sites, settings),
+            stores: stores(settings)?,
+        })
+    }
+
+    /// Takes back the changes with which the server has `moved` to loopback, if it has.
+    pub fn returned_from(mut self, moved: Option<Moved>) -> Self {
+        let Some(moved) = moved else { return self };
+        self.files.retain(|file| !file.path.ends_with(DROP_IN));
+        for file in &mut self.files {
+            file.text = file
+                .text
+                .map(|text| rewrite::to_public(self.server.kind, text, moved));
+        }
+        Self {
+            returned: Some(moved),
+            ..self
+        }
+    }
+
+    /// Reads what [`basic_agent_wiring::choices::Choices`] has.
+    pub fn parse(text: &str) -> io::Result<Self> {
+        // The parser's message could quote a key.
+        serde_json::from_str(text)
+            .map_err(|_| io::Error::other("the copy of the web server's files cannot be read"))
+    }
+}
+
+/// Whether the app's URL leads to this site, or this site to the app.
+pub fn leads_to_app(hosted: &HostedSite, settings: &Settings) -> bool {
+    let site = &hosted.site;
+    let app = super::listeners::address_of(&settings.app.url);
+    let port = settings.app.url.host_port().map(|it| it.port());
+    let is_entered =
+        site.has_app() && port.is_some_and(|it| site.ports.is_empty() || site.ports.contains(&it));
+    is_entered
+        || site
+            .upstreams
+            .iter()
+            .any(|it| app.as_ref().is_some_and(|app| app.overlaps(it)))
+}
+
+/// Whether a directory holds the certificates of certbot or of Caddy.
+pub(crate) fn is_store(path: &Path) -> bool {
+    path == Path::new(certbot::DIRECTORY) || path.ends_with("share/caddy")
+}
+
+fn drop_in(
+    configuration: &Configuration,
+    settings: &Settings,
+    moved: Moved,
+) -> io::Result<(PathBuf, Text)> {
+    let main = configuration.server.configuration.display();
+    let lacks = |what: &str| io::Error::other(format!("{main} {what}"));
+    let path = configuration.drop_in(DROP_IN);
+    let path = path.ok_or_else(|| {
+        lacks("includes no directory, such as conf.d/*.conf, for a file of the agent's")
+    })?;
+    let trusted = &settings.proxy.trusted;
+    let text = if configuration.server.kind == WebServerKind::Nginx {
+        let common = configuration.common();
+        rewrite::nginx::drop_in(moved, trusted, |name| {
+            common.iter().any(|it| it.name == name && it.file != path)
+        })
+    } else {
+        let module = configuration.named(&["loadmodule"]).next();
+        let directory = module.and_then(|it| Path::new(it.word(1)).parent());
+        let directory = directory
+            .ok_or_else(|| lacks("loads no module, so the place of mod_remoteip is unknown"))?;
+        rewrite::apache::drop_in(
+            directory,
+            trusted,
+            configuration.modules().contains("proxy_http_module"),
+        )
+    };
+    Ok((path, text.into()))
+}
+
+fn roots(sites: &[&HostedSite], settings: &Settings) -> BTreeMap<PathBuf, String> {
+    let is_local = |path: &&PathBuf| {
+        path.is_dir()
+            && !PLACEHOLDER_ROOTS.iter().any(|it| *path == Path::new(it))
+            && !path.starts_with("/usr")
+            && !settings
+                .directories
+                .paths
+                .values()
+                .any(|it| path.starts_with(it))
+    };
+    let of_site = |hosted: &&HostedSite| {
+        let served = hosted.site.roots.iter().chain(&hosted.site.aliases);
+        Vec::from_iter(
+            served
+                .filter(is_local)
+                .map(|it| (it.clone(), hosted.title())),
+        )
+    };
+    sites.iter().flat_map(of_site).collect()
+}
+
+fn stores(settings: &Settings) -> io::Result<BTreeMap<PathBuf, String>> {
+    let owned = |path: &PathBuf| {
+        let user = paths::metadata(path)?.uid();
+        Ok((
+            path.clone(),
+            account::name_of(user)?.unwrap_or_else(|| user.to_string()),
+        ))
+    };
+    settings
+        .directories
+        .paths
+        .values()
+        .filter(|it| is_store(it))
+        .map(owned)
+        .collect()
+}

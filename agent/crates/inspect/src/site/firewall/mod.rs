@@ -1,0 +1,319 @@
+//! Tells whether this host's firewall keeps some clients from a TCP port. It changes nothing.
+//!
+//! ufw, firewalld and Docker all end up as rules of `iptables` or `nftables`, whose listings are read into one model. The
+//! model follows the first packet of a *stranger*: a client on the outward interface whose address no rule names. Where a
+//! rule is not understood, both of its branches are followed, so a doubt counts as a limit.
+
+mod iptables;
+mod nftables;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::{fs, io};
+
+use basic_os::paths;
+use basic_os::process::is_executable;
+use basic_os::program::Program;
+use serde::{Deserialize, Serialize};
+
+/// The beginnings of the names of interfaces on which no stranger arrives, for a host without a default route.
+const INNER_INTERFACES: [&str; 9] = [
+    "lo",
+    "docker",
+    "br-",
+    "veth",
+    "podman",
+    "cni",
+    "wg",
+    "tun",
+    "tailscale",
+];
+
+/// What the host's programs list.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Listings {
+    nftables: Option<String>,
+    iptables: Vec<(Family, String)>,
+    /// The interfaces that have a default route.
+    outward: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Family {
+    V4,
+    V6,
+}
+
+#[derive(Debug, Default)]
+pub struct Firewall {
+    tables: Vec<Table>,
+    outward: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// `None` for both.
+    family: Option<Family>,
+    chains: BTreeMap<String, Chain>,
+}
+
+#[derive(Debug, Default)]
+struct Chain {
+    /// `None` if only other chains lead to it.
+    hook: Option<Hook>,
+    drops_by_default: bool,
+    rules: Vec<Rule>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Hook {
+    /// To a program of the host.
+    Input,
+    /// To a port that a container publishes.
+    Forward,
+}
+
+#[derive(Debug)]
+struct Rule {
+    tests: Vec<Test>,
+    verdict: Verdict,
+}
+
+#[derive(Clone, Debug)]
+enum Test {
+    Fixed(bool),
+    Unknown,
+    Not(Box<Test>),
+    Family(Family),
+    Port(Vec<RangeInclusive<u16>>),
+    /// The port before the engine's translation.
+    PublishedPort(Vec<RangeInclusive<u16>>),
+    /// A name may end with a wildcard.
+    Interface(Vec<String>),
+    /// The client is one that the rule names.
+    Client,
+}
+
+#[derive(Debug)]
+enum Verdict {
+    Accept,
+    Drop,
+    Return,
+    Jump(String),
+    Goto(String),
+}
+
+struct Packet<'a> {
+    hook: Hook,
+    family: Family,
+    port: u16,
+    published: u16,
+    outward: &'a [String],
+}
+
+/// What a chain may do with a packet, besides accepting it.
+#[derive(Clone, Copy, Default)]
+struct Outcomes {
+    drops: bool,
+    returns: bool,
+}
+
+impl Listings {
+    /// Needs `CAP_NET_ADMIN`. A host without these programs has had nothing with which to set rules.
+    pub fn read() -> io::Result<Self> {
+        let list = |name: &str, arguments: &[&str]| {
+            let listed = locate(name).map(|path| Program::new(path).args(arguments).run());
+            listed
+                .transpose()
+                .map_err(|error| io::Error::other(format!("{name}: {error}")))
+        };
+        let mut listings = Self {
+            nftables: list("nft", &["-j", "list", "ruleset"])?,
+            ..Self::default()
+        };
+        for (family, prefix) in [(Family::V4, "ip"), (Family::V6, "ip6")] {
+            // Listing a legacy table would create it.
+            let legacy = paths::if_present(fs::read_to_string(format!(
+                "/proc/net/{prefix}_tables_names"
+            )))?;
+            let has_legacy = legacy.is_some_and(|names| names.contains("filter"));
+            for suffix in ["save"]
+                .into_iter()
+                .chain(has_legacy.then_some("legacy-save"))
+            {
+                listings.iptables.extend(
+                    list(&format!("{prefix}tables-{suffix}"), &[])?.map(|text| (family, text)),
+                );
+            }
+        }
+        for route in fs::read_to_string("/proc/net/route")?.lines() {
+            if let [interface, "00000000", ..] = Vec::from_iter(route.split_whitespace())[..] {
+                listings.outward.push(interface.to_owned());
+            }
+        }
+        Ok(listings)
+    }
+}
+
+/// Root's `PATH` may lack the directories of the system's programs, as after `su`.
+pub fn locate(program: &str) -> Option<String> {
+    ["", "/usr/sbin/", "/sbin/"]
+        .map(|directory| format!("{directory}{program}"))
+        .into_iter()
+        .find(|path| is_executable(path))
+}
+
+impl Firewall {
+    pub fn of(listings: &Listings) -> io::Result<Self> {
+        let mut tables = Vec::from_iter(
+            listings
+                .iptables
+                .iter()
+                .map(|(family, text)| iptables::parse(text, *family)),
+        );
+        if let Some(json) = &listings.nftables {
+            // nftables also lists the tables of `iptables`, without the meaning of their extensions.
+            let is_known = |family| {
+                tables.iter().any(|table| {
+                    table.family == family
+                        && table.chains.values().any(|chain| !chain.rules.is_empty())
+                })
+            };
+            tables.extend(nftables::parse(json, is_known)?);
+        }
+        Ok(Self {
+            tables,
+            outward: listings.outward.clone(),
+        })
+    }
+
+    /// Whether a stranger may be kept from a program of this host.
+    pub fn limits(&self, port: u16, family: Family) -> bool {
+        self.may_drop(&Packet {
+            hook: Hook::Input,
+            family,
+            port,
+            published: port,
+            outward: &self.outward,
+        })
+    }
+
+    /// Whether any client may be kept from a container's port `target`, which is `published`.
+    pub fn limits_container(&self, published: u16, target: u16) -> bool {
+        self.may_drop(&Packet {
+            hook: Hook::Forward,
+            family: Family::V4,
+            port: target,
+            published,
+            outward: &self.outward,
+        })
+    }
+
+    fn may_drop(&self, packet: &Packet<'_>) -> bool {
+        let mut tables = self
+            .tables
+            .iter()
+            .filter(|table| table.family.is_none_or(|family| family == packet.family));
+        tables.any(|table| {
+            let mut hooked = table
+                .chains
+                .iter()
+                .filter(|(_, chain)| chain.hook == Some(packet.hook));
+            hooked.any(|(name, chain)| {
+                let outcomes = table.follow(name, packet, &mut BTreeMap::new());
+                outcomes.drops || outcomes.returns && chain.drops_by_default
+            })
+        })
+    }
+}
+
+impl Table {
+    /// A target that is no chain, such as `LOG`, lets the packet go on. `known` has the chains that were followed.
+    fn follow<'a>(
+        &'a self,
+        name: &'a str,
+        packet: &Packet<'_>,
+        known: &mut BTreeMap<&'a str, Outcomes>,
+    ) -> Outcomes {
+        if let Some(outcomes) = known.get(name) {
+            return *outcomes;
+        }
+        let mut all = Outcomes::default();
+        known.insert(name, all);
+        let mut reaches_end = true;
+        for rule in self
+            .chains
+            .get(name)
+            .into_iter()
+            .flat_map(|chain| &chain.rules)
+        {
+            let results = Vec::from_iter(rule.tests.iter().map(|test| test.holds(packet)));
+            if results.contains(&Some(false)) {
+                continue;
+            }
+            let mut goes_on = results.contains(&None);
+            match &rule.verdict {
+                Verdict::Accept => {}
+                Verdict::Drop => all.drops = true,
+                Verdict::Return => all.returns = true,
+                Verdict::Jump(chain) => {
+                    let inner = self.follow(chain, packet, known);
+                    all.drops |= inner.drops;
+                    goes_on |= inner.returns;
+                }
+                Verdict::Goto(chain) => {
+                    let inner = self.follow(chain, packet, known);
+                    all.drops |= inner.drops;
+                    all.returns |= inner.returns;
+                }
+            }
+            if !goes_on {
+                reaches_end = false;
+                break;
+            }
+        }
+        all.returns |= reaches_end;
+        known.insert(name, all);
+        all
+    }
+}
+
+impl Test {
+    fn negated_if(self, is_negated: bool) -> Self {
+        if is_negated {
+            Self::Not(Box::new(self))
+        } else {
+            self
+        }
+    }
+
+    /// `None` if it may or may not.
+    fn holds(&self, packet: &Packet<'_>) -> Option<bool> {
+        Some(match self {
+            Self::Fixed(holds) => *holds,
+            Self::Unknown => return None,
+            Self::Not(test) => !test.holds(packet)?,
+            Self::Family(family) => *family == packet.family,
+            Self::Port(ranges) => ranges.iter().any(|range| range.contains(&packet.port)),
+            Self::PublishedPort(ranges) => {
+                ranges.iter().any(|range| range.contains(&packet.published))
+            }
+            Self::Interface(names) => names.iter().any(|name| is_outward(name, packet.outward)),
+            // A container's rules stop applying when the agent has its port, and so does a ban of one client.
+            Self::Client if packet.hook == Hook::Forward => return None,
+            Self::Client => false,
+        })
+    }
+}
+
+fn is_outward(name: &str, outward: &[String]) -> bool {
+    if outward.is_empty() {
+        return !INNER_INTERFACES.iter().any(|inner| name.starts_with(inner));
+    }
+    outward.iter().any(|own| {
+        name.strip_suffix(['+', '*'])
+            .map_or(own == name, |start| own.starts_with(start))
+    })
+}

@@ -1,0 +1,270 @@
+//! The web server of a host.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Settings, WebServerKind};
+use basic_os::process::is_executable;
+use serde::{Deserialize, Serialize};
+
+use super::configuration::Configuration;
+use crate::error::{Error, Result};
+use crate::front::haproxy;
+use crate::front::{apache, caddy, nginx};
+use crate::process::Process;
+use crate::sockets::{self, Address};
+use basic_agent_host::units;
+
+pub const HTTP: u16 = 80;
+pub const HTTPS: u16 = 443;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WebServer {
+    pub kind: WebServerKind,
+    pub unit: String,
+    /// Its main file.
+    pub configuration: PathBuf,
+}
+
+/// The loopback ports that replace ports 80 and 443.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Moved {
+    pub http: u16,
+    pub https: u16,
+}
+
+impl Moved {
+    pub const USUAL: Self = Self {
+        http: 9480,
+        https: 9443,
+    };
+
+    /// For a server that has its own ports.
+    pub const NOT: Self = Self {
+        http: HTTP,
+        https: HTTPS,
+    };
+
+    /// A port that has no site yet has its usual number, so that a later site moves to the same one on every host.
+    pub fn of(settings: &Settings) -> Option<Self> {
+        let server = settings.public.server.as_ref()?;
+        Some(Self {
+            http: server.http_port.unwrap_or(Self::USUAL.http),
+            https: server.https_port.unwrap_or(Self::USUAL.https),
+        })
+    }
+
+    /// Each public port with its local one.
+    pub fn pairs(self) -> [(u16, u16); 2] {
+        [(HTTP, self.http), (HTTPS, self.https)]
+    }
+}
+
+impl WebServer {
+    /// The one that the settings name, in either mode.
+    pub fn of(settings: &Settings) -> Option<Self> {
+        let server = settings.public.web_server()?;
+        Some(Self {
+            kind: server.kind,
+            unit: server.unit.clone(),
+            configuration: server.configuration.clone(),
+        })
+    }
+
+    /// The one that has port 80 or 443, with its main process.
+    pub fn on_public_ports() -> Result<Option<(Self, Process)>> {
+        Self::on(&[HTTPS, HTTP])
+    }
+
+    /// The same, among all servers that work with passthrough.
+    pub fn front_on_public_ports() -> Result<Option<(Self, Process)>> {
+        Self::find(&[HTTPS, HTTP], front_kind_of)
+    }
+
+    /// The one that has any of these ports.
+    pub fn on(ports: &[u16]) -> Result<Option<(Self, Process)>> {
+        Self::find(ports, kind_of)
+    }
+
+    fn find(
+        ports: &[u16],
+        kind_of: fn(&Process) -> Option<WebServerKind>,
+    ) -> Result<Option<(Self, Process)>> {
+        let mut holders = holders(ports).into_iter().map(|(_, process)| process);
+        let found = holders.find_map(|process| Some((kind_of(&process)?, process)));
+        found
+            .map(|(kind, master)| Ok((Self::of_process(kind, &master)?, master)))
+            .transpose()
+    }
+
+    /// For passthrough: the one that has port 80 or 443, or else one that leads other hosts' clients to the app.
+    pub fn in_front_of(settings: &Settings) -> Result<Option<Self>> {
+        let open = listeners().filter(|(address, _)| !address.ip().is_loopback());
+        let mut holders = holders(&Vec::from_iter(open.map(|(address, _)| address.port())));
+        holders.sort_by_key(|(port, _)| (*port != HTTPS, *port != HTTP));
+        for (port, master) in holders {
+            let Some(kind) = front_kind_of(&master) else {
+                continue;
+            };
+            let server = Self::of_process(kind, &master)?;
+            if [HTTP, HTTPS].contains(&port)
+                || Configuration::read(&server)
+                    .sites
+                    .iter()
+                    .any(|site| super::files::leads_to_app(site, settings))
+            {
+                return Ok(Some(server));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Where its processes listen now.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let all = Process::all();
+        let own = all
+            .iter()
+            .filter(|process| process.unit().as_ref() == Some(&self.unit));
+        let inodes = std::collections::BTreeSet::from_iter(own.flat_map(Process::sockets));
+        listeners()
+            .filter(|(_, inode)| inodes.contains(inode))
+            .map(|(address, _)| address)
+            .collect()
+    }
+
+    fn of_process(kind: WebServerKind, master: &Process) -> Result<Self> {
+        let unit =
+            units::unit_of(master).ok_or_else(|| Error::ServerWithoutUnit(master.clone()))?;
+        let configuration = match kind {
+            WebServerKind::Nginx => nginx::main_file(master),
+            WebServerKind::Apache => Some(apache::layout(master).1),
+            WebServerKind::Caddy => caddy::main_file(master),
+            WebServerKind::Haproxy => haproxy::main_file(master),
+        };
+        let configuration = configuration
+            .filter(|it| it.is_file())
+            .ok_or_else(|| Error::ServerWithoutFile(master.clone()))?;
+        Ok(Self {
+            kind,
+            unit,
+            configuration,
+        })
+    }
+
+    pub fn name(&self) -> &'static str {
+        match self.kind {
+            WebServerKind::Nginx => "nginx",
+            WebServerKind::Apache => "Apache",
+            WebServerKind::Caddy => "Caddy",
+            WebServerKind::Haproxy => "HAProxy",
+        }
+    }
+
+    /// The directory against which its relative paths are resolved.
+    pub fn root(&self) -> &Path {
+        let directory = basic_os::atomic::directory_of(&self.configuration);
+        let is_nested = self.kind == WebServerKind::Apache && directory.ends_with("conf");
+        directory
+            .parent()
+            .filter(|_| is_nested)
+            .unwrap_or(directory)
+    }
+
+    /// The command that checks its files, and leaves the running server alone.
+    pub fn check_command(&self) -> Vec<String> {
+        let file = self.configuration.display().to_string();
+        let either =
+            |first: &'static str, second| if is_executable(first) { first } else { second };
+        let words = match self.kind {
+            WebServerKind::Nginx => vec![either("openresty", "nginx"), "-t", "-q", "-c", &file],
+            WebServerKind::Apache => vec![either("apache2ctl", "httpd"), "-t", "-f", &file],
+            WebServerKind::Haproxy => vec!["haproxy", "-c", "-q", "-f", &file],
+            // `caddy validate` would create its logs, as root.
+            WebServerKind::Caddy => vec![
+                "caddy",
+                "adapt",
+                "--adapter",
+                "caddyfile",
+                "--config",
+                &file,
+            ],
+        };
+        words.into_iter().map(str::to_owned).collect()
+    }
+}
+
+/// Like [`front_kind_of`], for the servers whose ports the agent can move.
+pub fn kind_of(process: &Process) -> Option<WebServerKind> {
+    front_kind_of(process).filter(|kind| *kind != WebServerKind::Haproxy)
+}
+
+/// `None` for any other program than a known web server, and for one in a container.
+pub fn front_kind_of(process: &Process) -> Option<WebServerKind> {
+    let kind = match &*process.name {
+        "haproxy" => WebServerKind::Haproxy,
+        "nginx" | "openresty" => WebServerKind::Nginx,
+        "apache2" | "httpd" => WebServerKind::Apache,
+        "caddy" => WebServerKind::Caddy,
+        _ => return None,
+    };
+    (!process.has_other_namespace("pid")).then_some(kind)
+}
+
+/// Those of `ports` on which something listens, each with the oldest visible process that does.
+pub fn holders(ports: &[u16]) -> Vec<(u16, Process)> {
+    let listening = listening(ports);
+    let all = if listening.is_empty() {
+        Vec::new()
+    } else {
+        Process::all()
+    };
+    // systemd keeps the agent's sockets, and those of the units that it activates.
+    let all = Vec::from_iter(
+        all.iter()
+            .filter(|it| it.name != "systemd")
+            .map(|it| (it, it.sockets())),
+    );
+    let holder = |(port, inode): (u16, u64)| {
+        let (process, _) = all.iter().find(|(_, own)| own.contains(&inode))?;
+        Some((port, Process::clone(process)))
+    };
+    listening.into_iter().filter_map(holder).collect()
+}
+
+/// The listening sockets on those ports, each as its port and its inode.
+pub fn listening(ports: &[u16]) -> Vec<(u16, u64)> {
+    let all = listeners().map(|(address, inode)| (address.port(), inode));
+    all.filter(|(port, _)| ports.contains(port)).collect()
+}
+
+/// The addresses at which other hosts can reach a port.
+pub fn addresses_on(port: u16) -> Vec<SocketAddr> {
+    listeners()
+        .map(|(address, _)| address)
+        .filter(|address| address.port() == port && !address.ip().is_loopback())
+        .collect()
+}
+
+/// All listening TCP sockets, each with its inode.
+fn listeners() -> impl Iterator<Item = (SocketAddr, u64)> {
+    sockets::tcp()
+        .into_iter()
+        .filter_map(|socket| match socket.local {
+            Some(Address::Ip(address)) if socket.is_listening => Some((address, socket.inode)),
+            _ => None,
+        })
+}
+
+/// Debian's and the snap's.
+pub const CERTBOT_TIMERS: [&str; 3] = [
+    "certbot.timer",
+    "certbot-renew.timer",
+    "snap.certbot.renew.timer",
+];
+
+/// Whether a unit is the web server's or certbot's, and so no part of the app whose writes are watched.
+pub fn is_infrastructure(unit: &str, settings: &Settings) -> bool {
+    let server = settings.public.web_server();
+    CERTBOT_TIMERS.contains(&unit)
+        || server.is_some_and(|it| it.kind == WebServerKind::Caddy && it.unit == unit)
+}

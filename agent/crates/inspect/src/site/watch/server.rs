@@ -1,0 +1,421 @@
+//! Follows the web server's files while the agent runs. Everything here blocks.
+//!
+//! The proxy gets the certificates that the files name, so a renewal needs no hook. A copy of the files in the data
+//! directory is for the hosts that join, and for the backups.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_wiring::choices::SITE_FILE;
+use basic_os::{atomic, paths};
+use parking_lot::Mutex;
+use tracing::debug;
+
+use crate::front::text::Text;
+use crate::site::configuration::{CertificateFiles, Configuration};
+use crate::site::files::{SiteFiles, leads_to_app};
+use crate::site::server::{HTTP, HTTPS, Moved, WebServer};
+
+/// How often a node without a known web server looks for one.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+/// A certificate and its key are replaced one after the other, and a new node is yet to receive both.
+const PROBLEM_GRACE: Duration = Duration::from_secs(30);
+
+/// One site's certificate.
+#[derive(Clone)]
+pub struct SiteCertificate {
+    /// The path of the site's own certificate.
+    pub file: PathBuf,
+    /// The site's names.
+    pub names: Vec<String>,
+    /// In PEM.
+    pub chain: String,
+    /// In PEM.
+    pub key: String,
+}
+
+/// The proxy's side.
+pub struct Presenter {
+    /// Says why a certificate cannot be presented.
+    pub check: fn(&SiteCertificate) -> Result<(), String>,
+    /// Replaces the certificates. The first is for clients that name no site.
+    pub present: Box<Present>,
+}
+
+type Present = dyn Fn(&[SiteCertificate]) + Send + Sync;
+
+/// What is known about this host's web server.
+pub struct ServerWatch {
+    settings: Settings,
+    presenter: Presenter,
+    /// Held during a refresh.
+    work: Mutex<Work>,
+    seen: Mutex<Seen>,
+}
+
+struct Work {
+    server: Option<WebServer>,
+    search_due: Instant,
+    /// The state of each file and directory when it was last read.
+    stamps: Vec<(PathBuf, Option<Stamp>)>,
+    presented: Vec<SiteCertificate>,
+    /// Since when the server has an older certificate than its replicated files.
+    outdated_since: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Seen {
+    configuration: Option<Arc<Configuration>>,
+    /// Why the files cannot be used, and since when.
+    problem: Option<(String, Instant)>,
+}
+
+#[derive(PartialEq)]
+struct Stamp {
+    inode: u64,
+    changed: (i64, i64),
+}
+
+impl ServerWatch {
+    /// If the agent has the server's ports, its certificates are presented when this returns.
+    pub fn open(settings: &Settings, presenter: Presenter) -> Arc<Self> {
+        let taken = WebServer::of(settings);
+        let is_taken = taken.is_some();
+        // Apache does not run on a standby if it is the app itself.
+        let earlier = || {
+            let text = paths::read_to_string(settings.node.data_dir.join(SITE_FILE)).ok()?;
+            Some(SiteFiles::parse(&text).ok()?.server)
+        };
+        let this = Arc::new(Self {
+            settings: settings.clone(),
+            presenter,
+            work: Mutex::new(Work {
+                server: taken.or_else(earlier),
+                search_due: Instant::now(),
+                stamps: Vec::new(),
+                presented: Vec::new(),
+                outdated_since: None,
+            }),
+            seen: Mutex::default(),
+        });
+        if is_taken {
+            this.refresh();
+        }
+        this
+    }
+
+    pub(super) fn refresh(&self) {
+        let mut work = self.work.lock();
+        if work.server.is_none() && Instant::now() >= work.search_due {
+            work.server = self.search();
+            work.search_due = Instant::now() + SEARCH_INTERVAL;
+        }
+        let Some(server) = work.server.clone() else {
+            return;
+        };
+        if self.settings.public.is_passthrough() {
+            self.load_renewal(&server, &mut work);
+        }
+        let is_unchanged = work
+            .stamps
+            .iter()
+            .all(|(path, stamp)| Stamp::of(path) == *stamp);
+        if is_unchanged && !work.stamps.is_empty() && self.seen.lock().problem.is_none() {
+            return;
+        }
+        let configuration = Arc::new(Configuration::read(&server));
+        let read = &configuration.read;
+        let watched = read
+            .files
+            .keys()
+            .chain(&read.directories)
+            .chain([&server.configuration])
+            .cloned();
+        let stamped = |path: PathBuf| (path.clone(), Stamp::of(&path));
+        work.stamps = watched
+            .chain(configuration.secrets())
+            .chain(self.of_caddy())
+            .map(stamped)
+            .collect();
+        let moved = Moved::of(&self.settings);
+        if self.settings.public.is_passthrough() {
+            self.present_for_maintenance(&configuration);
+        }
+        let presenting = moved.map_or(Ok(()), |it| {
+            self.present(&configuration, it, &mut work.presented)
+        });
+        let copying = self
+            .keep_copy(&configuration, moved)
+            .map_err(|it| it.to_string());
+        let problem = presenting.and(copying).err();
+        debug!(?problem, "read the web server's files");
+        let mut seen = self.seen.lock();
+        let since = seen
+            .problem
+            .take()
+            .map_or_else(Instant::now, |(_, since)| since);
+        // Without the server's ports, the agent does not depend on its files.
+        seen.problem = problem
+            .filter(|_| self.settings.public.web_server().is_some())
+            .map(|it| (it, since));
+        seen.configuration = Some(configuration);
+    }
+
+    /// certbot reloads only the writer's server. Another node's would go on presenting the old certificate until it expires.
+    fn load_renewal(&self, server: &WebServer, work: &mut Work) {
+        let Some(configuration) = self.configuration() else {
+            return;
+        };
+        let is_replicated = |path: &Path| {
+            self.settings
+                .directories
+                .paths
+                .values()
+                .any(|directory| path.starts_with(directory))
+        };
+        let is_renewed = |(path, stamp): &(PathBuf, Option<Stamp>)| {
+            is_replicated(path)
+                && Stamp::of(path) != *stamp
+                && configuration.secrets().contains(path)
+        };
+        if work.stamps.iter().any(is_renewed) {
+            work.outdated_since = Some(Instant::now());
+        }
+        let Some(since) = work.outdated_since else {
+            return;
+        };
+        // Apache exits at a reload if a key has arrived without its certificate. A pair that stays unusable for the agent
+        // may be of a kind that only the server supports.
+        let is_complete = |files| {
+            read_certificate(files, &[]).is_ok_and(|pair| (self.presenter.check)(&pair).is_ok())
+        };
+        let mut pairs = configuration
+            .sites
+            .iter()
+            .filter_map(|hosted| hosted.certificate.as_ref());
+        if pairs.all(is_complete) || since.elapsed() > PROBLEM_GRACE {
+            // This leaves a server alone that does not run.
+            let reloaded = basic_agent_host::units::run(&[
+                "systemctl",
+                "--no-block",
+                "try-reload-or-restart",
+                "--",
+                &server.unit,
+            ]);
+            tracing::info!(
+                unit = server.unit,
+                ?reloaded,
+                "reloading the web server for a renewed certificate"
+            );
+            work.outdated_since = reloaded.is_err().then_some(since);
+        }
+    }
+
+    pub(super) fn configuration(&self) -> Option<Arc<Configuration>> {
+        self.seen.lock().configuration.clone()
+    }
+
+    pub(super) fn digests(&self) -> BTreeMap<PathBuf, blake3::Hash> {
+        let is_taken = self.settings.public.web_server().is_some();
+        let of_app = |configuration: Arc<Configuration>| {
+            let sites = configuration
+                .sites
+                .iter()
+                .filter(|it| is_taken || leads_to_app(it, &self.settings));
+            let digest = |file: &PathBuf| {
+                Some((
+                    file.clone(),
+                    blake3::hash(configuration.read.files.get(file)?.text.as_bytes()),
+                ))
+            };
+            sites.filter_map(|it| digest(&it.file)).collect()
+        };
+        self.configuration().map_or_else(BTreeMap::new, of_app)
+    }
+
+    pub(super) fn findings(&self, node: &str) -> Vec<Finding> {
+        let seen = self.seen.lock();
+        let Some(configuration) = seen
+            .configuration
+            .as_ref()
+            .filter(|_| self.settings.public.web_server().is_some())
+        else {
+            return Vec::new();
+        };
+        let name = configuration.server.name();
+        let lasting = seen
+            .problem
+            .as_ref()
+            .filter(|(_, since)| since.elapsed() > PROBLEM_GRACE);
+        let mut findings = Vec::from_iter(lasting.map(|(cause, _)| {
+            Finding::warning(Kind::SiteUnreadable, format!("the agent on {node} cannot use the files of {name}"))
+                .cause(cause)
+                .next("correct that file, or the web server may fail at its next start. Meanwhile the proxy presents the certificates that it had before")
+        }));
+        findings.extend(configuration.public_listens().first().filter(|_| self.settings.public.server.is_some()).map(|(port, listen)| {
+            Finding::warning(Kind::PortTaken, format!("{name} on {node} is configured for port {port}, which belongs to the proxy"))
+                .cause("it cannot bind that port, so its next reload has no effect, and its next start fails")
+                .evidence(format!("{} has `listen {}`", listen.file.display(), listen.word(0)))
+                .next("make the change on the writer, and run `sudo basic-agent configure --public` there, which moves the port and copies the site to all hosts")
+        }));
+        findings
+            .into_iter()
+            .map(|it| it.about(node).subject("web server"))
+            .collect()
+    }
+
+    /// Only a service can tell that the web server is its own host's, and not that of a developer's machine.
+    fn search(&self) -> Option<WebServer> {
+        std::env::var_os("STATE_DIRECTORY")?;
+        let own = self.settings.app.url.host_port().map(|it| it.port());
+        let found = WebServer::on(&Vec::from_iter(own.into_iter().chain([HTTPS, HTTP])));
+        let found = found.inspect_err(|error| debug!(%error, "the web server is not followed"));
+        Some(found.ok()??.0)
+    }
+
+    /// A site whose new files cannot be used keeps the certificate that it had.
+    fn present(
+        &self,
+        configuration: &Configuration,
+        moved: Moved,
+        presented: &mut Vec<SiteCertificate>,
+    ) -> Result<(), String> {
+        if configuration.server.kind == WebServerKind::Caddy {
+            return Ok(());
+        } else if let Some(error) = configuration
+            .read
+            .errors
+            .first()
+            .filter(|_| !presented.is_empty())
+        {
+            return Err(error.clone());
+        }
+        let mut sites = Vec::from_iter(configuration.sites_on(HTTPS, moved));
+        sites.sort_by_key(|it| !it.site.is_default);
+        let mut outcome = Ok(());
+        let mut all = Vec::new();
+        for (files, site) in sites
+            .iter()
+            .filter_map(|it| Some((it.certificate.as_ref()?, &it.site)))
+        {
+            let read = read_certificate(files, &site.names).map_err(|it| it.to_string());
+            match read.and_then(|it| (self.presenter.check)(&it).map(|()| it)) {
+                Ok(certificate) => all.push(certificate),
+                Err(cause) => {
+                    outcome = Err(format!("{}: {cause}", files.chain[0].display()));
+                    all.extend(
+                        presented
+                            .iter()
+                            .find(|it| it.file == files.chain[0])
+                            .cloned(),
+                    );
+                }
+            }
+        }
+        (self.presenter.present)(&all);
+        *presented = all;
+        outcome
+    }
+
+    /// With passthrough, the agent needs the certificates only for the maintenance page. One that it cannot load is no fault.
+    fn present_for_maintenance(&self, configuration: &Configuration) {
+        let named = configuration.sites.iter().filter_map(|hosted| {
+            read_certificate(hosted.certificate.as_ref()?, &hosted.site.names).ok()
+        });
+        let stored = self
+            .of_caddy()
+            .into_iter()
+            .filter(|path| path.is_file())
+            .filter_map(|leaf| {
+                let name = leaf.file_stem()?.to_str()?.replace("wildcard_", "*");
+                read_certificate(
+                    &CertificateFiles {
+                        key: leaf.with_extension("key"),
+                        chain: vec![leaf],
+                    },
+                    &[name],
+                )
+                .ok()
+            });
+        (self.presenter.present)(&Vec::from_iter(named.chain(stored)));
+    }
+
+    /// The certificates that Caddy has obtained, and the directories in which it would store more.
+    fn of_caddy(&self) -> Vec<PathBuf> {
+        let stores =
+            self.settings.directories.paths.values().filter(|path| {
+                path.ends_with("share/caddy") && self.settings.public.is_passthrough()
+            });
+        let patterns = stores.flat_map(|store| {
+            [
+                "",
+                "certificates",
+                "certificates/*",
+                "certificates/*/*",
+                "certificates/*/*/*.crt",
+            ]
+            .map(|pattern| store.join(pattern))
+        });
+        patterns
+            .flat_map(|pattern| crate::roots::matching(&pattern))
+            .collect()
+    }
+
+    fn keep_copy(&self, configuration: &Configuration, moved: Option<Moved>) -> io::Result<()> {
+        let path = self.settings.node.data_dir.join(SITE_FILE);
+        let port = self.settings.app.url.host_port().map(|it| it.port());
+        let is_entered = configuration.sites.iter().any(|it| {
+            it.site.has_app()
+                && port
+                    .is_some_and(|port| it.site.ports.is_empty() || it.site.ports.contains(&port))
+        });
+        // Another host needs the web server only if the proxy's requests pass through that.
+        if self.settings.public.web_server().is_none() && !is_entered {
+            return paths::if_present(paths::remove_file(&path)).map(drop);
+        }
+        let site = SiteFiles::gather(configuration, &self.settings, moved)?;
+        atomic::replace(&path, &serde_json::to_vec(&site)?)
+    }
+}
+
+impl Stamp {
+    fn of(path: &Path) -> Option<Self> {
+        let found = path.metadata().ok()?;
+        Some(Self {
+            inode: found.ino(),
+            changed: (found.ctime(), found.ctime_nsec()),
+        })
+    }
+}
+
+impl fmt::Debug for ServerWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerWatch").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for SiteCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SiteCertificate").field(&self.file).finish()
+    }
+}
+
+fn read_certificate(files: &CertificateFiles, names: &[String]) -> io::Result<SiteCertificate> {
+    let chain: io::Result<Vec<_>> = files
+        .chain
+        .iter()
+        .map(|it| Ok(Text::read(it)?.text))
+        .collect();
+    Ok(SiteCertificate {
+        file: files.chain[0].clone(),
+        names: names.to_vec(),
+        chain: chain?.join("\n"),
+        key: Text::read(&files.key)?.text,
+    })
+}

@@ -1,0 +1,167 @@
+//! The services and timers of this host that are active or enabled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use super::files::small_text;
+use super::names::file_name;
+use super::roots::matching;
+use super::service::Service;
+use basic_agent_host::units::is_packaged;
+use basic_agent_host::units::{AGENT as UNIT, run};
+
+const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,Transient,FragmentPath,Type,User,WorkingDirectory,\
+    ExecStart,Environment,EnvironmentFiles,Unit,TriggeredBy,Requires,BindsTo,Requisite,PartOf,RequiredBy,BoundBy,WantedBy";
+
+/// A service, or a timer with the facts of its service.
+#[derive(Clone, Debug, Default)]
+pub struct Unit {
+    pub name: String,
+    /// The service that it is, or that it starts.
+    pub service: String,
+    /// Empty for root.
+    pub user: String,
+    pub directory: PathBuf,
+    /// Its command, directory and variables, in which it may name an app. They may hold secrets.
+    pub mentions: String,
+    /// Whether a package has installed it, rather than an administrator.
+    pub is_packaged: bool,
+    /// Whether it is a timer, or a service that runs now and is meant to stay.
+    pub is_lasting: bool,
+    /// The units without which it stops.
+    pub needs: Vec<String>,
+    /// The services that start it.
+    pub needed_by: Vec<String>,
+}
+
+/// Asks systemd about each unit only once, for as long as that stays active or enabled.
+#[derive(Debug, Default)]
+pub struct Catalog(BTreeMap<String, Option<Unit>>);
+
+/// A unit's properties. Some occur more than once.
+struct Properties<'a>(&'a str);
+
+impl Unit {
+    pub fn is_timer(&self) -> bool {
+        self.name.ends_with(".timer")
+    }
+}
+
+impl Catalog {
+    /// Leaves out transient units, database servers, and services that a timer starts. Empty without systemd.
+    pub fn units(&mut self) -> Vec<Unit> {
+        let names = names();
+        self.0.retain(|name, _| names.contains(name));
+        let new = names.iter().filter(|name| !self.0.contains_key(*name));
+        let new = Vec::from_iter(new.map(String::as_str));
+        let shown = show(&new);
+        let blocks = Vec::from_iter(shown.split("\n\n").map(Properties));
+        let started = blocks.iter().map(|it| it.get("Unit"));
+        let started = show(&Vec::from_iter(started.filter(|it| !it.is_empty())));
+        let started = Vec::from_iter(started.split("\n\n").map(Properties));
+        for own in blocks.iter().filter(|it| !it.get("Id").is_empty()) {
+            let service = started.iter().find(|it| it.get("Id") == own.get("Unit"));
+            let service = service.filter(|_| own.get("Id").ends_with(".timer"));
+            self.0
+                .insert(own.get("Id").to_owned(), unit(own, service.unwrap_or(own)));
+        }
+        let mut units = Vec::from_iter(self.0.values().flatten().cloned());
+        let timed = units.iter().filter(|it| it.is_timer());
+        let timed = BTreeSet::from_iter(timed.map(|it| it.service.clone()));
+        units.retain(|it| !timed.contains(&it.name));
+        units
+    }
+}
+
+fn names() -> BTreeSet<String> {
+    if !Path::new("/run/systemd/system").exists() {
+        return BTreeSet::new();
+    }
+    let list = [
+        "systemctl",
+        "list-units",
+        "--plain",
+        "--no-legend",
+        "--full",
+        "--type=service,timer",
+        "--state=active,activating",
+    ];
+    let active = run(&list).unwrap_or_default();
+    let active = active
+        .lines()
+        .filter_map(|line| line.split_whitespace().next());
+    // `systemctl list-unit-files` would take a hundred times as long.
+    let enabled = matching("/etc/systemd/system/*.wants/*".as_ref());
+    let is_wanted = |name: &&str| {
+        (name.ends_with(".service") || name.ends_with(".timer")) && !name.contains("@.")
+    };
+    let all = active.chain(enabled.iter().map(|link| file_name(link)));
+    all.filter(is_wanted).map(str::to_owned).collect()
+}
+
+fn show(units: &[&str]) -> String {
+    if units.is_empty() {
+        return String::new();
+    }
+    run(&[&["systemctl", "show", PROPERTIES, "--"][..], units].concat()).unwrap_or_default()
+}
+
+fn unit(own: &Properties<'_>, service: &Properties<'_>) -> Option<Unit> {
+    let name = own.get("Id");
+    let is_timer = name.ends_with(".timer");
+    let commands = Vec::from_iter(service.all("ExecStart")).join("\n");
+    let is_server = |word: &str| Service::of_program(file_name(word.as_ref())).is_some();
+    let is_timed = !is_timer && own.get("TriggeredBy").contains(".timer");
+    if own.get("LoadState") != "loaded"
+        || own.get("Transient") == "yes"
+        || is_timed
+        || name == UNIT
+        || commands
+            .split(' ')
+            .filter_map(|word| word.strip_prefix("path="))
+            .any(is_server)
+    {
+        return None;
+    }
+    let directory = service
+        .get("WorkingDirectory")
+        .trim_start_matches(['!', '-']);
+    let mut mentions = format!("{commands}\n{directory}\n{}", service.get("Environment"));
+    for file in service
+        .all("EnvironmentFiles")
+        .filter_map(|it| it.rsplit_once(" ("))
+    {
+        mentions += &format!("\n{}\n{}", file.0, small_text(file.0.as_ref()));
+    }
+    let mut needed_by = service.words(&["RequiredBy", "BoundBy", "WantedBy"]);
+    needed_by.retain(|it| it.ends_with(".service"));
+    Some(Unit {
+        name: name.to_owned(),
+        service: service.get("Id").to_owned(),
+        user: service.get("User").to_owned(),
+        directory: directory.into(),
+        mentions,
+        is_packaged: is_packaged(own.get("FragmentPath")),
+        is_lasting: is_timer || own.get("ActiveState") == "active" && own.get("Type") != "oneshot",
+        needs: service.words(&["Requires", "BindsTo", "Requisite", "PartOf"]),
+        needed_by,
+    })
+}
+
+impl<'a> Properties<'a> {
+    fn all(&self, name: &str) -> impl Iterator<Item = &'a str> {
+        let lines = self.0.lines();
+        lines.filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    fn get(&self, name: &str) -> &'a str {
+        self.all(name).next().unwrap_or_default()
+    }
+
+    fn words(&self, names: &[&str]) -> Vec<String> {
+        let words = names
+            .iter()
+            .flat_map(|name| self.get(name).split_whitespace());
+        words.map(str::to_owned).collect()
+    }
+}
