@@ -36,8 +36,9 @@ impl Account {
     pub fn find(key: &str) -> io::Result<Option<Self>> {
         match Program::new("getent").args(["passwd", "--", key]).run() {
             Ok(entry) => Ok(Self::parse(&entry)),
-            Err(Failure::Start(error)) => Err(error),
-            Err(_) => Ok(None),
+            // getent(1) has this code for a key that it has not found.
+            Err(Failure::Exit { status, .. }) if status.code() == Some(2) => Ok(None),
+            Err(failure) => Err(failure.into()),
         }
     }
 

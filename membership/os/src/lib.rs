@@ -36,6 +36,8 @@ pub mod meter;
 pub mod pace;
 #[doc(hidden)]
 pub mod paths;
+#[doc(hidden)]
+pub mod pidfd;
 pub mod process;
 #[doc(hidden)]
 pub mod program;

@@ -1,64 +1,24 @@
 //! Starts, watches and stops a systemd service through `systemctl`.
 //!
-//! `systemctl start --wait` would need a D-Bus daemon, which servers may lack, so the state is polled. [`Quiet`] spares
-//! most of those calls.
+//! `systemctl start --wait` would need a D-Bus daemon, which servers may lack, so the end of a service is noticed
+//! by that of its main process.
 
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
+use rustix::process::Pid;
 use tokio::time::{sleep, timeout};
 
+use crate::pidfd::Handle;
 use crate::program::{Failure, Program};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long systemd may take to respond, and killed processes to exit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// systemd changes the first when a service starts or has stopped, and the second when it reloads its units.
-const STATE_DIRECTORIES: [&str; 2] = ["/run/systemd/units", "/run/systemd"];
-/// Those directories are not a documented interface, so they are trusted only for this long.
-const QUIET_MAX: Duration = Duration::from_secs(30);
-
-/// A time in which systemd has started, stopped and reloaded nothing. A look at that costs two system calls, and
-/// `systemctl` a process. Timers and sockets do not count, and neither does a service that is still stopping.
-#[derive(Debug)]
-#[doc(hidden)]
-pub struct Quiet {
-    directories: [&'static Path; 2],
-    modified: [Option<SystemTime>; 2],
-    began: Instant,
-}
-
-impl Quiet {
-    /// Call it before the query whose result is to stay valid.
-    pub fn begin() -> Self {
-        Self::of(STATE_DIRECTORIES.map(Path::new))
-    }
-
-    /// Sleeps for `interval`, and again as long as the quiet lasts and `is_stable` holds.
-    pub async fn sleep(&self, interval: Duration, is_stable: impl Fn() -> bool) {
-        sleep(interval).await;
-        while self.lasts() && is_stable() {
-            sleep(interval).await;
-        }
-    }
-
-    fn of(directories: [&'static Path; 2]) -> Self {
-        Self {
-            directories,
-            modified: directories.map(|it| it.metadata().ok()?.modified().ok()),
-            began: Instant::now(),
-        }
-    }
-
-    /// Whether the quiet still lasts.
-    pub fn lasts(&self) -> bool {
-        self.modified.iter().all(Option::is_some)
-            && self.modified == Self::of(self.directories).modified
-            && self.began.elapsed() < QUIET_MAX
-    }
-}
+/// How often a fact is observed again although no signal has said that it changed.
+pub const SAFETY_POLL: Duration = Duration::from_secs(15 * 60);
 
 /// A service, and the sockets that would start it again.
 #[derive(Clone, Debug)]
@@ -141,12 +101,38 @@ impl Unit {
     /// Waits until it has ended without being restarted. Returns its exit code.
     pub(crate) async fn exit(&self) -> i32 {
         loop {
-            let quiet = Quiet::begin();
             let state = self.state().await.unwrap_or_default();
             if has_ended(&state) {
                 return self.exit_code().await;
+            } else if state == "active" {
+                let _ = timeout(SAFETY_POLL, self.end_of_run()).await;
             }
-            quiet.sleep(POLL_INTERVAL, || state == "active").await;
+            // systemd needs a moment to decide on a restart.
+            sleep(POLL_INTERVAL / 2).await;
+        }
+    }
+
+    /// Returns when the present run may have ended, and at once if that cannot be watched.
+    async fn end_of_run(&self) {
+        let Ok(run) = Properties::of(&self.name, "Id,InvocationID,MainPID").await else {
+            return;
+        };
+        if let Some(Ok(main)) = run
+            .get("MainPID")
+            .parse()
+            .ok()
+            .and_then(Pid::from_raw)
+            .map(Handle::open)
+        {
+            return main.exit().await;
+        }
+        // A service from an init script has no main process. systemd keeps this link for as long as a run lasts.
+        let link = Path::new("/run/systemd/units").join(format!("invocation:{}", run.get("Id")));
+        while link
+            .read_link()
+            .is_ok_and(|it| it.as_os_str() == run.get("InvocationID"))
+        {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -277,30 +263,4 @@ fn systemctl(words: &[&str]) -> Program {
     let mut systemctl = Program::new("systemctl");
     systemctl.arg("--no-ask-password").args(words);
     systemctl
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs::File;
-
-    use super::*;
-
-    #[test]
-    fn the_quiet_ends_with_a_change_or_its_age_and_needs_systemds_directories() {
-        let directory = tempfile::tempdir().unwrap();
-        let path: &Path = Box::leak(Box::from(directory.path()));
-        File::open(path)
-            .unwrap()
-            .set_modified(SystemTime::UNIX_EPOCH)
-            .unwrap();
-        let mut quiet = Quiet::of([path, path]);
-        assert!(quiet.lasts());
-        quiet.began -= QUIET_MAX;
-        assert!(!quiet.lasts());
-
-        let quiet = Quiet::of([path, path]);
-        File::create(path.join("invocation:app.service")).unwrap();
-        assert!(!quiet.lasts());
-        assert!(!Quiet::of([path, Path::new("")]).lasts());
-    }
 }

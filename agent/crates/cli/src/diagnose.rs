@@ -29,6 +29,12 @@ pub(super) struct Doctor {
     token: TokenArgs,
     #[command(flatten)]
     format: FormatArgs,
+    /// Instead of the checks, save the facts from which `init --detect` makes its plan, for a bug report.
+    ///
+    /// The file has no passwords, keys or contents of the app's data. It has the names of files, units, accounts and
+    /// databases. Give the app's address with --app-url, and use sudo.
+    #[arg(long, value_name = "FILE", conflicts_with = "json")]
+    snapshot: Option<PathBuf>,
 }
 
 /// Rejects `--api`, which most commands have, with an explanation. The closest flag here,
@@ -53,6 +59,9 @@ impl Doctor {
         let credentials = self.token.headers(&environment)?;
         let mut sources = self.settings.sources(environment);
         complete(&mut sources, output);
+        if let Some(file) = self.snapshot {
+            return Ok(save_snapshot(&sources, file, output)?);
+        }
         let report = block_on(doctor::examine_with(&sources, &credentials))?;
         if self.format.json {
             // Serializing a struct of strings and numbers cannot fail.
@@ -86,6 +95,19 @@ impl Operator for Output {
         }
         Ok(report.verdict != Verdict::Failure)
     }
+}
+
+fn save_snapshot(sources: &Sources, file: PathBuf, output: &mut Output) -> Result<(), Error> {
+    let report =
+        basic_agent_setup::plan::snapshot::Report::of_host(&Config::load(sources)?.settings())?;
+    report.plan.iter().for_each(|line| output.remark(line));
+    let json = serde_json::to_vec_pretty(&report).map_err(|it| Error::Other(Box::new(it)))?;
+    let created = basic_os::paths::create_new(&file, 0o600);
+    created
+        .and_then(|mut it| std::io::Write::write_all(&mut it, &json))
+        .map_err(|it| Error::File(file.clone(), it))?;
+    output.remark(format_args!("saved the snapshot in {}. It names files, units and accounts, so read it before you publish it", file.display()));
+    Ok(())
 }
 
 /// Adds the settings of the agent that the operator most likely means.

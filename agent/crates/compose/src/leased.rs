@@ -5,6 +5,7 @@ use std::future::pending;
 use std::io::{self, Write as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use basic_os::pidfd::Handle;
 use basic_os::process::reaper::Managed;
 use futures_util::future::{join_all, select_all};
 use http_body_util::BodyExt as _;
@@ -33,7 +34,7 @@ pub struct Containers {
 
 /// A process that is not a child. Its id is never mistaken for a later process's.
 #[derive(Debug)]
-pub struct Process(system::Handle);
+pub struct Process(Handle);
 
 /// Removes the headers with which the engine tells standard output from standard error.
 #[derive(Default)]
@@ -137,7 +138,7 @@ impl Managed for Containers {
 impl Process {
     pub fn open(pid: i32) -> io::Result<Self> {
         let pid = Pid::from_raw(pid).ok_or(io::ErrorKind::NotFound)?;
-        system::Handle::open(pid).map(Self)
+        Handle::open(pid).map(Self)
     }
 
     pub fn kill(&self) {
@@ -197,59 +198,6 @@ impl Frames {
             }
         }
         text
-    }
-}
-
-#[cfg(target_os = "linux")]
-mod system {
-    use std::io;
-    use std::os::fd::OwnedFd;
-
-    use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-    use tokio::io::Interest;
-    use tokio::io::unix::AsyncFd;
-
-    #[derive(Debug)]
-    pub(super) struct Handle(AsyncFd<OwnedFd>);
-
-    impl Handle {
-        #[allow(
-            deprecated,
-            reason = "its successor is unsafe for descriptors that can change, which an owned one cannot"
-        )]
-        pub(super) fn open(pid: Pid) -> io::Result<Self> {
-            let descriptor = pidfd_open(pid, PidfdFlags::empty())?;
-            AsyncFd::with_interest(descriptor, Interest::READABLE).map(Self)
-        }
-
-        /// The process may have exited.
-        pub(super) fn signal(&self, signal: Signal) {
-            let _ = pidfd_send_signal(&self.0, signal);
-        }
-
-        pub(super) async fn exit(&self) {
-            let _ = self.0.readable().await;
-        }
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-mod system {
-    use std::io;
-
-    use rustix::process::{Pid, Signal};
-
-    #[derive(Debug)]
-    pub(super) struct Handle;
-
-    impl Handle {
-        pub(super) fn open(_: Pid) -> io::Result<Self> {
-            Err(io::ErrorKind::Unsupported.into())
-        }
-
-        pub(super) fn signal(&self, _: Signal) {}
-
-        pub(super) async fn exit(&self) {}
     }
 }
 

@@ -1,9 +1,26 @@
-//! Observes the host. This crate is internal to Basic Agent.
+//! Observes the host. This crate is internal to Basic Agent: only the items that other crates re-export are stable.
+//!
+//! It only reads, and knows nothing of the app, the cluster or the configuration.
+//!
+//! - `facts`: each answer is a value or unknown, and a snapshot holds those on which a plan rests.
+//! - `units`, [`process`], [`sockets`], `files`, `mounts`, `system`: the observers.
+//! - `signals`: says when a fact must be observed again, so that nothing polls.
+//! - `redact`: removes the secrets from a snapshot for a bug report.
 
+#[doc(hidden)]
+pub mod facts;
+#[doc(hidden)]
+pub mod files;
 #[doc(hidden)]
 pub mod mounts;
 pub mod process;
+#[doc(hidden)]
+pub mod redact;
+#[doc(hidden)]
+pub mod signals;
 pub mod sockets;
+#[doc(hidden)]
+pub mod system;
 #[doc(hidden)]
 pub mod units;
 

@@ -56,6 +56,19 @@ impl Mounts {
     }
 }
 
+/// The type of the file system that has a path, such as `ext4`.
+pub fn kind_at(path: &Path) -> Option<String> {
+    let look = || {
+        let text = crate::files::kernel_text("/proc/self/mountinfo")?.unwrap_or_default();
+        let all = text.lines().filter_map(|it| MountInfo::from_line(it).ok());
+        let above = all.filter(|it| path.starts_with(unescape(&it.mount_point)));
+        Ok(above
+            .max_by_key(|it| it.mount_point.as_os_str().len())
+            .map(|it| it.fs_type))
+    };
+    crate::facts::observe(format_args!("file-system {path:?}"), look).ok()?
+}
+
 fn is_usable(mount: &MountInfo) -> bool {
     mount.mount_options.contains_key("rw")
         && !VOLATILE_TREES

@@ -1,4 +1,4 @@
-//! A process as proc(5) shows it. What is hidden from this user, or gone, reads as nothing.
+//! A process as proc(5) shows it. What is gone reads as nothing. So does what is unknown, which the snapshot lists.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -6,6 +6,9 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, fs, io, iter};
 
 use serde::{Deserialize, Serialize};
+
+use crate::facts::{Fact, Unknown, observe, observe_secret};
+use crate::{files, redact};
 
 /// The descriptors that are read of one process. Files usually have low numbers.
 const DESCRIPTORS_MAX: usize = 4096;
@@ -25,7 +28,7 @@ pub struct Process {
 }
 
 /// An open file descriptor.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct Descriptor {
     #[doc(hidden)]
@@ -38,22 +41,33 @@ pub struct Descriptor {
 impl Process {
     /// All visible processes, the oldest first.
     pub fn all() -> Vec<Self> {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let mut all: Vec<_> = pids.filter_map(Self::of).collect();
-        all.sort_by_key(|process| (process.started, process.pid));
-        all
+        let list = || {
+            fs::read_dir("/proc")?
+                .map(|entry| Ok(entry?.file_name()))
+                .collect::<io::Result<Vec<_>>>()
+        };
+        let look = || {
+            let names = files::present("/proc".as_ref(), list())?.unwrap_or_default();
+            let pids = names.iter().filter_map(|name| name.to_str()?.parse().ok());
+            let mut all: Vec<_> = pids.filter_map(Self::of).collect();
+            all.sort_by_key(|process| (process.started, process.pid));
+            Ok(all)
+        };
+        observe("processes", look).unwrap_or_default()
     }
 
     /// `None` also for a zombie.
     pub fn of(pid: u32) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        Self::parse(pid, &String::from_utf8_lossy(&stat))
+        let look = || {
+            let stat = files::present("/proc".as_ref(), fs::read(format!("/proc/{pid}/stat")))?;
+            Ok(stat.and_then(|it| Self::parse(pid, &String::from_utf8_lossy(&it))))
+        };
+        observe(format_args!("process {pid}"), look).ok()?
     }
 
     /// This process.
     pub fn current() -> Option<Self> {
-        Self::of(std::process::id())
+        observe("own-process", || Ok(Self::of(std::process::id()))).ok()?
     }
 
     /// The name may contain spaces and parentheses.
@@ -83,7 +97,14 @@ impl Process {
 
     /// When it started.
     pub fn start_time(&self) -> Option<SystemTime> {
-        let uptime = fs::read_to_string("/proc/uptime").ok()?;
+        observe(format_args!("start {}", self.pid), || {
+            Ok(self.start_by_uptime())
+        })
+        .ok()?
+    }
+
+    fn start_by_uptime(&self) -> Option<SystemTime> {
+        let uptime = files::kernel_text("/proc/uptime").ok()??;
         let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
         // Rounded up, so that a file that was written just before does not seem newer.
         let after_boot = (self.started + 1) * 1000 / rustix::param::clock_ticks_per_second();
@@ -92,27 +113,45 @@ impl Process {
 
     /// The command line, unless the process has overwritten it. It may hold secrets.
     pub fn arguments(&self) -> Vec<String> {
-        let text = self.read("cmdline");
-        text.split_terminator('\0').map(str::to_owned).collect()
+        let look = || {
+            Ok(Vec::from_iter(
+                self.read("cmdline")
+                    .split_terminator('\0')
+                    .map(str::to_owned),
+            ))
+        };
+        let redacted =
+            |words: Vec<_>| redact::arguments(&words, &self.directory().unwrap_or_default());
+        observe_secret(format_args!("arguments {}", self.pid), look, redacted).unwrap_or_default()
     }
 
     /// The variables that it started with. They may hold secrets.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let text = self.read("environ");
-        let pairs = text.split('\0').filter_map(|entry| entry.split_once('='));
-        pairs
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect()
+        let look = || {
+            let text = self.read("environ");
+            let pairs = text.split('\0').filter_map(|entry| entry.split_once('='));
+            Ok(pairs
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect())
+        };
+        let redacted = |mut pairs: Vec<(String, String)>| {
+            let directory = self.directory().unwrap_or_default();
+            for (name, value) in &mut pairs {
+                *value = redact::value(name, value, &directory);
+            }
+            pairs
+        };
+        observe_secret(format_args!("variables {}", self.pid), look, redacted).unwrap_or_default()
     }
 
     /// The process's working directory.
     pub fn directory(&self) -> Option<PathBuf> {
-        fs::read_link(self.path("cwd")).ok()
+        self.link("cwd")
     }
 
     /// The path of its program, even if an upgrade has replaced the file.
     pub fn program(&self) -> Option<PathBuf> {
-        let path = fs::read_link(self.path("exe")).ok()?;
+        let path = self.link("exe")?;
         Some(path.to_str()?.trim_end_matches(" (deleted)").into())
     }
 
@@ -154,16 +193,21 @@ impl Process {
     /// Whether its namespace of a kind such as `pid` is known to differ from this process's.
     #[doc(hidden)]
     pub fn has_other_namespace(&self, kind: &str) -> bool {
-        let own = fs::read_link(format!("/proc/self/ns/{kind}"));
-        let its = fs::read_link(self.path(&format!("ns/{kind}")));
-        matches!((own, its), (Ok(own), Ok(its)) if own != its)
+        let name = format!("ns/{kind}");
+        let own = Self::current().and_then(|it| it.link(&name));
+        own.zip(self.link(&name))
+            .is_some_and(|(own, its)| own != its)
     }
 
     /// Whether a mapped file has one of the words in its path.
     #[doc(hidden)]
     pub fn has_loaded(&self, words: &[&str]) -> bool {
-        let maps = self.read("maps");
-        words.iter().any(|word| maps.contains(word))
+        let has_word = |path: &PathBuf| {
+            words
+                .iter()
+                .any(|word| path.to_string_lossy().contains(word))
+        };
+        self.executed_files().iter().any(has_word)
     }
 
     /// The files that it has mapped into memory for writing. No event reports their changes.
@@ -179,15 +223,46 @@ impl Process {
     }
 
     fn mapped_with(&self, permissions: &str) -> Vec<PathBuf> {
-        let maps = self.read("maps");
-        let wanted = maps.lines().filter(|line| line.contains(permissions));
-        wanted
-            .filter_map(|line| Some(line[line.find(" /")? + 1..].into()))
-            .collect()
+        let look = || {
+            let maps = self.read("maps");
+            let wanted = maps.lines().filter(|line| line.contains(permissions));
+            Ok(wanted
+                .filter_map(|line| Some(line[line.find(" /")? + 1..].into()))
+                .collect())
+        };
+        observe(format_args!("mapped{permissions}{}", self.pid), look).unwrap_or_default()
     }
 
     #[doc(hidden)]
     pub fn descriptors(&self) -> io::Result<Vec<Descriptor>> {
+        let look = || self.present(self.list_descriptors());
+        Ok(observe(format_args!("descriptors {}", self.pid), look)?
+            .ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// How many descriptors it has open. Since Linux 6.2 that is the size of their directory.
+    #[doc(hidden)]
+    pub fn descriptor_count(&self) -> u64 {
+        match self.path("fd").metadata().map_or(0, |it| it.len()) {
+            0 => fs::read_dir(self.path("fd")).map_or(0, |it| it.count() as u64),
+            count => count,
+        }
+    }
+
+    /// The CPU time that it and its ended children have used.
+    #[doc(hidden)]
+    pub fn cpu_time(&self) -> Duration {
+        let stat = self.read("stat");
+        let fields = stat
+            .rsplit(')')
+            .next()
+            .unwrap_or_default()
+            .split_ascii_whitespace();
+        let ticks: u64 = fields.skip(11).take(4).flat_map(str::parse::<u64>).sum();
+        Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
+    }
+
+    fn list_descriptors(&self) -> io::Result<Vec<Descriptor>> {
         let mut descriptors = Vec::new();
         for entry in fs::read_dir(self.path("fd"))?.take(DESCRIPTORS_MAX) {
             let entry = entry?;
@@ -213,7 +288,12 @@ impl Process {
     #[doc(hidden)]
     pub fn writes_to(&self, descriptor: &Descriptor) -> bool {
         let link = self.path(&format!("fd/{}", descriptor.number));
-        fs::symlink_metadata(link).is_ok_and(|link| link.mode() & 0o200 != 0)
+        let look = || {
+            Ok(self
+                .present(link.symlink_metadata())?
+                .is_some_and(|it| it.mode() & 0o200 != 0))
+        };
+        observe(format_args!("writable {}", link.display()), look).unwrap_or(false)
     }
 
     /// The device and inode of each file that it has open for writing.
@@ -252,7 +332,27 @@ impl Process {
     }
 
     fn read(&self, name: &str) -> String {
-        String::from_utf8_lossy(&fs::read(self.path(name)).unwrap_or_default()).into_owned()
+        let look = || {
+            let bytes = self.present(fs::read(self.path(name)))?.unwrap_or_default();
+            Ok(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        observe(format_args!("process-file {} {name}", self.pid), look).unwrap_or_default()
+    }
+
+    fn link(&self, name: &str) -> Option<PathBuf> {
+        let look = || self.present(fs::read_link(self.path(name)));
+        observe(format_args!("process-link {} {name}", self.pid), look).ok()?
+    }
+
+    /// The kernel gives several errors for a process that is exiting.
+    fn present<T>(&self, outcome: io::Result<T>) -> Fact<Option<T>> {
+        files::present("/proc".as_ref(), outcome).or_else(|unknown: Unknown| {
+            if self.is_alive() {
+                Err(unknown)
+            } else {
+                Ok(None)
+            }
+        })
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -3,18 +3,21 @@
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::fmt;
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fmt, fs};
 
 use procfs_core::net::TcpNetEntries;
 use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
+use serde::{Deserialize, Serialize};
 use socket2::{Domain, Protocol, Type};
 
 use super::process::{Descriptor, Process};
+use crate::facts::{Unknown, observe, observe_secret};
+use crate::files::{PathFacts as _, kernel_text};
 
 /// The state of a listening socket, as the kernel numbers it.
 const LISTENING: u8 = 10;
@@ -23,7 +26,7 @@ const LISTENING: u8 = 10;
 pub const EPHEMERAL_MIN: u16 = 32768;
 
 /// One end of a socket.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Address {
     /// An IP address and a port.
@@ -33,7 +36,7 @@ pub enum Address {
 }
 
 /// A socket that a process has open.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Socket {
     /// What a process's descriptor refers to.
@@ -55,7 +58,7 @@ impl Address {
                 one.port() == other.port() && (one.ip() == other.ip() || is_any)
             }
             (Self::Unix(one), Self::Unix(other)) => {
-                let resolved = |path: &PathBuf| path.canonicalize().ok();
+                let resolved = |path: &PathBuf| path.resolved();
                 one == other || resolved(one).is_some_and(|one| Some(one) == resolved(other))
             }
             _ => false,
@@ -82,23 +85,33 @@ impl Socket {
 /// All TCP and Unix sockets.
 pub fn streams() -> Vec<Socket> {
     // Unix sockets come first because they are quicker to read, and a connection may be short.
-    let mut sockets = unix().unwrap_or_default();
+    let unknown = |error: io::Error| Unknown {
+        // A kernel or a sandbox without sock_diag fails in many ways, and only a timeout may pass.
+        is_denied: error.kind() != io::ErrorKind::WouldBlock,
+        ..Unknown::new("unix-sockets", &error)
+    };
+    let mut sockets: Vec<_> =
+        observe("sockets unix", || unix().map_err(unknown)).unwrap_or_default();
     sockets.extend(tcp());
     sockets
 }
 
 /// All TCP sockets.
 pub fn tcp() -> Vec<Socket> {
-    tables(["/proc/net/tcp", "/proc/net/tcp6"])
+    table("/proc/net/tcp", parse_line)
 }
 
 /// The TCP sockets in a process's network namespace, with those that were closed in the last minute.
 #[doc(hidden)]
 pub fn tcp_of(process: i32) -> Vec<Socket> {
-    let texts =
-        ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{process}/net/{name}")));
-    let lines = texts.iter().flatten().flat_map(|text| text.lines());
-    lines.filter_map(parse_any).collect()
+    table(&format!("/proc/{process}/net/tcp"), parse_any)
+}
+
+/// The inodes of the listening TCP sockets in a process's network namespace.
+#[doc(hidden)]
+pub fn listeners_beside(process: i32) -> BTreeSet<u64> {
+    let listening = tcp_of(process).into_iter().filter(|it| it.is_listening);
+    listening.map(|it| it.inode).collect()
 }
 
 /// The TCP ports on which a process, its descendants and the rest of its `unit` listen. Of the `expected` ports, it also
@@ -135,13 +148,33 @@ pub fn listening_ports(
 
 /// All UDP sockets.
 pub fn udp() -> Vec<Socket> {
-    tables(["/proc/net/udp", "/proc/net/udp6"])
+    table("/proc/net/udp", parse_line)
 }
 
-fn tables(paths: [&str; 2]) -> Vec<Socket> {
-    let texts = paths.map(|path| fs::read_to_string(path).unwrap_or_default());
-    let lines = texts.iter().flat_map(|text| text.lines());
-    lines.filter_map(parse_line).collect()
+/// Reads a table for IPv4, and its sibling for IPv6.
+fn table(path: &str, parse: fn(&str) -> Option<Socket>) -> Vec<Socket> {
+    let look = || {
+        let texts = [kernel_text(path)?, kernel_text(&format!("{path}6"))?];
+        Ok(texts
+            .iter()
+            .flatten()
+            .flat_map(|text| text.lines())
+            .filter_map(parse)
+            .collect())
+    };
+    observe_secret(format_args!("sockets {path}"), look, without_visitors).unwrap_or_default()
+}
+
+/// Leaves out the connections that a listener has accepted, whose other ends are the visitors' addresses.
+fn without_visitors(mut sockets: Vec<Socket>) -> Vec<Socket> {
+    let listening = Vec::from_iter(
+        sockets
+            .iter()
+            .filter(|it| it.is_listening)
+            .filter_map(|it| it.local.clone()),
+    );
+    sockets.retain(|it| it.is_listening || !listening.iter().any(|address| it.is_at(address)));
+    sockets
 }
 
 fn parse_line(line: &str) -> Option<Socket> {
@@ -175,6 +208,7 @@ fn unix() -> io::Result<Vec<Socket>> {
     const AF_NETLINK: i32 = 16;
     const NETLINK_SOCK_DIAG: i32 = 4;
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const NLMSG_ERROR: u16 = 2;
     const REQUEST_DUMP: u16 = 0x301;
     const AF_UNIX: u8 = 1;
     const SHOW_NAME_AND_PEER: u32 = 0x1 | 0x4;
@@ -203,6 +237,7 @@ fn unix() -> io::Result<Vec<Socket>> {
             let kind = bytes_at(rest, 4).map(u16::from_ne_bytes);
             match rest.get(HEADER..length as usize) {
                 Some(body) if kind == Some(SOCK_DIAG_BY_FAMILY) => found.extend(parse_unix(body)),
+                _ if kind == Some(NLMSG_ERROR) => return Err(io::ErrorKind::Unsupported.into()),
                 _ => break 'dump,
             }
             rest = after(rest, length as usize);

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use basic_os::program::{Failure, Program};
 
+use crate::facts::{Fact, Unknown, observe, observe_secret};
 use crate::process::Process;
+use crate::redact;
 
 /// The agent's own unit.
 pub const AGENT: &str = "basic-agent.service";
@@ -16,9 +18,82 @@ pub const MYSQL_UNITS: [&str; 5] = [
     "mysqld.service",
 ];
 
-/// A unit's property, which is empty if there is no systemd.
+/// The properties that hold commands or variables.
+const SECRET_PROPERTIES: [&str; 2] = ["Environment", "ExecStart"];
+
+/// A unit's property. It is empty if there is no systemd, or if it is unknown, which the snapshot lists.
 pub fn property(unit: &str, name: &str) -> String {
-    basic_os::unit::property(unit, name).unwrap_or_default()
+    let look = || query(unit, &["show", "--value", "--property", name, "--", unit]);
+    observe_secret(format_args!("property {unit} {name}"), look, |it| {
+        redacted(name, &it)
+    })
+    .unwrap_or_default()
+}
+
+/// The `NAME=value` lines of several units, with an empty line after each unit. `names` are separated by commas.
+pub fn show(units: &[&str], names: &str) -> Fact<String> {
+    if units.is_empty() {
+        return Ok(String::new());
+    }
+    let look = || {
+        query(
+            "systemd",
+            &[&["show", "--property", names, "--"][..], units].concat(),
+        )
+    };
+    let line = |line: &str| match line.split_once('=') {
+        Some((name, value)) => format!("{name}={}\n", redacted(name, value)),
+        None => "\n".to_owned(),
+    };
+    observe_secret(
+        format_args!("properties {} {names}", units.join(" ")),
+        look,
+        |it| it.lines().map(line).collect(),
+    )
+}
+
+/// The services and timers that are active or starting. `None` without systemd.
+pub fn active() -> Fact<Option<Vec<String>>> {
+    let list = || {
+        let words = [
+            "list-units",
+            "--plain",
+            "--no-legend",
+            "--full",
+            "--type=service,timer",
+            "--state=active,activating",
+        ];
+        let listed = query("systemd", &words)?;
+        Ok(listed
+            .lines()
+            .filter_map(|line| Some(line.split_whitespace().next()?.to_owned()))
+            .collect())
+    };
+    observe("units", || has_systemd().then(list).transpose())
+}
+
+fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").exists()
+}
+
+fn query(subject: &str, words: &[&str]) -> Fact<String> {
+    match run(&[&["systemctl", "--no-ask-password"][..], words].concat()) {
+        Err(_) if !has_systemd() => Ok(String::new()),
+        outcome => outcome.map_err(|error| Unknown {
+            subject: subject.to_owned(),
+            cause: format!("`systemctl {}` has failed: {}", words[0], error.failure),
+            // Without a D-Bus daemon, only root reaches systemd.
+            is_denied: !crate::system::is_root(),
+        }),
+    }
+}
+
+fn redacted(name: &str, value: &str) -> String {
+    if SECRET_PROPERTIES.contains(&name) {
+        redact::commands(value)
+    } else {
+        value.to_owned()
+    }
 }
 
 pub fn exists(unit: &str) -> bool {

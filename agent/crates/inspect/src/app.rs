@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
-use std::net::{ToSocketAddrs as _, UdpSocket};
+use std::net::ToSocketAddrs as _;
 use std::path::PathBuf;
 
 use basic_agent_config::AppUrl;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
+use serde::{Deserialize, Serialize};
 
 use super::front::Front;
 use super::front::pool::{self, Pool};
@@ -68,10 +71,13 @@ pub enum Hidden {
     /// Nothing is known about what the containers have written.
     #[error("the container engine has failed: {0}")]
     Engine(String),
+    /// The result may lack something.
+    #[error("{0}")]
+    Unknown(String),
 }
 
 /// What the app was seen to have open.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Usage {
     /// Files that it has opened for writing, except its logs.
@@ -244,7 +250,7 @@ impl App {
             usage.directories.extend(process.directory());
             for path in process.mapped_files() {
                 // SQLite rebuilds the index of its log.
-                if path.is_file() && !names::file_name(&path).ends_with("-shm") {
+                if path.is_regular_file() && !names::file_name(&path).ends_with("-shm") {
                     let store = names::embedded_store(&path).unwrap_or(&path);
                     usage.stores.insert(store.to_owned());
                 }
@@ -253,7 +259,8 @@ impl App {
                 inodes.extend(descriptor.socket());
                 let path = &descriptor.target;
                 // The path of a deleted file does not exist.
-                if !path.is_absolute() || !process.writes_to(&descriptor) || !path.is_file() {
+                if !path.is_absolute() || !process.writes_to(&descriptor) || !path.is_regular_file()
+                {
                     continue;
                 }
                 if matches!(descriptor.number, 1 | 2) || names::is_log(path) {
@@ -325,7 +332,7 @@ fn listener(addresses: &[Address], all: &[Process]) -> Result<Process, Hidden> {
     let mut candidates = all.iter().filter(|process| process.name != "systemd");
     let holder = candidates.find(holds).ok_or_else(|| {
         let is_denied = all.iter().any(|process| process.descriptors().is_err());
-        if is_denied || !rustix::process::geteuid().is_root() {
+        if is_denied || !system::is_root() {
             Hidden::Permission
         } else {
             Hidden::Container
@@ -345,9 +352,8 @@ fn addresses_of(url: &AppUrl) -> Result<Vec<Address>, Hidden> {
         (AppUrl::Unix(path), _) => return Ok(vec![Address::Unix(path.clone())]),
         (_, host) => host.ok_or(Hidden::Remote)?,
     };
-    let resolved = host.to_string().to_socket_addrs().into_iter().flatten();
-    // Only this host's own addresses can be bound.
-    let own = resolved.filter(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
+    let resolved = system::resolve(host.host(), host.port()).into_iter();
+    let own = resolved.filter(|address| system::has_address(address.ip()));
     let own: Vec<_> = own.map(Address::Ip).collect();
     if own.is_empty() {
         Err(Hidden::Remote)

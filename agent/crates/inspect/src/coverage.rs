@@ -9,6 +9,8 @@ use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::finding::Finding as ReleasedFinding;
 use basic_agent_compose::Compose;
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::signals::Validity;
 use http::header::HOST;
 use parking_lot::Mutex;
 use tracing::warn;
@@ -52,7 +54,7 @@ const CODE_INTERVAL: Duration = Duration::from_secs(600);
 /// app's process exits or the file is deleted.
 #[derive(Debug)]
 pub struct Inspector {
-    settings: Settings,
+    pub(crate) settings: Settings,
     compose: Option<Compose>,
     known: Option<Known>,
     /// The other programs whose state is the app's.
@@ -64,7 +66,7 @@ pub struct Inspector {
     #[doc(hidden)]
     pub project: containers::Report,
     /// The last findings about what the processes have open, and about their servers.
-    sampled: Vec<Finding>,
+    pub(crate) sampled: Vec<Finding>,
     installation: Installation,
     #[doc(hidden)]
     pub inventory: Arc<Mutex<Inventory>>,
@@ -106,7 +108,7 @@ impl Known {
             &mut usage.directories,
         ] {
             let is_full = paths.len() > REMEMBERED_MAX;
-            paths.retain(|path| !is_full && path.exists());
+            paths.retain(|path| !is_full && path.is_present());
         }
         if usage.peers.len() > REMEMBERED_MAX {
             usage.peers.clear();
@@ -274,6 +276,22 @@ impl Inspector {
         self.known.iter().chain(&self.siblings)
     }
 
+    /// Their processes, the app's main one first.
+    pub(crate) fn processes(&self) -> Vec<Process> {
+        self.programs()
+            .flat_map(|it| it.app.family.clone())
+            .collect()
+    }
+
+    /// Makes the next look ask systemd about every unit again, and returns the time for which that look stays true.
+    pub(crate) fn follow_host(&mut self) -> Validity {
+        let mut validity = Validity::begin(Duration::from_secs(60));
+        validity.follow_all_units();
+        crontab::follow(&mut validity);
+        self.units = Catalog::default();
+        validity
+    }
+
     /// The TCP ports of the app and its services.
     #[doc(hidden)]
     pub fn listeners(&self) -> Vec<Listener> {
@@ -360,8 +378,7 @@ impl Inspector {
     }
 
     /// Adds the processes that were found, and the paths as they are now.
-    #[doc(hidden)]
-    pub fn scope(&self, configured: &Scope) -> Scope {
+    pub(crate) fn scope(&self, configured: &Scope) -> Scope {
         let mut scope = configured.clone();
         for Known { app, .. } in self.programs() {
             let unit = app.main.unit();
@@ -375,9 +392,7 @@ impl Inspector {
         let servers = database
             .into_iter()
             .chain(self.settings.redis.as_ref().map(|it| &it.data_dir));
-        scope.server_users = servers
-            .filter_map(|it| Some(it.metadata().ok()?.uid()))
-            .collect();
+        scope.server_users = servers.filter_map(|it| Some(it.stat()?.user)).collect();
         self.inventory.lock().covered.describe(&mut scope);
         scope
     }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use basic_agent_host::facts::observe_secret;
+use basic_agent_host::redact;
 use basic_os::paths;
+use serde::{Deserialize, Serialize};
 
 use super::crontab::{Daemon, Line};
 
@@ -17,7 +20,7 @@ const INCLUDE_DEPTH_MAX: usize = 8;
 type Reader<'a> = &'a dyn Fn(&Path) -> io::Result<Option<String>>;
 
 /// What PAM's module `pam_env` sets for cron on this host.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PamEnvironment {
     variables: BTreeMap<String, String>,
     /// The files with rules that set further variables. Their syntax is not evaluated.
@@ -31,7 +34,22 @@ impl PamEnvironment {
             let bytes = paths::if_present(fs::read(path)).map_err(named)?;
             Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
         };
-        Self::read(if daemon.is_cronie { "crond" } else { "cron" }, &read)
+        let service = if daemon.is_cronie { "crond" } else { "cron" };
+        let look = || {
+            Self::read(service, &read)
+                .map_err(|error| basic_agent_host::facts::Unknown::new("/etc/pam.d", &error))
+        };
+        let redacted = |mut this: Self| {
+            this.variables
+                .values_mut()
+                .for_each(|it| *it = redact::HIDDEN.to_owned());
+            this
+        };
+        Ok(observe_secret(
+            format_args!("pam {service}"),
+            look,
+            redacted,
+        )?)
     }
 
     /// All variables of a line whose user has this home directory.

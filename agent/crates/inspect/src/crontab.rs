@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Schedule;
+use basic_agent_host::files::PathFacts as _;
 
 use super::files::small_text;
 use super::names::{file_name, has_whole};
@@ -61,8 +62,8 @@ pub fn all() -> Vec<Line> {
     {
         // cron skips a file that others could have written.
         if file
-            .metadata()
-            .is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0)
+            .stat()
+            .is_some_and(|it| it.user == 0 && it.mode & 0o022 == 0)
         {
             lines.extend(parse(&file, &small_text(&file), None));
         }
@@ -90,6 +91,19 @@ pub fn all() -> Vec<Line> {
     lines
 }
 
+/// Ends `validity` when [`all`] may have other lines.
+pub(crate) fn follow(validity: &mut basic_agent_host::signals::Validity) {
+    validity.follow_path("/etc/crontab".as_ref());
+    let periodic = PERIODS
+        .iter()
+        .chain(&["d"])
+        .map(|it| format!("/etc/cron.{it}"));
+    for directory in periodic.chain(SPOOLS.map(str::to_owned)) {
+        validity.follow_path(directory.as_ref());
+        validity.follow_entries(directory.as_ref(), |_| true);
+    }
+}
+
 impl Daemon {
     pub fn of_host() -> Self {
         let inherits_path = |it: &Process| it.arguments().iter().any(|word| word == "-P");
@@ -104,7 +118,7 @@ impl Daemon {
 }
 
 pub fn is_cronie() -> bool {
-    Path::new("/usr/sbin/crond").exists()
+    Path::new("/usr/sbin/crond").is_present()
 }
 
 fn is_cron(process: &Process) -> bool {

@@ -7,6 +7,7 @@ use crate::process::Process;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
+#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot use {}", .0.display())]

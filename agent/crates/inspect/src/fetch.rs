@@ -52,6 +52,9 @@ pub enum GetError {
     /// The body exceeds the size limit.
     #[error("the response is larger than {} MiB", BODY_MAX >> 20)]
     TooLarge,
+    /// The failure that a snapshot has for the request.
+    #[error("{0}")]
+    Recorded(String),
     /// The request cannot be written.
     #[error("the request cannot be written: {0}")]
     Request(#[from] http::Error),

@@ -1,14 +1,13 @@
 //! What an app has written below its roots.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::fs::Metadata;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use basic_os::paths;
-use rustix::fs::OFlags;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::files::{self, Format, Kind, Stat};
 
 use super::app::{App, Usage};
 use super::names::{self, file_name};
@@ -64,12 +63,12 @@ impl Files {
         files.locks.retain(|path| roots.contain(path));
         let mut deployed = Vec::new();
         walk(roots, |path, metadata| {
-            if metadata.uid() != user || usage.logs.contains(path) || usage.files.contains(path) {
+            if metadata.user != user || usage.logs.contains(path) || usage.files.contains(path) {
                 return;
             }
             let is_written = is_modified_after(metadata, started);
             if names::is_lock(path) {
-                let is_small = metadata.len() <= LOCK_BYTES_MAX;
+                let is_small = metadata.size <= LOCK_BYTES_MAX;
                 files.locks.extend(is_small.then(|| path.to_owned()));
             } else if names::is_disposable_file(path) || is_known(path) {
             } else if may_be_sqlite(path, metadata) && is_sqlite(path) {
@@ -94,19 +93,14 @@ impl Files {
 
 /// The text of a configuration file or a script. It is empty if the file is large, special or unreadable.
 pub(crate) fn small_text(path: &Path) -> String {
-    const BYTES_MAX: u64 = 256 << 10;
-    let is_small = path
-        .metadata()
-        .is_ok_and(|it| it.is_file() && it.len() <= BYTES_MAX);
-    let bytes = is_small.then(|| paths::read(path).ok()).flatten();
-    String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    files::text(path, basic_agent_host::redact::commands)
 }
 
 /// Calls `visit` for each regular file. Links are not followed.
-fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
+fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Stat)) {
     let mut queue: VecDeque<_> = roots.iter().map(|root| (root.path.clone(), 0)).collect();
     for path in &roots.databases {
-        if let Ok(metadata) = path.metadata() {
+        if let Some(metadata) = path.stat() {
             visit(path, &metadata);
         }
     }
@@ -116,32 +110,27 @@ fn walk(roots: &Roots, mut visit: impl FnMut(&Path, &Metadata)) {
         if !seen.insert(directory.clone()) || names::is_disposable_directory(&directory) {
             continue;
         }
-        let mut entries = paths::read_dir(&directory).into_iter().flatten().flatten();
+        let entries = files::list(&directory, DIRECTORY_ENTRIES_MAX).into_iter();
+        let is_huge = entries.len() == DIRECTORY_ENTRIES_MAX;
         let is_shared = names::is_shared(&directory);
-        for entry in entries.by_ref().take(DIRECTORY_ENTRIES_MAX) {
+        for (path, kind) in entries {
             count += 1;
-            if is_shared && entry.file_name().as_encoded_bytes().starts_with(b".") {
-                continue;
-            }
-            match entry.metadata() {
-                Ok(metadata) if metadata.is_file() => {
-                    visit(&directory.join(entry.file_name()), &metadata);
-                }
-                Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => {
-                    queue.push_back((directory.join(entry.file_name()), depth + 1));
-                }
+            match kind {
+                _ if is_shared && file_name(&path).starts_with('.') => {}
+                Kind::File => path.lstat().iter().for_each(|it| visit(&path, it)),
+                Kind::Directory if depth < DEPTH_MAX => queue.push_back((path, depth + 1)),
                 _ => {}
             }
         }
         // A new file among the unread ones has changed the directory's own time.
-        if let (Some(_), Ok(metadata)) = (entries.next(), directory.metadata()) {
+        if is_huge && let Some(metadata) = directory.stat() {
             visit(&directory.join("*"), &metadata);
         }
     }
 }
 
-fn is_modified_after(metadata: &Metadata, time: Option<SystemTime>) -> bool {
-    time.is_some_and(|time| metadata.modified().is_ok_and(|modified| modified >= time))
+fn is_modified_after(metadata: &Stat, time: Option<SystemTime>) -> bool {
+    time.is_some_and(|time| metadata.modified() >= time)
 }
 
 /// Whether a file is of a kind that comes with a program. Some apps store their data in such files.
@@ -152,18 +141,13 @@ fn may_be_deployed(path: &Path) -> bool {
 }
 
 /// Spares opening most files. A database consists of whole pages.
-fn may_be_sqlite(path: &Path, metadata: &Metadata) -> bool {
+fn may_be_sqlite(path: &Path, metadata: &Stat) -> bool {
     let is_named = names::is_database(path) || path.extension().is_none();
-    is_named && metadata.len().is_multiple_of(512)
+    is_named && metadata.size.is_multiple_of(512)
 }
 
 /// A database stays empty until its first commit.
 fn is_sqlite(path: &Path) -> bool {
-    const HEADER: &[u8] = b"SQLite format 3\0";
-    let Ok(file) = paths::open_with(path, OFlags::NONBLOCK | OFlags::NOFOLLOW, 0) else {
-        return false;
-    };
-    let mut start = Vec::new();
-    let read = file.take(HEADER.len() as u64).read_to_end(&mut start);
-    read.is_ok() && (start == HEADER || start.is_empty() && names::is_database(path))
+    let format = files::format(path);
+    format == Some(Format::Sqlite) || format == Some(Format::Empty) && names::is_database(path)
 }

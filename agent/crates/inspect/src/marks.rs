@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{AppUrl, ComposeConfig};
+use basic_agent_host::files::PathFacts as _;
 
 use super::app::{App, Usage};
 use super::crontab::Line;
@@ -160,7 +161,7 @@ impl Marks {
 
     /// The app's program or directory that a path is in, also through a link such as `current`.
     fn program_at(&self, path: &Path) -> Option<&PathBuf> {
-        let resolved = path.canonicalize().unwrap_or_default();
+        let resolved = path.resolved().unwrap_or_default();
         let mut programs = self.programs.iter();
         programs.find(|it| path.starts_with(it) || resolved.starts_with(it))
     }
@@ -210,7 +211,7 @@ fn programs(app: &App, unit: Option<&str>) -> Vec<PathBuf> {
     programs.extend(app.front.iter().flat_map(|it| it.projects()));
     for word in app.main.arguments().iter().skip(1) {
         let script = directory.join(word);
-        if names::is_code(&script) && script.is_file() {
+        if names::is_code(&script) && script.is_regular_file() {
             programs.extend(script.ancestors().take(2).map(Path::to_owned));
         }
     }
@@ -225,7 +226,7 @@ fn programs(app: &App, unit: Option<&str>) -> Vec<PathBuf> {
     let files = unit.map(units::environment_files).unwrap_or_default();
     let is_general = |file: &PathBuf| ["environment", "locale"].contains(&file_name(file));
     programs.extend(files.into_iter().filter(|file| !is_general(file)));
-    let resolved = Vec::from_iter(programs.iter().filter_map(|it| it.canonicalize().ok()));
+    let resolved = Vec::from_iter(programs.iter().filter_map(|it| it.resolved()));
     programs.extend(resolved);
     programs.sort();
     programs.dedup();
@@ -258,9 +259,10 @@ fn is_script(path: &Path) -> bool {
         "/usr/share",
     ];
     !is_installed.iter().any(|it| path.starts_with(it))
+        && path.is_regular_file()
         && path
-            .metadata()
-            .is_ok_and(|it| it.is_file() && is_runnable(it.mode()) && !it.len().is_multiple_of(512))
+            .stat()
+            .is_some_and(|it| is_runnable(it.mode) && !it.size.is_multiple_of(512))
 }
 
 #[cfg(test)]

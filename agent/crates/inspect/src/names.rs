@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use basic_agent_host::files::PathFacts as _;
+
 /// Programs that pass requests on to an app, unless they have loaded one of `APP_MODULES`.
 pub const WEB_SERVERS: &[&str] = &[
     "apache2",
@@ -223,7 +225,9 @@ pub(crate) fn is_disposable_name(name: &str) -> bool {
 pub fn is_disposable_directory(path: &Path) -> bool {
     is_disposable_name(file_name(path))
         || is_system(path)
-        || FOREIGN_MARKERS.iter().any(|name| path.join(name).exists())
+        || FOREIGN_MARKERS
+            .iter()
+            .any(|name| path.join(name).is_present())
 }
 
 /// Whether a file is not worth keeping, or is kept with its SQLite database.

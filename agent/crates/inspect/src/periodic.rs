@@ -1,4 +1,7 @@
 //! Keeps inspecting this node's app, and reports its state that no setting covers.
+//!
+//! A *sample* looks at all processes, sockets, units and crontabs, and walks the app's directories. A service takes one
+//! only when something may have changed. Any other agent has no signals, and takes one at intervals.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use super::app::Hidden;
 use super::coverage::Inspector;
 use super::findings;
+use crate::activity::Activity;
 use crate::inventory::observer::Observer;
 use crate::inventory::{self, Class, Scope};
 use crate::site::listeners::Listener;
@@ -17,6 +21,8 @@ use basic_agent_backup::unreplicated;
 use basic_agent_config::{Loaded, RunOn, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
+use basic_agent_host::facts::{Purpose, Snapshot};
+use basic_agent_host::signals::Validity;
 use basic_directories::Directories;
 use basic_membership::Cluster;
 use serde_json::{Value, json};
@@ -89,24 +95,35 @@ impl Inspections {
         };
         let mut due = Instant::now() + FIRST_DELAY;
         let mut took_before = Duration::ZERO;
+        let mut reloads = self.settings.clone();
         loop {
             // The watcher's news must not wait for the next sample, which may be minutes away.
             if worker.is_sampled && timeout_at(due, changed.notified()).await.is_ok() {
                 sleep(NEWS_DELAY).await;
+                worker.is_unsettled = true;
             } else {
                 sleep_until(due).await;
             }
             let began = Instant::now();
             let is_due = began >= due;
-            let dismissed = self.settings.borrow().settings().dismiss;
-            let working = spawn_blocking(move || (worker.inspect(is_due, &dismissed), worker));
-            let Ok((inspection, returned)) = working.await else {
+            let is_reloaded = reloads.has_changed().unwrap_or(false);
+            let settings = reloads.borrow_and_update().settings();
+            let working = spawn_blocking(move || {
+                if is_reloaded {
+                    worker.reload(settings.clone());
+                }
+                let samples = is_due && worker.needs_sample(&settings);
+                (samples, worker.inspect(samples, &settings.dismiss), worker)
+            });
+            let Ok((has_sampled, inspection, returned)) = working.await else {
                 return;
             };
             worker = returned;
             self.last.send_replace(inspection);
             self.listeners.send_replace(worker.listeners.clone());
-            if is_due {
+            if is_due && !has_sampled {
+                due = Instant::now() + INTERVAL_MIN;
+            } else if is_due {
                 // One slow inspection, such as the first, which asks systemd about every unit, delays no other.
                 let took = began.elapsed();
                 let usual = took.min(std::mem::replace(&mut took_before, took));
@@ -203,6 +220,11 @@ struct Worker {
     configured: Scope,
     began: SystemTime,
     is_sampled: bool,
+    /// Ends when the units or the crontabs change.
+    host: Option<Validity>,
+    activity: Activity,
+    /// The watcher has had news, or the last sample has found other processes than the one before.
+    is_unsettled: bool,
     /// Why the last sample has failed.
     hidden: Option<Hidden>,
     /// The last findings about what runs beside the app.
@@ -227,6 +249,9 @@ impl Worker {
             configured,
             began: SystemTime::now(),
             is_sampled: false,
+            host: None,
+            activity: Activity::new(),
+            is_unsettled: true,
             hidden: None,
             beside: Vec::new(),
             listeners: Vec::new(),
@@ -269,13 +294,65 @@ impl Worker {
         }
     }
 
+    /// A reload can add and remove services.
+    fn reload(&mut self, settings: Settings) {
+        self.inspector.settings.services = settings.services;
+        self.inspector.settings.dismiss = settings.dismiss;
+        self.configured = self.inspector.configured_scope();
+        self.is_unsettled = true;
+    }
+
     fn is_watched(&self) -> bool {
         self.observer
             .as_ref()
             .is_some_and(|it| it.watched_since().is_some())
     }
 
+    fn needs_sample(&mut self, settings: &Settings) -> bool {
+        let Some(observer) = self.observer.as_ref().filter(|it| it.is_service()) else {
+            return true;
+        };
+        let has_signals = match self.hidden {
+            None => self.is_watched(),
+            Some(Hidden::NotRunning) => settings.process.unit.is_some(),
+            Some(_) => false,
+        };
+        let mut reported = self.inspector.sampled.iter().chain(&self.beside);
+        let reason = if !has_signals {
+            "no signal would tell of a change"
+        } else if self.is_unsettled || observer.pending_scan().is_some() {
+            "its processes or files have changed"
+        } else if reported.any(|it| !findings::is_dismissed(it, &settings.dismiss)) {
+            "the operator may have corrected a finding"
+        } else if !self.host.as_ref().is_some_and(Validity::lasts) {
+            "the units or the crontabs may have changed"
+        } else if self.activity.has_news() {
+            "it has been active"
+        } else {
+            return false;
+        };
+        debug!(reason, "inspecting the app");
+        true
+    }
+
     fn sample(&mut self) {
+        if self.observer.as_ref().is_some_and(Observer::is_service)
+            && !self.host.as_ref().is_some_and(Validity::lasts)
+        {
+            self.host = Some(self.inspector.follow_host());
+        }
+        let mut before = std::mem::take(&mut self.beside);
+        let ((), facts) = Snapshot::record(Purpose::Inspection, || self.look());
+        // What could not be seen this time has not gone.
+        if let Some(unknown) = facts.unknown().iter().find(|it| !it.is_denied) {
+            self.hidden = Some(Hidden::Unknown(unknown.to_string()));
+            before.retain(|old| self.beside.iter().all(|it| it.subject != old.subject));
+            self.beside.extend(before);
+        }
+        self.is_unsettled = self.activity.reset(self.inspector.processes());
+    }
+
+    fn look(&mut self) {
         let inspector = &mut self.inspector;
         self.is_sampled = true;
         self.hidden = inspector.sample().err();

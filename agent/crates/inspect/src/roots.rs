@@ -5,13 +5,17 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::facts::{Unknown, observe};
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::files::{self, Kind, Stat};
+use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
 use super::app::{App, Usage};
 use super::names::{self, file_name};
 use super::process::Process;
 use crate::inventory::suggest;
-use basic_os::paths::{self, Intent};
+use basic_os::paths::Intent;
 
 /// Programs whose name is not the app's.
 const INTERPRETERS: [&str; 9] = [
@@ -34,7 +38,7 @@ pub struct Root {
 }
 
 /// An account of this host.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Account {
     /// Its name.
@@ -52,10 +56,17 @@ pub struct Account {
 impl Account {
     /// Looks up a name or a number.
     pub fn find(key: &str) -> Option<Self> {
-        let account = basic_os::account::Account::find(key).ok()??;
+        let look = || match basic_os::account::Account::find(key) {
+            Ok(found) => Ok(found.map(Self::of)),
+            Err(error) => Err(Unknown::new(key, &error)),
+        };
+        observe(format_args!("account {key}"), look).ok()?
+    }
+
+    fn of(account: basic_os::account::Account) -> Self {
         let user = account.user;
         let has_no_shell = account.shell.ends_with("nologin") || account.shell.ends_with("false");
-        Some(Self {
+        Self {
             is_for_service: user != 0
                 && account.name != "nobody"
                 && (user < FIRST_PERSON || has_no_shell),
@@ -63,7 +74,7 @@ impl Account {
             user,
             group: account.group,
             home: account.home,
-        })
+        }
     }
 
     /// Whether it has no processes but the app's, and an agent's.
@@ -76,7 +87,13 @@ impl Account {
 
     /// Whether a file is its own, or writable for its group.
     pub fn may_own(&self, file: &Metadata) -> bool {
-        file.uid() == self.user || file.gid() == self.group && file.mode() & 0o020 != 0
+        self.may_own_file(&file.into())
+    }
+
+    /// Like [`Account::may_own`], for a fact.
+    #[doc(hidden)]
+    pub fn may_own_file(&self, file: &Stat) -> bool {
+        file.user == self.user || file.group == self.group && file.mode & 0o020 != 0
     }
 }
 
@@ -163,8 +180,8 @@ impl Roots {
 
     /// Adds a directory if it exists. Of one that others use too, only subdirectories that are named for data count.
     pub fn add(&mut self, path: &Path, reason: &str, is_for_data: bool) {
-        let path = paths::canonicalize(path, Intent::Look);
-        let Some(path) = path.ok().filter(|path| path.is_dir()) else {
+        let path = path.resolved_for(Intent::Look);
+        let Some(path) = path.filter(|path| path.is_directory()) else {
             return;
         };
         if names::is_disposable_directory(&path) {
@@ -173,7 +190,7 @@ impl Roots {
         let is_shared = names::is_shared(&path);
         let is_home = path.starts_with("/home") || path.starts_with("/root");
         for child in children(&path).filter(|_| is_home || !is_shared) {
-            if names::means_state(file_name(&child)) && (is_shared || child.is_symlink()) {
+            if names::means_state(file_name(&child)) && (is_shared || child.is_link()) {
                 self.insert(&child, "it is named like a directory for data", true);
             }
         }
@@ -182,9 +199,9 @@ impl Roots {
 
     /// Adds a file if it exists and is named like a database.
     pub fn add_database(&mut self, path: &Path) {
-        let path = paths::canonicalize(path, Intent::Write)
-            .ok()
-            .filter(|it| names::is_database(it) && it.is_file());
+        let path = path
+            .resolved_for(Intent::Write)
+            .filter(|it| names::is_database(it) && it.is_regular_file());
         self.databases
             .extend(path.filter(|it| !names::is_system(it)));
     }
@@ -196,7 +213,7 @@ impl Roots {
         } else {
             Intent::Read
         };
-        let path = paths::canonicalize(path, intent).ok();
+        let path = path.resolved_for(intent);
         let path = path.filter(|it| !names::is_system(it));
         let Some(path) =
             path.filter(|it| !names::is_shared(it) || Some(it) == self.shared.as_ref())
@@ -221,7 +238,7 @@ impl Roots {
                 home.join(".local/share").join(name),
                 Path::new("/var/lib").join(name),
             ] {
-                if path.metadata().is_ok_and(|it| it.uid() == account.user) {
+                if path.stat().is_some_and(|it| it.user == account.user) {
                     self.add(&path, "it is named after the app", true);
                 }
             }
@@ -264,22 +281,16 @@ impl Roots {
 
 /// The entries of a directory that is not huge.
 pub fn entries(directory: &Path) -> Vec<PathBuf> {
-    let entries = paths::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .take(super::files::DIRECTORY_ENTRIES_MAX)
-        .map(|entry| directory.join(entry.file_name()))
-        .collect()
+    let entries = files::list(directory, super::files::DIRECTORY_ENTRIES_MAX);
+    entries.into_iter().map(|(path, _)| path).collect()
 }
 
 /// The subdirectories, also linked ones, of a directory that is not huge.
 pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = paths::read_dir(directory).into_iter().flatten().flatten();
-    let entries = entries.take(super::files::DIRECTORY_ENTRIES_MAX);
-    let candidates = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
-    let directory = directory.to_owned();
-    candidates
-        .map(move |entry| directory.join(entry.file_name()))
-        .filter(|path| path.is_dir())
+    let entries = files::list(directory, super::files::DIRECTORY_ENTRIES_MAX).into_iter();
+    entries.filter_map(|(path, kind)| {
+        (kind == Kind::Directory || kind == Kind::Link && path.is_directory()).then_some(path)
+    })
 }
 
 /// The existing paths that match a pattern with `*` and `?`, in order. As in a shell, those match no hidden name.
@@ -298,7 +309,7 @@ pub fn matching(pattern: &Path) -> Vec<PathBuf> {
             found.iter_mut().for_each(|path| path.push(part));
         }
     }
-    found.retain(|path| path.exists());
+    found.retain(|path| path.is_present());
     found.sort();
     found
 }

@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use super::process::Process;
 use super::sockets::{Address, Socket};
 
 /// A kind of server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Service {
     /// PostgreSQL.
@@ -50,7 +52,7 @@ pub struct Server {
 }
 
 /// A connection of the app to a server.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Connection {
     /// The server's kind.
@@ -85,6 +87,7 @@ impl Service {
             Address::Unix(path) => {
                 (path.file_name()).is_some_and(|file| file.to_string_lossy().contains(name))
             }
+            _ => false,
         });
         known.map(|(service, ..)| *service)
     }
@@ -124,6 +127,16 @@ impl Server {
             })
         };
         Process::all().into_iter().filter_map(server).collect()
+    }
+
+    /// One that has no address in this network namespace.
+    #[doc(hidden)]
+    pub fn unreachable(service: Service, process: Process) -> Self {
+        Self {
+            service,
+            process,
+            addresses: Vec::new(),
+        }
     }
 
     /// Whether it listens there.

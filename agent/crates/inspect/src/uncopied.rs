@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use basic_os::paths::{self, Intent};
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::files::{self, Kind};
+use basic_os::paths::Intent;
 
 use super::files::{DIRECTORY_ENTRIES_MAX, ENTRIES_MAX};
 
@@ -28,18 +30,14 @@ impl Uncopied {
         let mut entry_count = 0;
         let mut file_count = 0;
         while let Some(directory) = queue.pop_front().filter(|_| entry_count < ENTRIES_MAX) {
-            let entries = paths::read_dir(&directory).into_iter().flatten().flatten();
-            for entry in entries.take(DIRECTORY_ENTRIES_MAX) {
+            for (path, kind) in files::list(&directory, DIRECTORY_ENTRIES_MAX) {
                 entry_count += 1;
-                let path = directory.join(entry.file_name());
-                match entry.file_type() {
-                    Ok(kind) if kind.is_dir() && is_copied(&path) => queue.push_back(path),
-                    Ok(kind) if kind.is_symlink() && path.is_dir() && is_copied(&path) => {
-                        found
-                            .linked
-                            .extend(paths::canonicalize(&path, Intent::Read));
+                match kind {
+                    Kind::Directory if is_copied(&path) => queue.push_back(path),
+                    Kind::Link if path.is_directory() && is_copied(&path) => {
+                        found.linked.extend(path.resolved_for(Intent::Read));
                     }
-                    Ok(kind) if kind.is_file() && file_count < SAMPLED_FILES_MAX => {
+                    Kind::File if file_count < SAMPLED_FILES_MAX => {
                         file_count += 1;
                         if has_attributes(&path) && is_copied(&path) {
                             found.with_attributes.get_or_insert(path);
@@ -54,12 +52,8 @@ impl Uncopied {
 }
 
 fn has_attributes(path: &Path) -> bool {
-    let mut buffer = [0; 4096];
-    let length = rustix::fs::llistxattr(path, &mut buffer[..]).unwrap_or(0);
     let is_own = |name: &str| {
         name.starts_with("user.") && !INCIDENTAL_ATTRIBUTES.iter().any(|it| name.starts_with(it))
     };
-    String::from_utf8_lossy(&buffer[..length])
-        .split('\0')
-        .any(is_own)
+    files::attribute_names(path).iter().any(|it| is_own(it))
 }

@@ -1,16 +1,17 @@
 //! The services and timers of this host that are active or enabled.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::files::small_text;
 use super::names::file_name;
 use super::roots::matching;
 use super::service::Service;
+use basic_agent_host::facts::Fact;
 use basic_agent_host::units::is_packaged;
-use basic_agent_host::units::{AGENT as UNIT, run};
+use basic_agent_host::units::{self, AGENT as UNIT};
 
-const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,Transient,FragmentPath,Type,User,WorkingDirectory,\
+const PROPERTIES: &str = "Id,LoadState,ActiveState,Transient,FragmentPath,Type,User,WorkingDirectory,\
     ExecStart,Environment,EnvironmentFiles,Unit,TriggeredBy,Requires,BindsTo,Requisite,PartOf,RequiredBy,BoundBy,WantedBy";
 
 /// A service, or a timer with the facts of its service.
@@ -49,15 +50,29 @@ impl Unit {
 
 impl Catalog {
     /// Leaves out transient units, database servers, and services that a timer starts. Empty without systemd.
+    ///
+    /// While systemd does not respond, the earlier list stands, and the snapshot has the unknown fact.
     pub fn units(&mut self) -> Vec<Unit> {
-        let names = names();
+        let _ = self.refresh();
+        let mut units = Vec::from_iter(self.0.values().flatten().cloned());
+        let timed = units.iter().filter(|it| it.is_timer());
+        let timed = BTreeSet::from_iter(timed.map(|it| it.service.clone()));
+        units.retain(|it| !timed.contains(&it.name));
+        units
+    }
+
+    fn refresh(&mut self) -> Fact<()> {
+        let names = names()?;
         self.0.retain(|name, _| names.contains(name));
         let new = names.iter().filter(|name| !self.0.contains_key(*name));
         let new = Vec::from_iter(new.map(String::as_str));
-        let shown = show(&new);
+        let shown = units::show(&new, PROPERTIES)?;
         let blocks = Vec::from_iter(shown.split("\n\n").map(Properties));
         let started = blocks.iter().map(|it| it.get("Unit"));
-        let started = show(&Vec::from_iter(started.filter(|it| !it.is_empty())));
+        let started = units::show(
+            &Vec::from_iter(started.filter(|it| !it.is_empty())),
+            PROPERTIES,
+        )?;
         let started = Vec::from_iter(started.split("\n\n").map(Properties));
         for own in blocks.iter().filter(|it| !it.get("Id").is_empty()) {
             let service = started.iter().find(|it| it.get("Id") == own.get("Unit"));
@@ -65,45 +80,22 @@ impl Catalog {
             self.0
                 .insert(own.get("Id").to_owned(), unit(own, service.unwrap_or(own)));
         }
-        let mut units = Vec::from_iter(self.0.values().flatten().cloned());
-        let timed = units.iter().filter(|it| it.is_timer());
-        let timed = BTreeSet::from_iter(timed.map(|it| it.service.clone()));
-        units.retain(|it| !timed.contains(&it.name));
-        units
+        Ok(())
     }
 }
 
-fn names() -> BTreeSet<String> {
-    if !Path::new("/run/systemd/system").exists() {
-        return BTreeSet::new();
-    }
-    let list = [
-        "systemctl",
-        "list-units",
-        "--plain",
-        "--no-legend",
-        "--full",
-        "--type=service,timer",
-        "--state=active,activating",
-    ];
-    let active = run(&list).unwrap_or_default();
-    let active = active
-        .lines()
-        .filter_map(|line| line.split_whitespace().next());
+fn names() -> Fact<BTreeSet<String>> {
+    let Some(active) = units::active()? else {
+        return Ok(BTreeSet::new());
+    };
+    let active = active.iter().map(String::as_str);
     // `systemctl list-unit-files` would take a hundred times as long.
     let enabled = matching("/etc/systemd/system/*.wants/*".as_ref());
     let is_wanted = |name: &&str| {
         (name.ends_with(".service") || name.ends_with(".timer")) && !name.contains("@.")
     };
     let all = active.chain(enabled.iter().map(|link| file_name(link)));
-    all.filter(is_wanted).map(str::to_owned).collect()
-}
-
-fn show(units: &[&str]) -> String {
-    if units.is_empty() {
-        return String::new();
-    }
-    run(&[&["systemctl", "show", PROPERTIES, "--"][..], units].concat()).unwrap_or_default()
+    Ok(all.filter(is_wanted).map(str::to_owned).collect())
 }
 
 fn unit(own: &Properties<'_>, service: &Properties<'_>) -> Option<Unit> {

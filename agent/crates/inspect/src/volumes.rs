@@ -1,10 +1,12 @@
 //! Where the services of a Compose project keep files, by this host's paths.
 
-use std::io::{self, Read as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::project::Project;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::files::{Format, Kind, format, list};
 use basic_os::paths;
 
 use super::names;
@@ -39,13 +41,12 @@ pub fn files_in(directory: &Path, is_skipped: &dyn Fn(&Path) -> bool) -> Vec<Pat
     let mut next = 0;
     while let Some(directory) = directories.get(next).cloned() {
         next += 1;
-        for entry in paths::read_dir(&directory).into_iter().flatten().flatten() {
-            let path = directory.join(entry.file_name());
-            match entry.file_type() {
+        for (path, kind) in list(&directory, ENTRIES_MAX) {
+            match kind {
                 _ if directories.len() + files.len() >= ENTRIES_MAX => return files,
                 _ if is_skipped(&path) => {}
-                Ok(kind) if kind.is_dir() => directories.push(path),
-                Ok(kind) if kind.is_file() => files.push(path),
+                Kind::Directory => directories.push(path),
+                Kind::File => files.push(path),
                 _ => {}
             }
         }
@@ -55,11 +56,11 @@ pub fn files_in(directory: &Path, is_skipped: &dyn Fn(&Path) -> bool) -> Vec<Pat
 
 /// Whether nothing there is the app's state.
 pub fn is_disposable(path: &Path) -> bool {
-    names::is_disposable_file(path) || path.is_dir() && names::is_disposable_directory(path)
+    names::is_disposable_file(path) || path.is_directory() && names::is_disposable_directory(path)
 }
 
 pub fn is_sqlite(path: &Path) -> bool {
-    let mut head = [0; 16];
-    let read = paths::open(path).and_then(|mut file| file.read_exact(&mut head));
-    read.is_ok() && head == *b"SQLite format 3\0"
+    path.resolved_for(paths::Intent::Read)
+        .and_then(|it| format(&it))
+        == Some(Format::Sqlite)
 }

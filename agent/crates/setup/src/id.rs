@@ -1,6 +1,5 @@
 //! The id of a node that `--detect` sets up: the host's name, if that is free.
 
-use std::fs;
 use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 
@@ -41,7 +40,7 @@ pub fn for_joining(flags: &[FlagValue], is_service: bool, token: &JoinToken) -> 
 
 /// The name of this host, without its domain.
 pub(crate) fn host_name() -> Option<String> {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    let name = basic_agent_host::files::kernel_text("/proc/sys/kernel/hostname").ok()??;
     name.trim().split('.').next().map(str::to_owned)
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_compose::server::Server;
 use basic_agent_config::{Installation, Settings};
+use basic_agent_host::signals::Validity;
 use basic_agent_inspect::names;
 use basic_os::paths;
 
@@ -123,8 +124,8 @@ impl Places {
 }
 
 impl Scanner {
-    /// It blocks.
-    pub(super) fn scan(&mut self, places: &Places) -> Hashes {
+    /// `validity` ends when the result may differ. It blocks.
+    pub(super) fn scan(&mut self, places: &Places, validity: &mut Validity) -> Hashes {
         let began = Instant::now();
         let home = places
             .directory
@@ -139,6 +140,9 @@ impl Scanner {
             .chain(&places.code)
             .chain(&places.exempted)
         {
+            if !places.is_excluded(root) {
+                validity.follow_path(root);
+            }
             let Ok(real) = paths::canonicalize(root, paths::Intent::Read) else {
                 continue;
             };
@@ -150,7 +154,7 @@ impl Scanner {
             } else if real.is_file() {
                 found.insert(name, real);
             } else if !names::is_shared(&real) {
-                walk(places, &real, &name, &mut budget, &mut found);
+                walk(places, &real, &name, &mut budget, &mut found, validity);
             }
         }
         let mut hashing = Duration::ZERO;
@@ -193,7 +197,7 @@ impl Stamp {
 }
 
 /// `--detect` names each file of code that lies beside data with a pattern such as `/shop.py`.
-pub(super) fn exempted(settings: &Settings) -> Vec<PathBuf> {
+pub(super) fn exempted(settings: &Settings, validity: &mut Validity) -> Vec<PathBuf> {
     let names = settings
         .directories
         .ignore
@@ -206,7 +210,10 @@ pub(super) fn exempted(settings: &Settings) -> Vec<PathBuf> {
             .values()
             .map(move |it| it.join(name))
     });
-    let files = files.filter(|it| it.is_file() && (is_wanted(it) || is_further(it)));
+    let files = files.filter(|it| is_wanted(it) || is_further(it));
+    let files = files
+        .inspect(|it| validity.follow_path(it))
+        .filter(|it| it.is_file());
     files.filter_map(|it| it.canonicalize().ok()).collect()
 }
 
@@ -216,7 +223,9 @@ fn walk(
     name: &Path,
     budget: &mut usize,
     found: &mut BTreeMap<PathBuf, PathBuf>,
+    validity: &mut Validity,
 ) {
+    validity.follow_entries(directory, |name| is_wanted(name) || is_further(name));
     let mut entries = Vec::from_iter(
         paths::read_dir(directory)
             .into_iter()
@@ -238,8 +247,11 @@ fn walk(
         if places.is_excluded(&path) {
             continue;
         } else if kind.is_dir() && !is_skipped(&path) {
-            walk(places, &path, &name, budget, found);
+            walk(places, &path, &name, budget, found, validity);
         } else if !kind.is_dir() && (is_wanted(&path) || is_further(&path)) && path.is_file() {
+            if kind.is_symlink() {
+                validity.follow_path(&path);
+            }
             found.insert(name, path);
         }
     }
@@ -292,15 +304,19 @@ mod tests {
             ..Places::default()
         };
         let mut scanner = Scanner::default();
-        let first = scanner.scan(&places);
+        let mut validity = Validity::begin(Duration::ZERO);
+        let first = scanner.scan(&places, &mut validity);
         assert_eq!(
             Vec::from_iter(first.keys()),
             [".env", "app.py", "requirements.txt", "templates/a.html"]
         );
         fs::write(root.join(".env"), "1").unwrap();
-        assert_eq!(scanner.scan(&places), first);
+        assert_eq!(scanner.scan(&places, &mut validity), first);
         fs::write(root.join("app.py"), "22").unwrap();
-        assert_ne!(scanner.scan(&places)["app.py"], first["app.py"]);
+        assert_ne!(
+            scanner.scan(&places, &mut validity)["app.py"],
+            first["app.py"]
+        );
 
         let places = Places {
             excluded: vec![root.clone()],
@@ -308,7 +324,7 @@ mod tests {
             ..places
         };
         assert_eq!(
-            Vec::from_iter(scanner.scan(&places).into_keys()),
+            Vec::from_iter(scanner.scan(&places, &mut validity).into_keys()),
             ["app.py"]
         );
     }

@@ -19,7 +19,7 @@ pub(super) const DIRECTORY: &str = "/image";
 /// In the data directory: the hash of each built image's layers, and that of its sources, by service.
 const BUILDS_FILE: &str = "built-images.json";
 
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(super) struct Images {
     /// The build contexts, and the single files that containers get.
     pub(super) places: Vec<PathBuf>,

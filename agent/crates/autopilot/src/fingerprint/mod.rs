@@ -1,6 +1,6 @@
 //! Compares the app's code and settings files between the nodes, and reports a difference that lasts.
 //!
-//! Hashes travel only between agents, under a key that is new for each comparison, and are never shown.
+//! Hashes travel only between agents, under a key that is new at each start of the one that asks, and are never shown.
 
 mod files;
 mod images;
@@ -45,6 +45,8 @@ const WEB_SERVER: &str = "/web server";
 const FURTHER: &str = "/further files:";
 /// The files that a finding names.
 const NAMED_MAX: usize = 3;
+/// An earlier release asks with a new key each time.
+const SUMMARIES_MAX: usize = 64;
 
 /// What the comparison works with.
 pub struct Parts {
@@ -69,9 +71,19 @@ pub struct Parts {
 /// This node's fingerprint, and the differences that it has found.
 pub struct Fingerprints {
     parts: Parts,
-    /// The last scan, and its hashes together with those of the tasks and the web server.
-    last: Mutex<(Arc<Scan>, Arc<Hashes>)>,
+    key: [u8; 32],
+    last: Mutex<Last>,
     differences: Mutex<Vec<Difference>>,
+}
+
+#[derive(Default)]
+struct Last {
+    scan: Arc<Scan>,
+    of_web_server: BTreeMap<PathBuf, blake3::Hash>,
+    /// Those of both, and of the tasks.
+    hashes: Arc<Hashes>,
+    /// The summary of `hashes` under each key that has been asked for.
+    summaries: BTreeMap<[u8; 32], String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -100,6 +112,7 @@ impl Fingerprints {
     pub fn new(parts: Parts) -> Arc<Self> {
         let this = Arc::new(Self {
             parts,
+            key: rand::random(),
             last: Mutex::default(),
             differences: Mutex::default(),
         });
@@ -119,13 +132,20 @@ impl Fingerprints {
     /// Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut before = Vec::new();
+        let mut examined = Arc::default();
         loop {
             let thirds = self.parts.cluster.members().iter().count().div_ceil(3);
             sleep(INTERVAL * u32::try_from(thirds).unwrap_or(u32::MAX).max(1)).await;
             let deployments = &self.parts.deployments;
-            deployments
-                .look_for_changes(deployments.scans.usual_age())
-                .await;
+            self.hashes().await;
+            let scan = self.last.lock().scan.clone();
+            // A deployed tag is in no scan.
+            if !Arc::ptr_eq(&scan, &examined) || deployments.scans.tagged_project().is_some() {
+                deployments
+                    .look_for_changes(deployments.scans.usual_age())
+                    .await;
+                examined = scan;
+            }
             let is_due =
                 !self.parts.deployments.is_in_progress() && !self.hashes().await.is_empty();
             let (found, has_match) = if is_due {
@@ -161,7 +181,7 @@ impl Fingerprints {
     /// Also returns whether any node has the reference's files.
     async fn compare(&self) -> (Vec<Difference>, bool) {
         let mut request = Request {
-            key: rand::random(),
+            key: self.key,
             lists_files: false,
         };
         let responses = self
@@ -225,7 +245,7 @@ impl Fingerprints {
         one: &BTreeMap<String, String>,
         other: &BTreeMap<String, String>,
     ) -> Vec<PathBuf> {
-        let directory = self.last.lock().0.directory.clone();
+        let directory = self.last.lock().scan.directory.clone();
         let dismissed = self.parts.deployments.scans.dismissed();
         let managed = self.parts.files.managed_paths();
         let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
@@ -242,34 +262,51 @@ impl Fingerprints {
     }
 
     async fn fingerprint(&self, request: Request) -> Fingerprint {
-        let hashes = self.hashes().await;
-        let mut fingerprint = Fingerprint::default();
-        let mut summary = blake3::Hasher::new_keyed(&request.key);
-        for (name, hash) in hashes.iter() {
-            summary.update(name.as_bytes()).update(hash.as_bytes());
-            if request.lists_files {
-                let keyed = blake3::keyed_hash(&request.key, hash.as_bytes()).to_hex();
-                fingerprint
-                    .files
-                    .insert(name.clone(), keyed[..16].to_owned());
-            }
+        if self.hashes().await.is_empty() {
+            return Fingerprint::default();
         }
-        fingerprint.summary = (!hashes.is_empty()).then(|| summary.finalize().to_string());
-        fingerprint
+        let Last {
+            hashes, summaries, ..
+        } = &mut *self.last.lock();
+        if summaries.len() >= SUMMARIES_MAX {
+            summaries.clear();
+        }
+        let summary = summaries.entry(request.key).or_insert_with(|| {
+            let mut summary = blake3::Hasher::new_keyed(&request.key);
+            for (name, hash) in hashes.iter() {
+                summary.update(name.as_bytes()).update(hash.as_bytes());
+            }
+            summary.finalize().to_string()
+        });
+        let keyed = |(name, hash): (&String, &blake3::Hash)| {
+            (
+                name.clone(),
+                blake3::keyed_hash(&request.key, hash.as_bytes()).to_hex()[..16].to_owned(),
+            )
+        };
+        Fingerprint {
+            summary: Some(summary.clone()),
+            files: if request.lists_files {
+                hashes.iter().map(keyed).collect()
+            } else {
+                BTreeMap::new()
+            },
+        }
     }
 
     async fn hashes(&self) -> Arc<Hashes> {
         let scans = &self.parts.deployments.scans;
         let scanned = scans.at_most(scans.usual_age()).await;
+        let of_web_server = self.parts.site.digests();
         let mut last = self.last.lock();
         // After a failed scan the last one stands. A part of a scan would hide a difference or invent one.
         if let Ok(scan) = scanned
-            && !Arc::ptr_eq(&scan, &last.0)
+            && (!Arc::ptr_eq(&scan, &last.scan) || of_web_server != last.of_web_server)
         {
             let mut hashes = scan.hashes.clone();
             let named =
                 |(path, hash): (PathBuf, _)| (format!("{WEB_SERVER}{}", path.display()), hash);
-            hashes.extend(self.parts.site.digests().into_iter().map(named));
+            hashes.extend(of_web_server.clone().into_iter().map(named));
             hashes.extend(further(&scan));
             // A node that knows no file of the app takes no part in the comparison.
             if !hashes.is_empty() {
@@ -280,9 +317,14 @@ impl Fingerprints {
                 let markers = markers.chain([WEB_SERVER.to_owned()]);
                 hashes.extend(markers.map(|it| (it, blake3::hash(b""))));
             }
-            *last = (scan, Arc::new(hashes));
+            *last = Last {
+                scan,
+                of_web_server,
+                hashes: Arc::new(hashes),
+                summaries: BTreeMap::new(),
+            };
         }
-        last.1.clone()
+        last.hashes.clone()
     }
 }
 

@@ -8,20 +8,22 @@ use std::time::{Duration, Instant};
 
 use basic_agent_compose::Compose;
 use basic_agent_config::Loaded;
+use basic_agent_host::signals::Validity;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::files::{Hashes, Places, Scanner, exempted, is_further};
 use super::images::{self, Images};
+use super::tasks::Tasks;
 use crate::command::UnitFacts;
 
-/// A scan is reused for `IDLE_RATIO` times as long as it took, within these limits. With the upper one, two comparisons
-/// still fit into a minute.
+/// While files keep changing, a scan is reused for `IDLE_RATIO` times as long as it took, within these limits. With the
+/// upper one, two comparisons still fit into a minute.
 const REUSE_MIN: Duration = Duration::from_secs(5);
 const REUSE_MAX: Duration = Duration::from_secs(30);
 const IDLE_RATIO: u32 = 100;
-/// How long a unit's settings are reused.
+/// How long a unit's settings are reused without systemd's signals.
 const PLACES_REUSE: Duration = Duration::from_secs(300);
 
 pub(crate) struct Scans {
@@ -49,8 +51,17 @@ pub(crate) struct Scan {
 #[derive(Default)]
 struct State {
     scanner: Scanner,
-    places: Option<(Instant, Places)>,
-    last: Option<(Instant, Arc<Scan>)>,
+    places: Option<(Validity, Places)>,
+    last: Option<Last>,
+}
+
+/// The last scan, and what it has rested on.
+struct Last {
+    scan: Arc<Scan>,
+    ended: Instant,
+    files: Validity,
+    images: Images,
+    settings: watch::Receiver<Loaded>,
 }
 
 impl Scans {
@@ -84,19 +95,28 @@ impl Scans {
         self.settings.borrow().application().dismiss.clone()
     }
 
-    /// Scans again, unless the last scan is younger than `age`.
+    /// Scans again, unless the last scan is younger than `age`, or nothing has changed since. An `age` of zero relies on
+    /// no signal.
     pub(crate) async fn at_most(&self, age: Duration) -> io::Result<Arc<Scan>> {
         let mut state = self.state.clone().lock_owned().await;
-        if let Some((_, scan)) = state.last.as_ref().filter(|(at, _)| at.elapsed() < age) {
-            return Ok(scan.clone());
+        if let Some(last) = state.last.as_ref().filter(|it| it.ended.elapsed() < age) {
+            return Ok(last.scan.clone());
         }
-        let loaded = self.settings.borrow().clone();
-        let mut unit = None;
-        if state
-            .places
+        let is_reloaded = state
+            .last
             .as_ref()
-            .is_none_or(|(at, _)| at.elapsed() > PLACES_REUSE)
+            .is_some_and(|it| it.settings.has_changed().unwrap_or(true));
+        let mut reloads = self.settings.clone();
+        let loaded = reloads.borrow_and_update().clone();
+        let mut unit = None;
+        let mut of_places = Validity::begin(PLACES_REUSE);
+        if is_reloaded
+            || state
+                .places
+                .as_ref()
+                .is_none_or(|(validity, _)| !validity.lasts())
         {
+            of_places.follow_unit_files();
             unit = Some(match &loaded.application().unit {
                 Some(name) => UnitFacts::of(name).await?,
                 None => UnitFacts::default(),
@@ -106,23 +126,34 @@ impl Scans {
             Some(compose) => Images::of(compose).await?,
             None => Images::default(),
         };
+        if let Some(last) = &state.last
+            && !age.is_zero()
+            && unit.is_none()
+            && last.images == images
+            && last.files.lasts()
+        {
+            return Ok(last.scan.clone());
+        }
         let cost = self.cost.clone();
         // The scan keeps the lock, so that a caller's timeout does not start a second one.
         let scanning = spawn_blocking(move || {
             let settings = loaded.settings();
             if let Some(unit) = unit {
                 state.places = Some((
-                    Instant::now(),
+                    of_places,
                     Places::new(&settings, loaded.file.as_deref(), unit),
                 ));
             }
-            let (_, mut places) = state
+            let (_, places) = state
                 .places
-                .clone()
+                .as_ref()
                 .expect("they are recent, or were set above");
+            let mut places = places.clone();
+            let mut files = Validity::begin(Duration::ZERO);
+            Tasks::of(&loaded).follow(&mut files);
             places.others.extend_from_slice(&images.places);
-            places.exempted = exempted(&settings);
-            let mut hashes = state.scanner.scan(&places);
+            places.exempted = exempted(&settings, &mut files);
+            let mut hashes = state.scanner.scan(&places, &mut files);
             *cost.lock() = state.scanner.cost;
             let directory = places.directory.unwrap_or_default();
             let home = directory.canonicalize().unwrap_or_default();
@@ -139,7 +170,13 @@ impl Scans {
                 replicated: replicated.filter_map(|it| it.canonicalize().ok()).collect(),
                 settings: places.settings,
             });
-            state.last = Some((Instant::now(), scan.clone()));
+            state.last = Some(Last {
+                scan: scan.clone(),
+                ended: Instant::now(),
+                files,
+                images,
+                settings: reloads,
+            });
             scan
         });
         Ok(scanning.await?)

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Loaded, RunOn};
+use basic_agent_host::signals::Validity;
 use basic_os::paths;
 
 use super::files::Hashes;
@@ -35,6 +36,17 @@ impl Tasks {
                 .into_iter()
                 .flat_map(with_related)
                 .collect(),
+        }
+    }
+
+    /// Ends `validity` when a unit's files change.
+    pub(super) fn follow(&self, validity: &mut Validity) {
+        for unit in &self.units {
+            let path = Path::new(UNIT_DIRECTORY).join(unit);
+            let drop_ins = path.with_added_extension("d");
+            validity.follow_path(&path);
+            validity.follow_path(&drop_ins);
+            validity.follow_entries(&drop_ins, |_| true);
         }
     }
 

@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use basic_agent_api_types::jobs::JobRun;
+use basic_agent_host::signals::Validity;
 use basic_os::timer::{Timer, next_elapse};
 use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
@@ -15,7 +16,7 @@ use tracing::warn;
 
 use super::{CLOCK_INTERVAL, Entry, Jobs, SETBACK_MAX, State};
 
-/// How often the timer's definition is read again.
+/// How often the due time is worked out again.
 const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Without `Persistent=`, an older due time is not made up. That is ample for a change of writer.
@@ -27,6 +28,45 @@ struct LastRun {
     started: Timestamp,
     /// The start, if its node was lost.
     ended: Timestamp,
+}
+
+/// What systemd has said about a timer.
+struct Definition {
+    timer: Timer,
+    validity: Validity,
+    /// A time, and the first due time of the calendars after it.
+    next: Option<(Timestamp, Option<Timestamp>)>,
+}
+
+impl Definition {
+    async fn read(unit: &str) -> io::Result<Self> {
+        let mut validity = Validity::begin(Duration::ZERO);
+        validity.follow_unit_files();
+        validity.follow_path("/etc/localtime".as_ref());
+        Ok(Self {
+            timer: Timer::read(unit).await?,
+            validity,
+            next: None,
+        })
+    }
+
+    async fn calendar_due(&mut self, after: Timestamp) -> io::Result<Option<Timestamp>> {
+        if let Some((base, due)) = self.next
+            && base <= after
+            && due.is_none_or(|due| after < due)
+        {
+            return Ok(due);
+        }
+        let mut times = Vec::new();
+        for calendar in &self.timer.calendars {
+            if let Some(time) = next_elapse(calendar, after.as_second()).await? {
+                times.push(time.parse::<Timestamp>().map_err(io::Error::other)?);
+            }
+        }
+        let due = times.into_iter().min();
+        self.next = Some((after, due));
+        Ok(due)
+    }
 }
 
 impl LastRun {
@@ -68,8 +108,12 @@ impl Jobs {
     /// Waits for the next due time, and returns it.
     async fn await_timer(&self, entry: &Entry, timer: &str, own: Option<LastRun>) -> Timestamp {
         let mut has_warned = false;
+        let mut known = None;
         loop {
-            let due = match self.timer_due(&entry.service.name, timer, own).await {
+            let due = match self
+                .timer_due(&entry.service.name, timer, own, &mut known)
+                .await
+            {
                 Ok(due) => due,
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
@@ -95,8 +139,13 @@ impl Jobs {
         name: &str,
         unit: &str,
         own: Option<LastRun>,
+        known: &mut Option<Definition>,
     ) -> io::Result<Option<Timestamp>> {
-        let timer = Timer::read(unit).await?;
+        let definition = match known.take().filter(|it| it.validity.lasts()) {
+            Some(definition) => known.insert(definition),
+            None => known.insert(Definition::read(unit).await?),
+        };
+        let timer = definition.timer.clone();
         let since = self
             .followed_since(name, format!("{unit} {:?}", timer.calendars))
             .await;
@@ -106,13 +155,11 @@ impl Jobs {
             .filter(|run| run.started <= now + SETBACK_MAX)
             .max_by_key(|run| run.started);
         let after = calendar_base(&timer, last, since.unwrap_or(now), now);
-        let mut times = Vec::from_iter(interval_due(&timer, last, boot_time(now)));
-        for calendar in &timer.calendars {
-            if let Some(time) = next_elapse(calendar, after.as_second()).await? {
-                times.push(time.parse::<Timestamp>().map_err(io::Error::other)?);
-            }
-        }
-        Ok(times.into_iter().min())
+        let times = [
+            interval_due(&timer, last, boot_time(now)),
+            definition.calendar_due(after).await?,
+        ];
+        Ok(times.into_iter().flatten().min())
     }
 }
 

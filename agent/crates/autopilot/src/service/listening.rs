@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::ServiceKind;
 use basic_agent_control::records::Table;
-use basic_agent_inspect::sockets::listening_ports;
+use basic_agent_inspect::sockets::{listeners_beside, listening_ports};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -31,6 +31,12 @@ struct Usual {
     ports: BTreeSet<u16>,
     /// From the launch until the last of them was open.
     took: Duration,
+}
+
+/// A service's ports, and the inodes of all listening sockets at that time.
+struct Seen {
+    listeners: BTreeSet<u64>,
+    ports: BTreeSet<u16>,
 }
 
 impl Service {
@@ -96,10 +102,11 @@ impl Service {
     async fn follow_ports(&self) {
         let launched = Instant::now();
         let mut most = 0;
+        let mut seen = None;
         loop {
             let usual = self.usual();
             let is_late = launched.elapsed() >= self.context.start_timeout();
-            let ports = match self.open_ports(usual.ports.clone()).await {
+            let ports = match self.open_ports(usual.ports.clone(), &mut seen).await {
                 Ok(ports) => ports,
                 Err(error) => {
                     debug!(%error, service = self.name, "cannot see a service's ports, so it is ready once it runs");
@@ -133,7 +140,12 @@ impl Service {
         }
     }
 
-    async fn open_ports(&self, expected: BTreeSet<u16>) -> io::Result<BTreeSet<u16>> {
+    /// Finding the owners of sockets takes a look at every process, so `seen` stands while the host has the same ones.
+    async fn open_ports(
+        &self,
+        expected: BTreeSet<u16>,
+        seen: &mut Option<Seen>,
+    ) -> io::Result<BTreeSet<u16>> {
         let unit = self.unit().map(str::to_owned);
         let pid = self
             .state
@@ -146,8 +158,20 @@ impl Service {
         } else {
             BTreeSet::new()
         };
-        let mut ports =
-            spawn_blocking(move || listening_ports(pid, unit.as_deref(), &expected)).await??;
+        let listeners = spawn_blocking(move || listeners_beside(pid)).await?;
+        let mut ports = match seen
+            .take()
+            .filter(|it| it.listeners == listeners && it.ports.len() >= expected.len())
+        {
+            Some(seen) => seen.ports,
+            None => {
+                spawn_blocking(move || listening_ports(pid, unit.as_deref(), &expected)).await??
+            }
+        };
+        *seen = Some(Seen {
+            listeners,
+            ports: ports.clone(),
+        });
         self.remove_dismissed(&mut ports);
         Ok(ports)
     }

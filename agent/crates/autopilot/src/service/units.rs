@@ -6,9 +6,10 @@ use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_host::signals::Validity;
 use basic_os::journal;
 use basic_os::timer::Timer;
-use basic_os::unit::{Properties, Quiet, Unit};
+use basic_os::unit::{Properties, Unit};
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -74,24 +75,27 @@ impl Service {
             return pending().await;
         }
         loop {
-            let quiet = Quiet::begin();
-            self.look_at_unit().await;
-            let is_up = || self.state.borrow().life.is_up();
-            if is_up() {
-                let is_known = self.state.borrow().unit_run.is_some();
-                quiet.sleep(POLL_INTERVAL, || is_known && is_up()).await;
-            } else {
-                sleep(POLL_INTERVAL_DOWN).await;
+            let mut validity = Validity::begin(POLL_INTERVAL);
+            self.observe_unit(&mut validity).await;
+            // One change of state comes as several signals.
+            sleep(POLL_INTERVAL_DOWN).await;
+            tokio::select! {
+                () = validity.end() => {}
+                () = self.until(|state| !state.life.is_up() || state.unit_run.is_none()) => {}
             }
         }
     }
 
     pub(crate) async fn look_at_unit(&self) {
+        self.observe_unit(&mut Validity::begin(POLL_INTERVAL)).await;
+    }
+
+    async fn observe_unit(&self, validity: &mut Validity) {
         let Some(unit) = self.unit().filter(|_| !self.has_schedule) else {
             return;
         };
         let names = "ActiveState,SubState,Result,InvocationID,NRestarts,MainPID";
-        let Ok(found) = Properties::of(unit, names).await else {
+        let Ok(found) = validity.show(unit, names).await else {
             return;
         };
         let is_up = matches!(found.get("ActiveState"), "active" | "reloading");
@@ -169,9 +173,10 @@ impl Service {
         }
         let is_idle = || self.turn.try_lock().is_ok();
         loop {
-            let (quiet, was_idle) = (Quiet::begin(), is_idle());
-            let found = self.inspect().await;
-            let is_in_order = matches!(found, Ok(None));
+            let (mut validity, was_idle) = (Validity::begin(GUARD_INTERVAL), is_idle());
+            let found = self.inspect(&mut validity).await;
+            // No signal tells of a process without a unit.
+            let is_in_order = matches!(found, Ok(None)) && self.unit().is_some();
             match found {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
                 found => {
@@ -181,27 +186,13 @@ impl Service {
                 }
             }
             sleep(GUARD_INTERVAL).await;
-            while is_in_order
-                && quiet.lasts()
-                && is_idle() == was_idle
-                && self.is_unchanged_in_quiet().await
-            {
+            while is_in_order && validity.lasts() && is_idle() == was_idle {
                 sleep(GUARD_INTERVAL).await;
             }
         }
     }
 
-    /// Checks what [`Quiet`] cannot tell: it sees neither the start of a timer, nor a process without a unit.
-    async fn is_unchanged_in_quiet(&self) -> bool {
-        match self.unit() {
-            Some(timer) if timer.ends_with(".timer") => Properties::of(timer, "ActiveState")
-                .await
-                .is_ok_and(|it| it.get("ActiveState") == "inactive"),
-            unit => unit.is_some(),
-        }
-    }
-
-    async fn inspect(&self) -> io::Result<Option<Problem>> {
+    async fn inspect(&self, validity: &mut Validity) -> io::Result<Option<Problem>> {
         let turn = self
             .is_on_writer()
             .then(|| self.turn.try_lock().ok())
@@ -215,25 +206,32 @@ impl Service {
         };
         // The agent follows a timer's schedule itself, so the timer must not run on the writer either.
         let problem = self
-            .inspect_unit(name, turn.is_some() || self.has_schedule)
+            .inspect_unit(name, turn.is_some() || self.has_schedule, validity)
             .await?;
         match self.launched_unit().await? {
-            Some(service) if self.has_schedule => {
-                Ok(problem.or(self.inspect_unit(&service, turn.is_some()).await?))
-            }
+            Some(service) if self.has_schedule => Ok(problem.or(self
+                .inspect_unit(&service, turn.is_some(), validity)
+                .await?)),
             _ => Ok(problem),
         }
     }
 
-    async fn inspect_unit(&self, name: &str, must_be_stopped: bool) -> io::Result<Option<Problem>> {
-        let unit = Unit::find(name).await;
+    async fn inspect_unit(
+        &self,
+        name: &str,
+        must_be_stopped: bool,
+        validity: &mut Validity,
+    ) -> io::Result<Option<Problem>> {
+        let unit = Unit::try_find(name).await?;
         let mut is_active = false;
         let mut is_enabled = false;
         let mut starters = Vec::new();
         let names = Vec::from_iter(unit.names());
         for &part in &names {
-            let wanted = "LoadState,ActiveState,UnitFileState,WantedBy,RequiredBy";
-            let found = Properties::of(part, wanted).await?;
+            let wanted = "LoadState,ActiveState,UnitFileState,WantedBy,RequiredBy,FragmentPath";
+            let found = validity.show(part, wanted).await?;
+            // systemd has no signal for a file that is deleted without a reload.
+            validity.follow_path(found.get("FragmentPath").as_ref());
             starters.extend(boot::starters_in(&found));
             let state = found.get("LoadState");
             if part == name && state != "loaded" {

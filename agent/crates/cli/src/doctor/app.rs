@@ -166,7 +166,7 @@ fn unanswered(name: &str, url: &str, error: &GetError) -> Check {
             format!("the server at {url} accepts connections but does not respond"),
             "check its log; it may be stopped or overloaded",
         ),
-        GetError::Connect { .. } | GetError::Request(_) => (
+        GetError::Connect { .. } | GetError::Recorded(_) | GetError::Request(_) => (
             format!("the server at {url} cannot be reached"),
             "correct [app] url",
         ),

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::files::PathFacts as _;
+
 use super::directives::{self, Directive, Tree, flatten};
 use super::{Site, directory, local_address, option};
 use crate::process::Process;
@@ -22,7 +24,7 @@ pub(super) fn sites_of(master: &Process) -> Vec<Site> {
 pub fn layout(master: &Process) -> (PathBuf, PathBuf) {
     let usual = LAYOUTS
         .into_iter()
-        .find(|(root, file)| Path::new(root).join(file).exists());
+        .find(|(root, file)| Path::new(root).join(file).is_present());
     let (root, file) = usual.unwrap_or_default();
     let root = option(master, "-d").unwrap_or_else(|| PathBuf::from(root));
     let file = root.join(option(master, "-f").unwrap_or_else(|| PathBuf::from(file)));

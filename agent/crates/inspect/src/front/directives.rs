@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::files::PathFacts as _;
+
 use super::text::Text;
 use crate::roots::{entries, matching};
 
@@ -136,7 +138,7 @@ impl Reader<'_> {
             return Vec::new();
         }
         self.files_left -= 1;
-        if path.is_dir() {
+        if path.is_directory() {
             self.read.directories.insert(path.to_owned());
             let mut files = entries(path);
             files.sort();

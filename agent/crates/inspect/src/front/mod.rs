@@ -17,10 +17,11 @@ pub mod pool;
 mod tests;
 pub mod text;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::AppUrl;
+use basic_agent_host::system;
 
 use super::names::{self, file_name};
 use super::process::Process;
@@ -192,8 +193,7 @@ pub fn local_address(target: &str) -> Option<Address> {
         let ip: IpAddr = authority.trim_matches(['[', ']']).parse().ok()?;
         Some(SocketAddr::new(ip, usual_port))
     })?;
-    // Only this host's own addresses can be bound.
-    let is_local = UdpSocket::bind((address.ip(), 0)).is_ok();
+    let is_local = system::has_address(address.ip());
     is_local.then_some(Address::Ip(address))
 }
 

@@ -3,6 +3,8 @@
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::files::PathFacts as _;
+
 use super::directives::{self, Directive, Tree, flatten};
 use super::{Site, authority, directory, local_address, option};
 use crate::process::Process;
@@ -40,7 +42,7 @@ pub(crate) fn main_file(master: &Process) -> Option<PathBuf> {
         USUAL_FILES
             .into_iter()
             .map(PathBuf::from)
-            .find(|it| it.exists())
+            .find(|it| it.is_present())
     };
     given.or_else(usual)
 }

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::{files, redact};
+
 use super::local_address;
-use crate::files::small_text;
 use crate::process::Process;
 use crate::roots::matching;
 use crate::sockets::Address;
@@ -32,12 +33,12 @@ pub fn at(master: &Process, upstreams: &[Address]) -> Vec<Pool> {
 }
 
 pub(super) fn read(main: &Path) -> Vec<Pool> {
-    let text = small_text(main);
+    let text = files::text(main, redact::directives);
     let included = settings(&text).filter(|(name, _)| *name == "include");
     let included = included.flat_map(|(_, pattern)| matching(pattern.as_ref()));
     let mut pools: Vec<Pool> = Vec::new();
     for file in [main.to_owned()].into_iter().chain(included) {
-        let text = small_text(&file);
+        let text = files::text(&file, redact::directives);
         let mut section = "";
         for (name, value) in settings(&text) {
             if let Some(new) = name.strip_prefix('[') {

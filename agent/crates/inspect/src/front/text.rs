@@ -4,6 +4,8 @@ use std::fmt;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use basic_agent_host::facts::observe_secret;
+use basic_agent_host::{files, redact};
 use basic_os::paths;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +23,19 @@ pub struct Text {
 
 impl Text {
     pub fn read(path: &Path) -> io::Result<Self> {
+        let look = || match Self::read_now(path) {
+            // The file is known, and is of no use.
+            Err(error) if error.raw_os_error().is_none() => Ok(Some(Err(error.to_string()))),
+            read => files::present(path, read.map(Ok)),
+        };
+        let redacted =
+            |read: Option<Result<Self, String>>| Some(read?.map(|it| it.map(redact::directives)));
+        let read = observe_secret(format_args!("directives {path:?}"), look, redacted)?;
+        read.ok_or(rustix::io::Errno::NOENT)?
+            .map_err(io::Error::other)
+    }
+
+    fn read_now(path: &Path) -> io::Result<Self> {
         // Opening a pipe would block.
         if !path.metadata()?.is_file() {
             return Err(io::Error::other("it is no regular file"));

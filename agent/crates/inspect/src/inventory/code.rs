@@ -5,13 +5,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::fs::Metadata;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_os::paths;
-use rustix::fs::OFlags;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::files::{self, Format, Kind, Stat};
 
 use super::tracked::Tracked;
 use crate::app::App;
@@ -24,7 +23,6 @@ use crate::roots::entries;
 const DEPTH_MAX: usize = 3;
 /// The workers of one server run the same code.
 const PROCESSES_MAX: usize = 64;
-const ELF: &[u8] = b"\x7fELF";
 
 /// The code of the app and of all its services. That of one service is code for all.
 #[derive(Debug, Default)]
@@ -57,7 +55,7 @@ impl Code {
         for app in apps {
             running.extend(app.family.iter().take(PROCESSES_MAX).flat_map(run_by));
             let served = app.front.iter().flat_map(|it| it.scripts());
-            running.extend(served.filter_map(|it| Some(it.canonicalize().ok()?.join("index.php"))));
+            running.extend(served.filter_map(|it| Some(it.resolved()?.join("index.php"))));
         }
         running.retain(|path| !names::is_system(path));
         Self {
@@ -110,23 +108,24 @@ impl Code {
             // Users may upload a program, and some apps make every upload executable.
             let mut own_names = directory.ancestors().take_while(|it| it.starts_with(top));
             let has_uploads = own_names.any(|it| names::means_uploads(file_name(it)));
-            let listed = paths::read_dir(&directory).into_iter().flatten().flatten();
-            for entry in listed.take(DIRECTORY_ENTRIES_MAX) {
+            for (path, kind) in files::list(&directory, DIRECTORY_ENTRIES_MAX) {
                 entry_count += 1;
-                let path = directory.join(entry.file_name());
-                let Some(metadata) = entry.metadata().ok().filter(|_| !is_skipped(&path)) else {
+                if is_skipped(&path) {
                     continue;
-                };
+                }
                 let name = file_name(&path);
                 if matches!(name, "__init__.py" | "__pycache__" | "node_modules") {
                     return Some(proof(&path, "is part of a package"));
-                } else if metadata.is_dir() && !names::is_disposable_name(name) {
+                } else if kind == Kind::Directory && !names::is_disposable_name(name) {
                     let own = [&*path]
                         .into_iter()
-                        .filter(|it| it.join(".git/index").exists());
+                        .filter(|it| it.join(".git/index").is_present());
                     let nested = Tracked::around(own);
                     queue.push_back((path, nested));
-                } else if !has_uploads && magic(&path, &metadata).starts_with(ELF) {
+                } else if !has_uploads
+                    && path.lstat().and_then(|it| executable_format(&path, &it))
+                        == Some(Format::Program)
+                {
                     return Some(proof(&path, "is a compiled program"));
                 }
             }
@@ -144,8 +143,8 @@ fn run_by(process: &Process) -> Vec<PathBuf> {
         .iter()
         .flat_map(|it| [it.as_str()].into_iter().chain(it.split(' ').skip(1)));
     let words = words.filter(|it| !it.starts_with('-')).take(4);
-    let named = words.filter_map(|word| directory.join(word).canonicalize().ok());
-    let scripts = named.filter(|path| path.is_file() && looks_like_code(path));
+    let named = words.filter_map(|word| directory.join(word).resolved());
+    let scripts = named.filter(|path| path.is_regular_file() && looks_like_code(path));
     scripts
         .chain(process.program())
         .chain(process.executed_files())
@@ -154,33 +153,30 @@ fn run_by(process: &Process) -> Vec<PathBuf> {
 
 /// Whether a file is named like code, or is an executable program or script.
 pub fn looks_like_code(file: &Path) -> bool {
-    names::is_code(file)
-        || file
-            .symlink_metadata()
-            .is_ok_and(|it| is_executable(file, &it))
+    names::is_code(file) || file.lstat().is_some_and(|it| is_executable(file, &it))
 }
 
-pub(super) fn is_executable(file: &Path, metadata: &Metadata) -> bool {
-    let start = magic(file, metadata);
-    start.starts_with(ELF) || start.starts_with(b"#!")
+pub(super) fn is_executable(file: &Path, metadata: &Stat) -> bool {
+    matches!(
+        executable_format(file, metadata),
+        Some(Format::Program | Format::Script)
+    )
 }
 
-/// The first bytes of a file that may be executed. Otherwise nothing.
+/// The format of a file that may be executed.
 ///
 /// It never opens a SQLite database that the agent may have open, because closing that would release the agent's locks.
-fn magic(file: &Path, metadata: &Metadata) -> Vec<u8> {
-    let mut start = Vec::new();
-    if !metadata.is_file() || metadata.mode() & 0o111 == 0 || names::is_disposable_file(file) {
-        return start;
+fn executable_format(file: &Path, metadata: &Stat) -> Option<Format> {
+    if metadata.kind != Kind::File || metadata.mode & 0o111 == 0 || names::is_disposable_file(file)
+    {
+        return None;
     }
     let mut log = file.as_os_str().to_owned();
     log.push("-wal");
-    if !names::is_database(file) && !Path::new(&log).exists() {
-        let opened = paths::open_with(file, OFlags::NONBLOCK | OFlags::NOFOLLOW, 0);
-        // A file that cannot be read proves nothing.
-        let _ = opened.and_then(|it| it.take(ELF.len() as u64).read_to_end(&mut start));
+    if names::is_database(file) || Path::new(&log).is_present() {
+        return None;
     }
-    start
+    files::format(file)
 }
 
 /// An `index.php` often only keeps a web server from listing a directory of data.
@@ -190,16 +186,18 @@ pub(super) fn is_source(file: &Path) -> bool {
 
 /// Code in a subdirectory for data was uploaded.
 fn has_code(directory: &Path, depth: usize) -> bool {
-    entries(directory).iter().any(|entry| match entry.is_dir() {
-        true if matches!(file_name(entry), ".git" | "site-packages") => true,
-        true => {
-            depth > 0
-                && !entry.is_symlink()
-                && !names::means_state(file_name(entry))
-                && has_code(entry, depth - 1)
-        }
-        false => looks_like_code(entry),
-    })
+    entries(directory)
+        .iter()
+        .any(|entry| match entry.is_directory() {
+            true if matches!(file_name(entry), ".git" | "site-packages") => true,
+            true => {
+                depth > 0
+                    && !entry.is_link()
+                    && !names::means_state(file_name(entry))
+                    && has_code(entry, depth - 1)
+            }
+            false => looks_like_code(entry),
+        })
 }
 
 /// Whether at least half of the files down to a depth are named like code. Caches and uploads do not count.
@@ -207,11 +205,12 @@ fn is_mostly_code(directory: &Path, depth: usize) -> bool {
     let mut level = entries(directory);
     let mut files = Vec::new();
     for _ in 0..=depth {
-        let (directories, own): (Vec<_>, Vec<_>) = level.into_iter().partition(|it| it.is_dir());
+        let (directories, own): (Vec<_>, Vec<_>) =
+            level.into_iter().partition(|it| it.is_directory());
         files.extend(own.into_iter().filter(|it| !file_name(it).starts_with('.')));
         let counts = |it: &&PathBuf| {
             let name = file_name(it);
-            !it.is_symlink() && !names::is_disposable_name(name) && !names::means_uploads(name)
+            !it.is_link() && !names::is_disposable_name(name) && !names::means_uploads(name)
         };
         let below = directories.iter().filter(counts).flat_map(|it| entries(it));
         level = below.take(ENTRIES_MAX).collect();
@@ -240,7 +239,7 @@ pub fn is_shipped_code(directory: &Path) -> bool {
         return proof.is_some_and(|it| it.ends_with("__init__.py") || tracked.contains(&it));
     }
     proof.is_some()
-        || crate::volumes::files_in(directory, &|it| it.is_dir())
+        || crate::volumes::files_in(directory, &|it| it.is_directory())
             .iter()
             .any(|it| names::is_code(it))
 }

@@ -1,10 +1,10 @@
 //! The paths that the settings replicate, or that are the agent's own.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Installation, Settings};
-use basic_os::paths::{self, Intent};
+use basic_agent_host::files::PathFacts as _;
+use basic_os::paths::Intent;
 
 use super::Scope;
 
@@ -56,9 +56,9 @@ impl Covered {
                 .cloned()
                 .collect(),
             directories: directories
-                .filter_map(|path| paths::canonicalize(path, Intent::Read).ok())
+                .filter_map(|path| path.resolved_for(Intent::Read))
                 .collect(),
-            trees: trees.filter_map(|path| path.canonicalize().ok()).collect(),
+            trees: trees.filter_map(|path| path.resolved()).collect(),
             database: settings.database.sqlite_file().and_then(identity),
             stores: stores
                 .iter()
@@ -112,10 +112,10 @@ impl Covered {
     /// Whether a covered directory lies in this one.
     pub(super) fn is_below(&self, directory: &Path) -> bool {
         let mut trees = self.trees.iter();
-        trees.any(|tree| tree.starts_with(directory) && tree.is_dir())
+        trees.any(|tree| tree.starts_with(directory) && tree.is_directory())
     }
 }
 
 fn identity(path: &Path) -> Option<(u64, u64)> {
-    path.metadata().ok().map(|it| (it.dev(), it.ino()))
+    path.stat().map(|it| it.identity)
 }

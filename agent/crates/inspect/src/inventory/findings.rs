@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_host::files::PathFacts as _;
 use tracing::warn;
 
 use super::Inventory;
@@ -31,7 +32,9 @@ impl Inventory {
             .next("replicate the directories above those places, or delete their files")
         }));
         findings.extend(places.map(|(place, sighting)| {
-            let kind = if place.is_dir() || place != sighting.file {
+            let kind = if crate::names::file_name(place).starts_with('*') {
+                "set of files"
+            } else if place.is_directory() || place != sighting.file {
                 "directory"
             } else {
                 "file"
@@ -47,14 +50,14 @@ impl Inventory {
     fn advice(&self, place: &Path, file: &Path) -> String {
         if self.covered.takes_for_code(file) {
             "remove it from [app] ignore with `sudo basic-agent configure`".to_owned()
-        } else if super::is_temporary(place) && !place.exists() {
+        } else if super::is_temporary(place) && !place.is_present() {
             "let the app keep those files outside /tmp and /var/tmp, which the system empties, and replicate that directory".to_owned()
         } else if let Some(link) = release_link(place) {
             format!(
                 "it is in the release to which {} leads now, so the next release would not have it. Move it to a directory outside the releases, link to that from each release, and replicate that directory",
                 link.display()
             )
-        } else if place.is_dir() {
+        } else if place.is_directory() {
             advice_for_directory(place)
         } else {
             let command = configure("--add", "app.directories=DIRECTORY");
@@ -122,6 +125,6 @@ fn release_link(path: &Path) -> Option<PathBuf> {
             .skip(1)
             .take(2)
             .map(|it| it.join("current"));
-        links.find(|it| it.is_symlink() && it.canonicalize().is_ok_and(|it| it == release))
+        links.find(|it| it.is_link() && it.resolved().is_some_and(|it| it == release))
     })
 }

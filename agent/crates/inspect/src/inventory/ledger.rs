@@ -141,12 +141,15 @@ impl Ledger {
 
     /// Replaces the open places in a directory with that directory.
     pub(super) fn merge_into(&mut self, directory: &Path) {
-        let inner = self
-            .open
-            .extract_if(.., |place, _| place.starts_with(directory));
+        self.merge(directory, &|place| place.starts_with(directory));
+    }
+
+    /// Replaces some open places with one.
+    pub(super) fn merge(&mut self, whole: &Path, is_part: &dyn Fn(&Path) -> bool) {
+        let inner = self.open.extract_if(.., |place, _| is_part(place));
         let sightings = Vec::from_iter(inner.filter_map(|(_, it)| it.into_iter().next()));
         for Sighting { file, evidence } in sightings {
-            self.note_open(directory.to_owned(), &file, evidence);
+            self.note_open(whole.to_owned(), &file, evidence);
         }
     }
 

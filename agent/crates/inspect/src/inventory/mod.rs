@@ -38,6 +38,7 @@ use std::time::SystemTime;
 
 pub use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
 use basic_agent_config::{Installation, Settings};
+use basic_agent_host::files::PathFacts as _;
 use tracing::{debug, warn};
 
 use crate::{names, roots, update};
@@ -118,7 +119,7 @@ impl Inventory {
         }
     }
 
-    pub(crate) fn set_dismissed(&mut self, entries: &[String]) {
+    pub fn set_dismissed(&mut self, entries: &[String]) {
         self.dismissed = entries
             .iter()
             .map(PathBuf::from)
@@ -215,6 +216,16 @@ impl Inventory {
             return true;
         }
         let place = self.place_of(file);
+        if place == file
+            && let Some(series) = self.series_around(file)
+        {
+            let is_new = self.ledger.place_around(&series).is_none();
+            let dismissed = &self.dismissed;
+            self.ledger
+                .merge(&series, &|it| is_in_series(it, &series, dismissed));
+            self.ledger.note_open(series, file, evidence);
+            return is_new;
+        }
         debug!(
             ?place,
             ?file,
@@ -232,11 +243,23 @@ impl Inventory {
         true
     }
 
+    /// The pattern for a file whose directory cannot be advised, if another such file is open already. A template engine
+    /// compiles one for each page, and they all have one cause.
+    fn series_around(&self, file: &Path) -> Option<PathBuf> {
+        let series = suggest::series_of(file).filter(|_| !file.is_directory())?;
+        let is_known = self.dismissed.contains(&series)
+            || self
+                .ledger
+                .open_places()
+                .any(|(place, _)| place == series || is_in_series(place, &series, &self.dismissed));
+        is_known.then_some(series)
+    }
+
     fn place_of(&self, file: &Path) -> PathBuf {
         // A directory stands for a file whose name is not text.
-        if file.is_dir() {
+        if file.is_directory() {
             return file.to_owned();
-        } else if is_temporary(file) && !file.exists() {
+        } else if is_temporary(file) && !file.is_present() {
             return suggest::place_of(file, &|it| !names::is_shared(it));
         }
         let place = suggest::place_of(file, &|directory| self.may_replicate(directory));
@@ -251,12 +274,7 @@ impl Inventory {
 
     /// The only entry of a directory that the app has made, such as the first user's, is likely to get siblings.
     fn widened(&self, place: PathBuf) -> PathBuf {
-        let owner = |path: &Path| {
-            path.metadata()
-                .ok()
-                .map(|it| it.uid())
-                .filter(|it| *it != 0)
-        };
+        let owner = |path: &Path| path.stat().map(|it| it.user).filter(|it| *it != 0);
         let is_made_by_app = |parent: &Path| {
             let mut lineage = place.ancestors().take(3);
             owner(&place).is_some()
@@ -264,7 +282,7 @@ impl Inventory {
                 && roots::entries(parent).len() == 1
         };
         let is_widened = |parent: &&Path| {
-            place.is_dir()
+            place.is_directory()
                 && !names::means_state(names::file_name(&place))
                 && is_made_by_app(parent)
                 && self.may_replicate(parent)
@@ -278,7 +296,7 @@ impl Inventory {
 
     /// Whether it is safe to advise the replication of a whole directory.
     pub(crate) fn may_replicate(&self, directory: &Path) -> bool {
-        directory.is_dir()
+        directory.is_directory()
             && (!names::is_system(directory) || directory.parent().is_some_and(names::is_system))
             && !names::is_shared(directory)
             && !self.covered.is_below(directory)
@@ -335,19 +353,22 @@ pub fn apply_dismissals(entry: &mut Entry, dismissed: &[String]) {
 
 /// Only the certainty that a file is gone ends a finding. A huge directory stands for its files.
 fn may_exist(file: &Path) -> bool {
-    use std::io::ErrorKind::{NotADirectory, NotFound};
     let file = file
         .parent()
         .filter(|_| file.ends_with("*"))
         .unwrap_or(file);
-    let is_gone = |path: &Path| {
-        path.symlink_metadata()
-            .is_err_and(|it| matches!(it.kind(), NotFound | NotADirectory))
-    };
-    !is_gone(file)
+    let is_gone = matches!(basic_agent_host::files::lstat(file), Ok(None));
+    !is_gone
         || behind_private_tmp(file)
             .iter()
-            .any(|it| it.symlink_metadata().is_ok())
+            .any(|it| it.lstat().is_some())
+}
+
+fn is_in_series(place: &Path, series: &Path, dismissed: &[PathBuf]) -> bool {
+    place != series
+        && suggest::series_of(place).is_some_and(|it| it == series)
+        && !dismissed.iter().any(|it| it == place)
+        && !place.is_directory()
 }
 
 fn is_temporary(path: &Path) -> bool {

@@ -121,6 +121,11 @@ impl Observer {
         is_asked.then_some(self.rescan_due)
     }
 
+    /// Whether the agent is a service of root's, which gets the signals of systemd.
+    pub(crate) fn is_service(&self) -> bool {
+        self.watch.is_some()
+    }
+
     pub(crate) fn watched_since(&self) -> Option<SystemTime> {
         match self.state() {
             State::Watching { since, .. } => Some(since),

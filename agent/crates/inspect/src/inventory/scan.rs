@@ -14,7 +14,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_agent_host::facts::observe;
 use basic_os::paths;
+use serde::{Deserialize, Serialize};
 use tracing::debug;
 
 use super::code;
@@ -32,7 +34,7 @@ const DATED_MAX: usize = 20;
 const HOLDINGS_MAX: usize = 200_000;
 
 /// What an account owns.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Scan {
     pub account: String,
     /// Root owns the system's files too, so owning says little.
@@ -45,7 +47,7 @@ pub struct Scan {
 }
 
 /// A file of the account, which stands for the others of its directory.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Holding {
     pub(super) file: PathBuf,
     /// In seconds since the epoch.
@@ -54,7 +56,7 @@ pub(super) struct Holding {
     pub(super) program: Option<Arc<Program>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Program {
     pub(super) directory: PathBuf,
     /// When its code was put there, in seconds since the epoch.
@@ -111,10 +113,11 @@ impl Scans {
         }
         let mut scans = self.done.borrow_mut();
         let scan = scans.entry(account.user);
-        Some(
-            scan.or_insert_with(|| Rc::new(Scan::of(account, &|_| false)))
-                .clone(),
-        )
+        // The whole scan is one fact, because it visits every directory of the host.
+        let look = || Ok(Scan::of(account, &|_| false));
+        let observed =
+            || observe(format_args!("owned-files {}", account.name), look).unwrap_or_default();
+        Some(scan.or_insert_with(|| Rc::new(observed())).clone())
     }
 
     pub fn all(&self) -> Vec<Rc<Scan>> {
@@ -286,7 +289,7 @@ impl Listing {
             return Ok(());
         }
         let file = directory.join(name);
-        if code::is_executable(&file, &metadata) {
+        if code::is_executable(&file, &(&metadata).into()) {
             self.code_count += 1;
             self.installed = Some(metadata.ctime());
         } else if names::is_disposable_file(&file) || names::is_lock(&file) {

@@ -113,6 +113,23 @@ pub fn place_of(file: &Path, may_replicate: &dyn Fn(&Path) -> bool) -> PathBuf {
     file.ancestors().nth(level).unwrap_or(file).to_owned()
 }
 
+/// A pattern such as `/srv/shop/compiled/*.php`, which stands for the files that an app makes in the same way as this one.
+pub(crate) fn series_of(file: &Path) -> Option<PathBuf> {
+    let directory = file
+        .ancestors()
+        .skip(1)
+        .find(|it| !is_generated(file_name(it)))?;
+    let extension = file
+        .extension()
+        .and_then(|it| it.to_str())
+        .filter(|it| it.chars().all(char::is_alphabetic));
+    Some(
+        directory
+            .join("*")
+            .with_extension(extension.unwrap_or_default()),
+    )
+}
+
 /// Whether a name is a number, a date, a hash or an id, and not a word that somebody has chosen.
 fn is_generated(name: &str) -> bool {
     let is_hexadecimal = name

@@ -9,6 +9,10 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::facts::observe;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::files::present;
+
 use crate::names::{self, file_name};
 use crate::roots::entries;
 
@@ -23,13 +27,23 @@ pub struct Tracked(BTreeSet<PathBuf>);
 impl Tracked {
     /// Those of the repositories around `directories`. One without code is an app's way to store data.
     pub fn around<'a>(directories: impl Iterator<Item = &'a Path>) -> Self {
-        let top = |path: &'a Path| path.ancestors().find(|it| it.join(".git/index").is_file());
+        let top = |path: &'a Path| {
+            path.ancestors()
+                .find(|it| it.join(".git/index").is_regular_file())
+        };
         let mut tracked = BTreeSet::new();
         for top in BTreeSet::from_iter(directories.filter_map(top)) {
-            let mut index = Vec::new();
-            let read = basic_os::paths::open(top.join(".git/index"))
-                .and_then(|file| file.take(INDEX_BYTES_MAX).read_to_end(&mut index));
-            let files = read.ok().and_then(|_| parse(&index)).unwrap_or_default();
+            let path = top.join(".git/index");
+            let look = || {
+                let mut index = Vec::new();
+                let read = basic_os::paths::open(&path)
+                    .and_then(|file| file.take(INDEX_BYTES_MAX).read_to_end(&mut index));
+                Ok(present(&path, read)?
+                    .and_then(|_| parse(&index))
+                    .unwrap_or_default())
+            };
+            let files: Vec<PathBuf> =
+                observe(format_args!("tracked {top:?}"), look).unwrap_or_default();
             if files.iter().any(|it| names::is_code(it)) {
                 tracked.extend(files.iter().map(|file| top.join(file)));
             }
@@ -51,7 +65,7 @@ impl Tracked {
     }
 
     fn covers(&self, path: &Path, depth: usize) -> bool {
-        if !path.is_dir() || path.is_symlink() || depth == 0 {
+        if !path.is_directory() || path.is_link() || depth == 0 {
             return self.below(path).next().is_some() || names::is_disposable_file(path);
         }
         let is_covered = |entry: &PathBuf| self.covers(entry, depth - 1);

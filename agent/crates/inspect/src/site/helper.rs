@@ -37,7 +37,7 @@ const PROPERTIES: [&str; 5] = [
 /// How often the keeper checks that its agent still runs, and tries again after a failure.
 const TICK: Duration = Duration::from_secs(2);
 /// The kernel announces changes. This is for an announcement that is lost.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = basic_agent_host::signals::SAFETY_POLL;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -63,6 +63,16 @@ struct State {
 
 pub fn firewall() -> io::Result<Firewall> {
     Firewall::of(&ask(Request::ListFirewall)?)
+}
+
+/// Ends `validity` when the keeper has seen any of the kernel's rules change, or a firewall's saved rules do.
+pub(super) fn follow_firewall(validity: &mut basic_agent_host::signals::Validity) {
+    validity.follow_unit_files();
+    validity.follow_path(&file(STATE_FILE));
+    validity.follow_path("/etc/nftables.conf".as_ref());
+    for directory in ["/etc/firewalld/zones", "/etc/iptables", "/etc/ufw"] {
+        validity.follow_entries(directory.as_ref(), |_| true);
+    }
 }
 
 /// Fails unless this host can pass ports through.

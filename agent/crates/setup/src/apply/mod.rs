@@ -30,6 +30,7 @@ use crate::host::Work;
 use crate::host::real::RealHost;
 use crate::journal::Transaction;
 use crate::node::NewNode;
+use crate::plan::snapshot;
 use crate::plan::{self, Origin, Plan, Request};
 use crate::steps::{Entry, Goal, Stage};
 use crate::steps::{Step, Task};
@@ -49,6 +50,16 @@ pub struct Chores {
     goal: Option<Goal>,
 }
 
+struct Planned {
+    plan: Plan,
+    node: NewNode,
+    /// The settings before `--public` has changed them, with which the app is checked where it is now.
+    present: basic_agent_config::Settings,
+    obstacles: crate::error::Obstacles,
+    /// No decision about the app has failed.
+    is_whole: bool,
+}
+
 /// Plans the node, asks, and makes the changes that leave the app running.
 pub fn prepare(
     mut request: Request,
@@ -62,18 +73,20 @@ pub fn prepare(
         crate::replaced::set_aside(data_dir.as_ref(), &mut transaction, output)?;
     }
     crate::uninstall::Kept::resume(&mut request)?;
-    plan::public::locate_app(&mut request)?;
-    let (mut plan, mut node) = plan::decide(&request)?;
-    let mut obstacles = std::mem::take(&mut plan.obstacles);
-    if obstacles.is_empty() {
-        node = plan::inventory::review(&request, &mut plan, node, output)?;
-    }
-    // The app is checked where it is now.
-    let present = node.settings.clone();
-    if obstacles.is_empty() {
-        let completed = plan::public::complete(&request, &mut plan, node.clone());
-        node = obstacles.note(completed).unwrap_or(node);
-        add_notes(&mut plan, &node);
+    let (located, facts) = snapshot::take(|| plan::public::locate_app(&mut request));
+    snapshot::judge(&facts, &|it| request.dismisses(it)).and(located)?;
+    let (planned, facts) = snapshot::take(|| make_plan(&request, output));
+    let warning = snapshot::judge(&facts, &|it| request.dismisses(it))?;
+    drop(facts);
+    let Planned {
+        mut plan,
+        node,
+        present,
+        mut obstacles,
+        is_whole,
+    } = planned?;
+    if is_whole {
+        warning.into_iter().for_each(|it| plan.note(it));
         plan.show(output);
     }
 
@@ -86,7 +99,10 @@ pub fn prepare(
     let service = service.and_then(|it| obstacles.note(it));
     obstacles.note(recover::check(&request, &plan, &node));
     let later = left_for_first_start(&request, &plan, &node);
-    let mut intent = Intent::of(&request, &plan, &node, service.as_ref(), &later)?;
+    let (intent, facts) =
+        snapshot::take(|| Intent::of(&request, &plan, &node, service.as_ref(), &later));
+    obstacles.note(snapshot::judge(&facts, &|it| request.dismisses(it)));
+    let mut intent = intent?;
     if request.checks {
         obstacles.note(preflight::check_ports(&present, output));
         let contact = request.contact.as_ref();
@@ -130,6 +146,28 @@ pub fn prepare(
     };
     chores.run(&node, |stage| stage == Stage::Preparation, output)?;
     Ok((node, chores))
+}
+
+fn make_plan(request: &Request, output: &mut dyn Operator) -> Result<Planned> {
+    let (mut plan, mut node) = plan::decide(request)?;
+    let mut obstacles = std::mem::take(&mut plan.obstacles);
+    let is_whole = obstacles.is_empty();
+    if is_whole {
+        node = plan::inventory::review(request, &mut plan, node, output)?;
+    }
+    let present = node.settings.clone();
+    if is_whole {
+        let completed = plan::public::complete(request, &mut plan, node.clone());
+        node = obstacles.note(completed).unwrap_or(node);
+        add_notes(&mut plan, &node);
+    }
+    Ok(Planned {
+        plan,
+        node,
+        present,
+        obstacles,
+        is_whole,
+    })
 }
 
 impl Chores {

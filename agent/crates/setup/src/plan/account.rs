@@ -3,6 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use basic_agent_host::facts::observe_secret;
+use basic_agent_host::redact;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
@@ -128,6 +130,22 @@ pub(super) fn new_password() -> Result<String> {
 
 /// The statements go to standard input, where other users cannot see a password.
 pub(crate) fn run(client: &[String], statements: &str) -> Result<String, String> {
+    // An option in pg_hba.conf may be the password of a directory service.
+    let line = |line: &str| {
+        if line.contains(['=', '#']) {
+            redact::commands(line)
+        } else {
+            line.to_owned()
+        }
+    };
+    let redacted =
+        |rows: Result<String, String>| Ok(Vec::from_iter(rows?.lines().map(line)).join("\n"));
+    let question = format_args!("sql {client:?} {statements}");
+    observe_secret(question, || Ok(execute(client, statements)), redacted)
+        .map_err(|it| it.to_string())?
+}
+
+fn execute(client: &[String], statements: &str) -> Result<String, String> {
     let mut program = Program::new("timeout");
     program.arg("30").args(client).directory("/");
     match program.feed(format!("{statements};\n").as_bytes()) {

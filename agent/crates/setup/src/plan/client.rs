@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use basic_agent_config::{AppUrl, Config};
+use basic_agent_host::facts::observe_secret;
 use basic_agent_wiring::settings;
 use basic_balancer::{Entrance, Target};
 use http::HeaderMap;
 use http::header::HOST;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 
 use super::{Result, refuse};
@@ -24,6 +26,14 @@ pub(crate) struct Client {
     headers: HeaderMap,
     timeout: Duration,
     runtime: Runtime,
+}
+
+/// A response as a snapshot has it.
+#[derive(Serialize, Deserialize)]
+struct Recorded {
+    status: u16,
+    headers: Vec<(String, String)>,
+    body: String,
 }
 
 impl Client {
@@ -71,7 +81,29 @@ impl Client {
         }
     }
 
+    /// Within a snapshot, each path is requested once.
     pub(crate) fn get(&self, path: &str) -> Result<HttpResponse, GetError> {
+        let mut failure = None;
+        let look = || {
+            Ok(self
+                .request(path)
+                .map(Recorded::of)
+                .map_err(|it| failure.insert(it).to_string()))
+        };
+        let question = format!("response {} {path}", self.name());
+        match observe_secret(question, look, |it| it.map(Recorded::redacted)) {
+            Ok(Ok(recorded)) => recorded.into_response(),
+            Ok(Err(cause)) => Err(failure.unwrap_or(GetError::Recorded(cause))),
+            Err(unknown) => Err(GetError::Recorded(unknown.to_string())),
+        }
+    }
+
+    /// What tells its facts from those of another client.
+    pub(super) fn name(&self) -> String {
+        format!("{} {}", self.url, self.host().unwrap_or("-"))
+    }
+
+    fn request(&self, path: &str) -> Result<HttpResponse, GetError> {
         let host = self.url.host_port().map(ToString::to_string);
         let host = host.unwrap_or_else(|| self.target.host());
         let headers = self.headers.clone();
@@ -100,5 +132,45 @@ impl Client {
             Some(path) => self.get(&format!("/{path}")).or(Ok(first.clone())),
             None => Ok(first),
         }
+    }
+}
+
+impl Recorded {
+    fn of(response: HttpResponse) -> Self {
+        let headers = response
+            .headers
+            .iter()
+            .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+        Self {
+            status: response.status.as_u16(),
+            headers: headers.collect(),
+            body: String::from_utf8_lossy(&response.body).into_owned(),
+        }
+    }
+
+    /// Keeps only what a plan reads. A cookie, a query and a page may hold secrets.
+    fn redacted(mut self) -> Self {
+        self.headers
+            .retain(|(name, _)| matches!(&**name, "basic-node" | "content-type" | "location"));
+        for (_, value) in &mut self.headers {
+            value.truncate(value.find(['?', ';']).unwrap_or(value.len()));
+        }
+        let recipes = crate::inspect::recipes::all();
+        let marks = recipes.iter().filter_map(|it| it.get("response")?.as_str());
+        self.body = marks.filter(|it| self.body.contains(it)).collect();
+        self
+    }
+
+    fn into_response(self) -> Result<HttpResponse, GetError> {
+        let mut response = http::Response::builder().status(self.status);
+        for (name, value) in self.headers {
+            response = response.header(name, value);
+        }
+        let (head, body) = response.body(self.body)?.into_parts();
+        Ok(HttpResponse {
+            status: head.status,
+            headers: head.headers,
+            body: body.into(),
+        })
     }
 }

@@ -10,13 +10,15 @@ use crate::inspect::front::local_address;
 use crate::inspect::names::{self, file_name};
 use crate::inspect::roots::{Roots, children, entries as entries_of, matching, program_names};
 use crate::inspect::sockets::Address;
-use basic_os::paths::{self, Intent};
+use basic_agent_host::facts::observe_secret;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::{files, redact};
+use basic_os::paths::Intent;
 use basic_sql::DatabaseUrl;
 
 use super::{launch, units};
 
 const FILES_MAX: usize = 32;
-const FILE_BYTES_MAX: u64 = 256 << 10;
 /// Words in the names of configuration files beside a program.
 const FILE_WORDS: [&str; 4] = ["config", "settings", ".env", ".conf"];
 const SETTINGS_EXTENSIONS: [&str; 9] = [
@@ -68,10 +70,13 @@ pub(super) fn of_php(app: &App) -> Vec<PathBuf> {
         of_pool.map_or_else(|| matching("/etc/php/*/apache2".as_ref()), |it| vec![it]);
     let files = directories.iter().flat_map(|directory| {
         let added = matching(&directory.join("conf.d/*.ini"));
-        let added = added.into_iter().filter(|it| !it.is_symlink());
+        let added = added.into_iter().filter(|it| !it.is_link());
         added.chain([directory.join("php.ini")])
     });
-    files.filter(|it| it.is_file()).take(FILES_MAX).collect()
+    files
+        .filter(|it| it.is_regular_file())
+        .take(FILES_MAX)
+        .collect()
 }
 
 impl Configuration {
@@ -131,8 +136,10 @@ impl Configuration {
         let usual = Vec::from_iter(usual.filter(|path| !files.contains(path)));
 
         let is_small = |path: &PathBuf| {
-            path.metadata()
-                .is_ok_and(|it| it.is_file() && it.len() <= FILE_BYTES_MAX)
+            path.is_regular_file()
+                && path
+                    .stat()
+                    .is_some_and(|it| it.size <= files::TEXT_BYTES_MAX)
         };
         let is_sample = |path: &PathBuf| {
             ["example", "sample", "dist"]
@@ -145,12 +152,7 @@ impl Configuration {
             .filter(|path| is_small(path) && !is_sample(path));
         let files: Vec<_> = files.take(FILES_MAX).collect();
         for file in &files {
-            let text = paths::read(file).unwrap_or_default();
-            entries.extend(
-                String::from_utf8_lossy(&text)
-                    .split(['\r', '\n'])
-                    .flat_map(parse_entries),
-            );
+            entries.extend(read_entries(file, &directory));
         }
         Self {
             files,
@@ -163,7 +165,7 @@ impl Configuration {
     pub(super) fn add_roots(&self, roots: &mut Roots) {
         const REASON: &str = "the app's configuration names it";
         for (name, path) in self.paths() {
-            if path.is_dir() && names::means_state(&name) {
+            if path.is_directory() && names::means_state(&name) {
                 // A bare word, as in `DB_NAME=shop`, may be the name of a directory only by chance.
                 let is_path = |(own, value): &(String, String)| *own == name && value.contains('/');
                 roots.add(&path, REASON, self.entries.iter().any(is_path));
@@ -185,7 +187,7 @@ impl Configuration {
             let path = self.directory.join(value);
             let is_data = names::is_database(&path) || names::means_state(name);
             let intent = if is_data { Intent::Write } else { Intent::Look };
-            let path = paths::canonicalize(path, intent).ok();
+            let path = path.resolved_for(intent);
             Some((name.clone(), path.filter(|_| !value.is_empty())?))
         };
         let own = (String::new(), self.directory.clone());
@@ -268,6 +270,46 @@ impl Configuration {
             || self.selects_database(name)
             || (self.urls().iter()).any(|url| url.endpoint().is_some_and(|it| it.name == name))
     }
+}
+
+/// Relative paths are in `directory`.
+fn read_entries(file: &Path, directory: &Path) -> Vec<(String, String)> {
+    let look = || {
+        let text = files::text(file, redact::commands);
+        Ok(text.split(['\r', '\n']).flat_map(parse_entries).collect())
+    };
+    let redacted = |all: Vec<_>| {
+        all.into_iter()
+            .filter_map(|it| redact_entry(it, directory))
+            .collect()
+    };
+    observe_secret(format_args!("settings {file:?}"), look, redacted).unwrap_or_default()
+}
+
+/// A line of code may have a secret on either side, so only an entry that is named for a place stays.
+fn redact_entry((name, value): (String, String), directory: &Path) -> Option<(String, String)> {
+    const WORDS: [&str; 11] = [
+        "db", "dir", "domain", "dsn", "host", "name", "path", "pdo", "redis", "root", "url",
+    ];
+    let name = name
+        .rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .find(|it| !it.is_empty())?;
+    let is_place = names::means_state(name)
+        || WORDS
+            .iter()
+            .any(|it| name.to_ascii_lowercase().contains(it));
+    let mut kept = redact::value(name, &value, directory);
+    if kept == redact::HIDDEN {
+        // These parts of a data source select the server and the database.
+        let parts = value.split([';', ':', '\'', '"', ' ']);
+        let telling = parts.filter(|it| {
+            it.starts_with("dbname=")
+                || matches!(it.trim_start_matches("host="), "localhost" | "127.0.0.1")
+        });
+        kept = Vec::from_iter(telling).join(";");
+    }
+    (is_place && !name.contains(char::is_numeric) && !kept.is_empty())
+        .then(|| (name.to_owned(), kept))
 }
 
 /// Like [`parse_line`], and also reads the mappings that YAML and JSON can nest in one line.

@@ -1,9 +1,10 @@
 //! Turns the app's crontab lines into jobs.
 
-use std::fs;
 use std::path::Path;
 
 use basic_agent_config::ComposeConfig;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
 use toml_edit::{Array, Item, Table, value};
 
 use super::decisions::{Plan, as_text};
@@ -38,9 +39,8 @@ pub(super) fn decide(
                 continue;
             }
         };
-        let own = rustix::process::geteuid();
-        let account =
-            Account::find(&line.user).filter(|it| own.is_root() || it.user == own.as_raw());
+        let account = Account::find(&line.user)
+            .filter(|it| system::is_root() || it.user == system::own_user());
         match (&line.task, account, plan.free_name("jobs", &stem(line))) {
             (Err(cause), ..) => leave(plan, line, cause),
             (_, None, _) => leave(plan, line, "the agent cannot run a job as its user"),
@@ -77,7 +77,7 @@ pub(super) fn follow(
             let what = format!("this host lacks the user {user} of the job {name}");
             return Err(refuse(what, "create that account, as on the other hosts"));
         }
-        if let Some(directory) = text("working_dir").filter(|it| !Path::new(it).is_dir()) {
+        if let Some(directory) = text("working_dir").filter(|it| !Path::new(it).is_directory()) {
             plan.note(format!("this host lacks {directory}, so the job {name} would fail here; create it, or change [jobs.{name}] working_dir"));
         }
     }
@@ -131,7 +131,11 @@ fn leave(plan: &mut Plan, line: &Line, cause: &str) {
 fn add_job(plan: &mut Plan, name: &str, line: &Line, task: &Task, account: &Account) -> Result<()> {
     let shell = line.variable("SHELL").unwrap_or("/bin/sh");
     let home = line.variable("HOME").map_or(&*account.home, Path::new);
-    let home = if home.is_dir() { home } else { Path::new("/") };
+    let home = if home.is_directory() {
+        home
+    } else {
+        Path::new("/")
+    };
     let mut job = Table::from_iter([
         (
             "command",
@@ -182,11 +186,13 @@ fn stem(line: &Line) -> String {
 /// cron follows the host's zone. Only cronie knows `CRON_TZ`.
 fn time_zone(line: &Line) -> String {
     let own = line.variable("CRON_TZ").filter(|_| is_cronie());
-    let link = fs::read_link("/etc/localtime").unwrap_or_default();
+    let link = Path::new("/etc/localtime")
+        .link_target()
+        .unwrap_or_default();
     let linked = link
         .to_str()
         .and_then(|it| Some(it.split_once("zoneinfo/")?.1));
-    let written = fs::read_to_string("/etc/timezone").unwrap_or_default();
+    let written = basic_agent_host::files::text("/etc/timezone".as_ref(), str::to_owned);
     let mut zones = [own, linked, Some(written.trim())].into_iter().flatten();
     let known = zones.find(|zone| jiff::tz::TimeZone::get(zone).is_ok());
     known.unwrap_or("UTC").to_owned()

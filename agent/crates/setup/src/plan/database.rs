@@ -1,10 +1,12 @@
 //! Chooses the database to replicate, and its topology.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
 use basic_sql::{DatabaseUrl, Endpoint};
 
 use super::decisions::{Plan, as_text};
@@ -57,7 +59,7 @@ fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()>
         return decide_server(plan, request, used, None, Some(observed));
     }
     // The others are replicated with their directories.
-    let size = |path: &&PathBuf| path.metadata().map_or(0, |it| it.len());
+    let size = |path: &&PathBuf| path.stat().map_or(0, |it| it.size);
     if let Some(path) = files.databases.iter().rev().max_by_key(size) {
         return decide_sqlite(
             plan,
@@ -239,7 +241,7 @@ fn decide_server(
         // Only root can connect under another account.
         let passes_accounts = match request.value("database.peer_authentication") {
             Some(given) => given == "true",
-            None => rustix::process::geteuid().is_root(),
+            None => system::is_root(),
         };
         if matches!(used.address, Address::Unix(_)) && !passes_accounts {
             server.check_socket_login(observed.and_then(|it| it.account.as_ref()))?;
@@ -262,7 +264,7 @@ fn decide_server(
 impl Used {
     fn at(service: Service, address: Address, servers: &[Server], why: &'static str) -> Self {
         let is_local = match &address {
-            Address::Ip(address) => std::net::UdpSocket::bind((address.ip(), 0)).is_ok(),
+            Address::Ip(address) => system::has_address(address.ip()),
             _ => true,
         };
         let server = servers
@@ -289,10 +291,10 @@ impl Used {
             }
             true => Address::Unix(endpoint.host.into()),
             false => {
-                let resolved = (endpoint.host, endpoint.port).to_socket_addrs();
+                let resolved = system::resolve(endpoint.host, endpoint.port);
                 // A name that does not resolve is no address of this host, and neither is this one.
                 let unknown = SocketAddr::from(([192, 0, 2, 0], endpoint.port));
-                Address::Ip(resolved.ok().and_then(Iterator::min).unwrap_or(unknown))
+                Address::Ip(resolved.into_iter().min().unwrap_or(unknown))
             }
         };
         Self::at(service, address, servers, why)

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use crate::inspect::crontab::Line;
 use crate::inspect::process::Process;
 use basic_agent_config::Installation;
+use basic_agent_host::files::PathFacts as _;
 use basic_sync::storage::RedbStorage;
 use toml_edit::{DocumentMut, Table, Value, table, value};
 use tracing::debug;
@@ -77,7 +78,7 @@ impl Plan {
             (request.recovery()).is_some_and(|it| recover::is_standby_site_again(it, data_dir));
         if is_standby_site_again {
             replaced::require_stopped(data_dir)?;
-        } else if request.kept.is_none() && RedbStorage::file_in(data_dir).exists() {
+        } else if request.kept.is_none() && RedbStorage::file_in(data_dir).is_present() {
             let what = format!(
                 "an agent has already run with {}, so this host's data may be a cluster's",
                 data_dir.display()
@@ -264,13 +265,20 @@ impl Plan {
     }
 
     pub(crate) fn show(&self, output: &mut dyn Operator) {
-        output.remark("Found:");
+        self.lines().iter().for_each(|line| output.remark(line));
+    }
+
+    pub(super) fn lines(&self) -> Vec<String> {
+        let mut lines = vec!["Found:".to_owned()];
         for Found { topic, what, why } in &self.found {
-            output.remark(&format!("  {topic:<10} {}  ({})", shown(what), shown(why)));
+            lines.push(format!("  {topic:<10} {}  ({})", shown(what), shown(why)));
         }
-        for note in &self.notes {
-            output.remark(&format!("note: {}", shown(note)));
-        }
+        lines.extend(
+            self.notes
+                .iter()
+                .map(|note| format!("note: {}", shown(note))),
+        );
+        lines
     }
 }
 

@@ -5,14 +5,15 @@
 //! tried on one host would then reach all. Whatever else the app can write to is listed as left out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::names::{self, file_name};
 use crate::inspect::roots::{children, entries};
 use crate::inventory::code::{Code, looks_like_code};
 use crate::inventory::suggest::{self, Harmless};
+use basic_agent_host::files::Kind;
+use basic_agent_host::files::PathFacts as _;
 use toml_edit::{Array, InlineTable};
 
 use super::decisions::{Plan, as_text};
@@ -114,7 +115,11 @@ pub(super) fn decide(
     }
     // A later root may lie in what an earlier one took for code.
     local.retain(|path| !chosen.keys().any(|it| it.starts_with(path)));
-    plan.installation.code = local.iter().filter(|path| path.is_dir()).cloned().collect();
+    plan.installation.code = local
+        .iter()
+        .filter(|path| path.is_directory())
+        .cloned()
+        .collect();
     let locks = all
         .iter()
         .flat_map(|it| &it.files.locks)
@@ -221,16 +226,16 @@ impl<'a> Chooser<'a> {
         let process = &observed.app.main;
         let directory = process.directory().unwrap_or_default();
         let script = process.arguments().into_iter().skip(1).take(1);
-        let script = script.filter_map(|word| directory.join(word).canonicalize().ok());
-        let script =
-            script.filter(|path| path.is_file() && (names::is_code(path) || is_executable(path)));
+        let script = script.filter_map(|word| directory.join(word).resolved());
+        let script = script
+            .filter(|path| path.is_regular_file() && (names::is_code(path) || is_executable(path)));
         let state = observed
             .files
             .written
             .iter()
             .chain(&observed.files.databases);
         let served = observed.app.front.iter().flat_map(|it| it.scripts());
-        let served = served.filter_map(|it| Some(it.canonicalize().ok()?.join("index.php")));
+        let served = served.filter_map(|it| Some(it.resolved()?.join("index.php")));
         Self {
             observed,
             programs: script.chain(process.program()).chain(served).collect(),
@@ -318,7 +323,7 @@ impl<'a> Chooser<'a> {
         // A directory for data may have a program in a subdirectory, such as a plugin.
         let is_stored = |file: &Path| {
             is_for_data
-                && file.is_file()
+                && file.is_regular_file()
                 && !self.is_installed(file)
                 && !names::is_edited(file)
                 && !names::is_disposable_file(file)
@@ -346,7 +351,7 @@ impl<'a> Chooser<'a> {
             None => return Ok(()),
         };
         for entry in &entries {
-            let is_program = if entry.is_dir() {
+            let is_program = if entry.is_directory() {
                 !self.chosen.keys().any(|it| it.starts_with(entry))
             } else {
                 self.is_installed(entry)
@@ -376,7 +381,7 @@ impl<'a> Chooser<'a> {
     fn search(&mut self, directory: &Path, depth: usize) {
         // An administrator has then given each writable subdirectory to the app.
         let is_closed = !self.may_write(directory);
-        for child in children(directory).filter(|it| !it.is_symlink()) {
+        for child in children(directory).filter(|it| !it.is_link()) {
             let is_hidden = file_name(&child).starts_with('.');
             if (depth == 0 || is_closed) && !(is_hidden && names::is_shared(directory)) {
                 self.leave_out(&child);
@@ -424,13 +429,13 @@ impl<'a> Chooser<'a> {
 
     /// Root can write anywhere, but what a package has installed is not its data.
     fn may_write(&self, path: &Path) -> bool {
-        match (&self.observed.account, path.metadata()) {
+        match (&self.observed.account, path.stat()) {
             (Some(account), _) if account.user == 0 => {
                 !path.starts_with("/usr") || self.has_state(path)
             }
-            (Some(account), Ok(it)) => account.may_own(&it) || it.mode() & 0o002 != 0,
-            (None, Ok(it)) => it.uid() == self.observed.app.user(),
-            (_, Err(_)) => false,
+            (Some(account), Some(it)) => account.may_own_file(&it) || it.mode & 0o002 != 0,
+            (None, Some(it)) => it.user == self.observed.app.user(),
+            (_, None) => false,
         }
     }
 
@@ -450,7 +455,7 @@ impl<'a> Chooser<'a> {
     /// Whether a file is newer than all code beside it, so that the app may have written it before its last start.
     fn is_changed_data(&self, file: &Path, siblings: &[PathBuf]) -> bool {
         const INSTALLATION_SECONDS: i64 = 60;
-        let changed = |path: &Path| path.metadata().map_or(0, |it| it.ctime());
+        let changed = |path: &Path| path.stat().map_or(0, |it| it.changed);
         let code = siblings
             .iter()
             .filter(|it| names::is_code(it) || self.programs.contains(it));
@@ -476,8 +481,8 @@ fn is_resource(directory: &Path) -> bool {
 }
 
 fn is_executable(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+    path.stat()
+        .is_some_and(|it| it.kind == Kind::File && it.mode & 0o111 != 0)
 }
 
 /// Sockets and process ids mean nothing on another host.
@@ -488,21 +493,13 @@ fn runtime_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
         .flat_map(|it| entries(&it));
     entries(directory).into_iter().chain(below).filter(|path| {
         path.extension().is_some_and(|it| it == "pid")
-            || path.metadata().is_ok_and(|it| it.file_type().is_socket())
+            || path.stat().is_some_and(|it| it.kind == Kind::Socket)
     })
 }
 
 /// Other hosts may already share such a directory.
 pub(super) fn is_on_network(path: &Path) -> bool {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let mounts = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        Some((fields.next()?.replace(r"\040", " "), fields.next()?))
-    });
-    let innermost = mounts
-        .filter(|(point, _)| path.starts_with(point))
-        .max_by_key(|(point, _)| point.len());
-    innermost.is_some_and(|(_, kind)| {
+    basic_agent_host::mounts::kind_at(path).is_some_and(|kind| {
         NETWORK_FILE_SYSTEMS
             .iter()
             .any(|name| kind.starts_with(name))

@@ -1,7 +1,7 @@
 //! `join --detect` and `init --recover`: take the cluster's settings, and fit them to this host.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -13,10 +13,11 @@ use crate::inspect::sockets;
 use basic_agent_backup::restore::Purpose;
 use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL, VERSION_FILE_NAME};
 use basic_agent_control::generation::Generation;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::rehearsal;
 use basic_os::paths;
-use basic_os::process::is_executable;
 use basic_sql::DatabaseUrl;
 use toml_edit::{DocumentMut, InlineTable, Item};
 
@@ -239,7 +240,7 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -
         }
     }
     let api: Option<SocketAddr> = plan.get("api", "listen").and_then(|it| it.parse().ok());
-    if let Some(api) = api.filter(|it| UdpSocket::bind((it.ip(), 0)).is_err()) {
+    if let Some(api) = api.filter(|it| !system::has_address(it.ip())) {
         plan.set("api", "listen", format!("127.0.0.1:{}", api.port()));
         plan.note(format!(
             "this host lacks the API's address {api}, so the API is on loopback; give --api-listen"
@@ -372,9 +373,9 @@ fn follow_launch(
                 .unwrap_or_default()
         };
         let program = word(if word(2).starts_with("umask ") { 3 } else { 0 });
-        if !directory.is_dir() {
+        if !directory.is_directory() {
             return missing(format!("the app's directory {}", directory.display()));
-        } else if !is_executable(program) && !directory.join(program).is_file() {
+        } else if !system::has_program(program) && !directory.join(program).is_regular_file() {
             return missing(format!("the app's program {program}"));
         }
         plan.found("command", program, AS_CLUSTER);
@@ -532,7 +533,7 @@ impl Paths {
             let parents = theirs
                 .parent()
                 .zip(ours.parent())
-                .filter(|_| ours.is_file());
+                .filter(|_| ours.is_regular_file());
             parents.into_iter().chain([(theirs, ours)])
         });
         Self(

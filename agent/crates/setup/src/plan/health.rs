@@ -226,7 +226,6 @@ pub(super) fn check_strength(
     client: &Client,
     observed: &Observed,
 ) {
-    const REQUESTS: u64 = 20;
     let path = request
         .value("app.health")
         .or(plan.get("app", "health"))
@@ -243,21 +242,27 @@ pub(super) fn check_strength(
     else {
         return;
     };
-    let before = wake_ups(&servers);
+    let look = || Ok(passes_without_query(client, &path, &servers));
+    if basic_agent_host::facts::observe(format_args!("weak-check {path}"), look) == Ok(true) {
+        plan.note(format!("the health check GET {path} is weak: it passes without a query, so also on a host whose app cannot use the database; {STRONGER}"));
+    }
+}
+
+fn passes_without_query(client: &Client, path: &str, servers: &[u32]) -> bool {
+    const REQUESTS: u64 = 20;
+    let before = wake_ups(servers);
     let began = Instant::now();
     let succeeds = |_: &u64| {
         began.elapsed() < Duration::from_secs(3)
-            && client.get(&path).is_ok_and(|it| it.status.is_success())
+            && client.get(path).is_ok_and(|it| it.status.is_success())
     };
     let sent = (0..REQUESTS).take_while(succeeds).count() as u64;
     let increase = |(thread, count): (PathBuf, u64)| {
         count.saturating_sub(before.get(&thread).copied().unwrap_or(0))
     };
-    let woken: u64 = wake_ups(&servers).into_iter().map(increase).sum();
+    let woken: u64 = wake_ups(servers).into_iter().map(increase).sum();
     // A redirect has been called weak already.
-    if sent == REQUESTS && !before.is_empty() && woken < sent {
-        plan.note(format!("the health check GET {path} is weak: it passes without a query, so also on a host whose app cannot use the database; {STRONGER}"));
-    }
+    sent == REQUESTS && !before.is_empty() && woken < sent
 }
 
 /// How often each thread of these servers has waited.
@@ -266,7 +271,8 @@ fn wake_ups(servers: &[u32]) -> BTreeMap<PathBuf, u64> {
     let processes = servers.iter().flat_map(|it| Process::family(*it, &all));
     let threads = processes.flat_map(|it| entries(format!("/proc/{}/task", it.pid).as_ref()));
     let count = |thread: PathBuf| {
-        let status = std::fs::read_to_string(thread.join("status")).ok()?;
+        let status =
+            basic_agent_host::files::kernel_text(thread.join("status").to_str()?).ok()??;
         let value = status
             .lines()
             .find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use basic_agent_api_types::exact::Finding;
+use basic_agent_host::files::PathFacts as _;
 use parking_lot::Mutex;
 use toml_edit::{Array, InlineTable};
 
@@ -62,6 +63,16 @@ pub(crate) fn review(
             .push(file.map_err(|it| crate::Error::Other(Box::new(it)))?);
     }
     plan.listeners.clone_from(&preview.listeners);
+    list(request, plan, preview);
+    Ok(node)
+}
+
+/// Like [`review`], for a plan that is only shown.
+pub(super) fn describe(request: &Request, plan: &mut Plan, node: &NewNode) {
+    list(request, plan, Preview::of(plan, node));
+}
+
+fn list(request: &Request, plan: &mut Plan, preview: Preview) {
     list_left_out(plan, &preview.entries);
     list_open(plan, &preview);
     for scan in plan.scans.all() {
@@ -79,12 +90,15 @@ pub(crate) fn review(
     if let (Some(error @ Hidden::Engine(_)), Origin::App) = (preview.hidden, &request.origin) {
         plan.note(format!("the app was not inspected, because {error}"));
     }
-    Ok(node)
 }
 
 impl Preview {
     fn of(plan: &Plan, node: &NewNode) -> Self {
         let mut inspector = Inspector::with(node.settings.clone(), plan.installation.clone());
+        inspector
+            .inventory
+            .lock()
+            .set_dismissed(&node.settings.dismiss);
         let hidden = inspector.sample().err();
         let scans = plan.scans.all();
         for scan in &scans {
@@ -128,7 +142,7 @@ fn ask(plan: &mut Plan, findings: &[Finding], output: &mut dyn Operator) -> Resu
         let subject = finding.subject.as_deref().unwrap_or_default();
         let path = Path::new(subject);
         if !path.is_absolute()
-            || !path.is_dir()
+            || !path.is_directory()
             || edits::directories(&plan.settings)
                 .iter()
                 .any(|(_, it)| path.starts_with(it))

@@ -9,6 +9,8 @@ use crate::inspect::names;
 use crate::inspect::process::Process;
 use crate::inspect::roots::Account;
 use basic_agent_config::SHARED_ENVIRONMENT;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
 use toml_edit::Array;
 
 use super::decisions::Plan;
@@ -58,7 +60,7 @@ fn share_environment(plan: &mut Plan, unit: &str) -> Result<()> {
     let [file] = files.as_slice() else {
         return Ok(());
     };
-    if !file.is_file() || file.starts_with("/etc/default") {
+    if !file.is_regular_file() || file.starts_with("/etc/default") {
         return Ok(());
     }
     let mut delivery = toml_edit::Table::new();
@@ -123,7 +125,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     let user = main.user().unwrap_or(0);
     match Account::find(&user.to_string()) {
         Some(account) => plan.set("app", "user", account.name),
-        None if user == rustix::process::geteuid().as_raw() => {}
+        None if user == system::own_user() => {}
         None => {
             return Err(refuse(
                 format!("the app's user {user} has no account, so the agent cannot launch it"),
@@ -210,7 +212,7 @@ pub(super) fn directory(app: &App) -> Option<PathBuf> {
         .skip(1)
         .take(2)
         .map(|it| it.join("current"));
-    let mut links = links.filter(|link| link.canonicalize().is_ok_and(|it| it == found));
+    let mut links = links.filter(|link| link.resolved().is_some_and(|it| it == found));
     Some(links.next().unwrap_or_else(|| found.clone()))
 }
 
@@ -231,7 +233,7 @@ pub(crate) fn command_of(process: &Process) -> Option<Vec<String>> {
     let mut candidates = directories
         .iter()
         .map(|directory| PathBuf::from_iter(directory.join(&first).components()));
-    let found = candidates.find(|path| path.canonicalize().is_ok_and(|it| it == program));
+    let found = candidates.find(|path| path.resolved().is_some_and(|it| it == program));
     // A server that has changed its directory can still be found by its program's name.
     let found = found.or_else(|| (first.file_name() == program.file_name()).then_some(program))?;
     words[0] = found.to_str()?.to_owned();

@@ -7,6 +7,7 @@
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `public`: adds the site's own addresses and its web server.
 //! - `inventory`: shows what those settings leave out, and asks about the open places.
+//! - [`snapshot`]: all of these read the host only through the facts of `basic_agent_host`, which it collects.
 //! - `decisions`: what was decided, and why.
 
 mod account;
@@ -29,6 +30,7 @@ mod recipe;
 mod redis;
 mod server;
 mod server_variables;
+pub mod snapshot;
 
 use std::path::{Path, PathBuf};
 
@@ -345,7 +347,7 @@ impl Request {
     }
 
     /// Whether `--set app.dismiss` names a unit, a crontab or an address, which is then left alone.
-    fn dismisses(&self, subject: impl AsRef<Path>) -> bool {
+    pub(crate) fn dismisses(&self, subject: impl AsRef<Path>) -> bool {
         let mut entries = self
             .value("app.dismiss")
             .unwrap_or_default()

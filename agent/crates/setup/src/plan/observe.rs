@@ -3,6 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use basic_agent_host::facts::observe;
+
 use crate::inspect::app::{App, Hidden, Usage};
 use crate::inspect::files::Files;
 use crate::inspect::process::Process;
@@ -32,28 +34,17 @@ pub(super) struct Observed {
 impl Observed {
     pub(super) fn of(client: &Client, unit: Option<&str>, scans: &Scans) -> Result<Self, Hidden> {
         // A socket unit starts its service only for a request.
-        let _ = client.get("/");
+        let _ = observe(format_args!("first-request {}", client.name()), || {
+            Ok(client.get("/").is_ok())
+        });
         let mut app = App::find_for(&client.url, unit, client.host())?;
         let servers = Server::all(&sockets::streams());
-        let mut usage = Usage::default();
-        thread::scope(|scope| {
-            let requests = scope.spawn(|| {
-                let began = Instant::now();
-                for _ in 0..REQUESTS_MAX {
-                    if client.front_page().is_err() || began.elapsed() > DURATION_MAX {
-                        break;
-                    }
-                }
-            });
-            loop {
-                let is_last = requests.is_finished();
-                app = app.refreshed().ok_or(Hidden::NotRunning)?;
-                app.sample(&servers, &mut usage);
-                if is_last {
-                    return Ok(());
-                }
-            }
-        })?;
+        let look = || Ok(sample_under_requests(app.clone(), client, &servers));
+        let sampled = observe(format_args!("usage {}", client.name()), look);
+        let (family, usage) = sampled
+            .map_err(|it| Hidden::Unknown(it.to_string()))?
+            .ok_or(Hidden::NotRunning)?;
+        app.family = family;
         Ok(Self::from_usage(app, usage, servers, scans))
     }
 
@@ -96,4 +87,31 @@ impl Observed {
             files,
         }
     }
+}
+
+/// The app's processes afterwards, and what they have had open. `None` if the app has exited.
+fn sample_under_requests(
+    mut app: App,
+    client: &Client,
+    servers: &[Server],
+) -> Option<(Vec<Process>, Usage)> {
+    let mut usage = Usage::default();
+    thread::scope(|scope| {
+        let requests = scope.spawn(|| {
+            let began = Instant::now();
+            for _ in 0..REQUESTS_MAX {
+                if client.front_page().is_err() || began.elapsed() > DURATION_MAX {
+                    break;
+                }
+            }
+        });
+        loop {
+            let is_last = requests.is_finished();
+            app = app.refreshed()?;
+            app.sample(servers, &mut usage);
+            if is_last {
+                return Some((app.family, usage));
+            }
+        }
+    })
 }

@@ -1,10 +1,10 @@
 //! Applies what `recipes.toml` knows about particular apps.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use crate::inspect::roots::program_names;
-use basic_os::paths::{self, Intent};
+use basic_agent_host::files::PathFacts as _;
+use basic_os::paths::Intent;
 use toml_edit::{Item, Table, value};
 
 use super::Request;
@@ -30,7 +30,7 @@ impl Recipe {
             text(recipe, "program")
                 .is_some_and(|name| program_names(app, usage).iter().any(|it| it == name))
                 || text(recipe, "file")
-                    .is_some_and(|file| roots.iter().any(|it| it.path.join(file).exists()))
+                    .is_some_and(|file| roots.iter().any(|it| it.path.join(file).is_present()))
                 || recipe.contains_key("php") && app.is_php()
         };
         let mut recipes = all();
@@ -63,10 +63,8 @@ impl Recipe {
             .list("directories")
             .flat_map(|path| bases().map(move |base| base.join(path)));
         paths
-            .filter_map(|path| paths::canonicalize(path, Intent::Write).ok())
-            .filter(|path| {
-                !path.starts_with("/usr") || path.metadata().is_ok_and(|it| it.uid() != 0)
-            })
+            .filter_map(|path| path.resolved_for(Intent::Write))
+            .filter(|path| !path.starts_with("/usr") || path.stat().is_some_and(|it| it.user != 0))
             .collect()
     }
 

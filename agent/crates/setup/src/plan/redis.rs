@@ -8,9 +8,12 @@ use std::path::PathBuf;
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
 use basic_agent_config::{Config, RedisConfig, SET};
+use basic_agent_host::facts::observe_secret;
+use basic_agent_host::redact::HIDDEN;
 use basic_agent_wiring::redis::settings;
 use basic_os::paths;
 use basic_primary::redis;
+use serde::{Deserialize, Serialize};
 use toml_edit::Array;
 
 use super::decisions::Plan;
@@ -32,6 +35,15 @@ pub(crate) struct LocalRedis {
     unit: String,
     command: Vec<String>,
     pub(crate) data_dir: PathBuf,
+}
+
+/// What a server says to the login that it has accepted.
+#[derive(Serialize, Deserialize)]
+struct Login {
+    password: Option<String>,
+    info: String,
+    /// Why it refuses `CONFIG`.
+    refusal: Option<String>,
 }
 
 /// Why a running server cannot be taken over.
@@ -190,7 +202,7 @@ impl LocalRedis {
     fn of(
         server: &Server,
         mut access: redis::Config,
-        mut passwords: Vec<String>,
+        passwords: Vec<String>,
     ) -> Result<Self, Obstacle> {
         let process = &server.process;
         let is_main = |unit: &String| units::property(unit, "MainPID") == process.pid.to_string();
@@ -204,16 +216,18 @@ impl LocalRedis {
         let data_dir = process
             .directory()
             .ok_or("its directory is hidden from this user")?;
-        let mut info = call(&access, &["INFO"]);
-        if access.password.is_none() && access.password_file.is_none() {
-            passwords.extend(own_password(&command));
-            while info.is_err() && !passwords.is_empty() {
-                access.password = passwords.pop();
-                info = call(&access, &["INFO"]);
-            }
-        }
-        let info =
-            info.map_err(|cause| format!("{cause} (--set redis.password_file gives a password)"))?;
+        let look = || Ok(log_in(access.clone(), passwords, &command));
+        let redacted = |login: Login| Login {
+            password: login.password.map(|_| HIDDEN.to_owned()),
+            ..login
+        };
+        let login = observe_secret(format_args!("redis {unit}"), look, |it| it.map(redacted));
+        let Login {
+            password,
+            info,
+            refusal,
+        } = login.map_err(|it| it.to_string())??;
+        access.password = password;
         let field = |name: &str| {
             let value = info
                 .lines()
@@ -231,8 +245,9 @@ impl LocalRedis {
             || field("connected_slaves") != "0"
         {
             return Err("it is in cluster mode, or already replicates".into());
+        } else if let Some(cause) = refusal {
+            return Err(cause.into());
         }
-        call(&access, &["CONFIG", "GET", "dir"])?;
         Ok(Self {
             access,
             server: server.clone(),
@@ -264,6 +279,27 @@ impl LocalRedis {
         let failed = |cause| Error::Failed(format!("cannot save the data in Redis: {cause}"));
         call(&self.access, &["SAVE"]).map(drop).map_err(failed)
     }
+}
+
+fn log_in(
+    mut access: redis::Config,
+    mut passwords: Vec<String>,
+    command: &[String],
+) -> Result<Login, String> {
+    let mut info = call(&access, &["INFO"]);
+    if access.password.is_none() && access.password_file.is_none() {
+        passwords.extend(own_password(command));
+        while info.is_err() && !passwords.is_empty() {
+            access.password = passwords.pop();
+            info = call(&access, &["INFO"]);
+        }
+    }
+    Ok(Login {
+        info: info
+            .map_err(|cause| format!("{cause} (--set redis.password_file gives a password)"))?,
+        refusal: call(&access, &["CONFIG", "GET", "dir"]).err(),
+        password: access.password,
+    })
 }
 
 fn call(access: &redis::Config, words: &[&str]) -> Result<String, String> {

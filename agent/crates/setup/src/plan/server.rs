@@ -9,7 +9,8 @@ use crate::inspect::process::Process;
 use crate::inspect::roots::Account;
 use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::Address;
-use basic_os::process::is_executable;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
 use basic_primary::logins::{self, Transport};
 use basic_primary::versions;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -70,11 +71,7 @@ impl LocalServer {
         client: Vec<String>,
     ) -> Self {
         Self {
-            server: Server {
-                service,
-                process,
-                addresses: Vec::new(),
-            },
+            server: Server::unreachable(service, process),
             used: Address::Ip(([127, 0, 0, 1], port).into()),
             client: Some(client),
         }
@@ -130,6 +127,7 @@ impl LocalServer {
         let port = |address: &Address| match address {
             Address::Ip(address) => Some(address.port()),
             Address::Unix(path) => file_name(path).strip_prefix(".s.PGSQL.")?.parse().ok(),
+            _ => None,
         };
         port(&self.used).or_else(|| self.server.addresses.iter().filter_map(port).min())
     }
@@ -319,7 +317,7 @@ impl LocalServer {
         };
         plan.set_path("database", "data_dir", &data_dir)?;
         plan.found("data", data_dir.display(), format!("{process} works in it"));
-        if data_dir.join("mysqld-auto.cnf").exists() {
+        if data_dir.join("mysqld-auto.cnf").is_present() {
             plan.note("settings made with SET PERSIST stay this host's own, and a later SET PERSIST reaches only the writer. Put those that the app needs in my.cnf on every host");
         }
         if let Some(socket) = self.socket() {
@@ -327,7 +325,7 @@ impl LocalServer {
             plan.found("socket", socket.display(), "the server listens there");
         }
         listen::keep(plan, "database", &self.server, self.relay());
-        if process.name == "mariadbd" && !is_executable("mariadb-backup") {
+        if process.name == "mariadbd" && !system::has_program("mariadb-backup") {
             plan.note("install mariadb-backup on every host; without it, copies are slow and some tables are refused");
         }
         let unit = launch::unit_of(process);
@@ -443,17 +441,16 @@ impl LocalServer {
     fn program(&self, names: &[&str]) -> String {
         let own = self.server.process.program().unwrap_or_default();
         // Any user can run a program under a server's name, and root must not execute that user's files.
-        let owners = [0, rustix::process::geteuid().as_raw()];
-        let is_trusted = |path: &Path| {
-            path.symlink_metadata()
-                .is_ok_and(|it| owners.contains(&it.uid()))
-        };
+        let owners = [0, system::own_user()];
+        let is_trusted = |path: &Path| path.lstat().is_some_and(|it| owners.contains(&it.user));
         let beside = names.iter().map(|name| own.with_file_name(name));
         let beside = beside.filter(|path| path.ancestors().all(is_trusted));
         let mut candidates = beside
             .chain(names.iter().map(PathBuf::from))
             .map(|it| it.display().to_string());
-        candidates.find(|it| is_executable(it)).unwrap_or_default()
+        candidates
+            .find(|it| system::has_program(it))
+            .unwrap_or_default()
     }
 
     /// The ways in which an administrator logs in without a password on a stock installation.
@@ -510,7 +507,7 @@ impl LocalServer {
 
 /// Whether every local user can connect to a socket.
 fn is_open_to_all(socket: &Path) -> bool {
-    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
+    let allows = |path: &Path, bit: u32| path.stat().is_some_and(|it| it.mode & bit != 0);
     allows(socket, 0o002) && socket.ancestors().skip(1).all(|it| allows(it, 0o001))
 }
 

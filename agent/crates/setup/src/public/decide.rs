@@ -174,8 +174,8 @@ pub(crate) fn first_address(given: Option<u16>, mode: super::Mode) -> Result<Opt
             .or(with_app(HTTP))
             .and_then(|it| it.site.upstreams.first());
         return Ok(upstream.map(|it| match it {
-            Address::Ip(address) => format!("http://{address}"),
             Address::Unix(path) => format!("unix:{}", path.display()),
+            address => format!("http://{address}"),
         }));
     }
     Ok(Some(

@@ -39,6 +39,7 @@ pub(crate) use crate::inspect::site::{
     configuration, files as site, firewall, listeners, openings, rewrite, rules, server,
 };
 pub use crate::inspect::site::{helper, watch};
+use crate::plan::snapshot;
 use crate::{Operator, shown};
 
 /// How the visitors of every node reach the site.
@@ -64,7 +65,13 @@ pub fn changes(loaded: &Loaded, mode: Mode, output: &mut dyn Operator) -> Result
     let data_dir = &settings.node.data_dir;
     let installation = Installation::read(data_dir).map_err(about(data_dir))?;
     let before = edits::parse(&loaded.to_own_file())?;
-    let decided = decide::decide(&settings, &installation, before.clone(), mode)?;
+    let (decided, facts) =
+        snapshot::take(|| decide::decide(&settings, &installation, before.clone(), mode));
+    let warning = snapshot::judge(&facts, &|subject| {
+        settings.dismiss.iter().any(|it| it == subject)
+    })?;
+    let mut decided = decided?;
+    decided.notes.extend(warning);
     // A later run may be what repairs the app, so only the first one insists.
     if let Some(hidden @ (Hidden::NotRunning | Hidden::Engine(_))) = &decided.hidden
         && !settings.is_public()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Settings;
+use basic_agent_host::signals::Validity;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -23,9 +24,11 @@ use basic_agent_host::units::run;
 /// Returns the site's ports that a node's firewall limits.
 const LIMITED: &str = "site.limited-ports.1";
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reading the firewall starts several programs, so it is done often only at first, and while a port is open.
-const INTERVAL_MIN: Duration = Duration::from_secs(15);
-const INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// Reading the firewall starts several programs, so it is done this often only while it changes, or a port is open.
+const INTERVAL: Duration = Duration::from_secs(15);
+const UNSIGNALLED_INTERVAL: Duration = Duration::from_secs(600);
+/// Only passthrough's keeper sees a rule that is typed in. This asks a node to read its firewall again.
+const REREAD: &str = "site.reread-firewall.1";
 const RULES_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -35,6 +38,8 @@ pub(super) struct Network {
     limited_here: BTreeSet<u16>,
     limited_elsewhere: BTreeSet<u16>,
     has_ipv6: bool,
+    /// The time for which `firewall` is true.
+    validity: Option<Validity>,
     /// Why the rules of passthrough are not in place.
     pub(super) rules_error: Option<String>,
 }
@@ -42,6 +47,11 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn serve(parts: &Parts) -> Arc<Mutex<Self>> {
         let network = Arc::new(Mutex::new(Self::default()));
+        let asked = network.clone();
+        parts.rpc.handle(REREAD, move |()| {
+            asked.lock().validity = None;
+            std::future::ready(Ok(()))
+        });
         let asked = network.clone();
         parts.rpc.handle(LIMITED, move |()| {
             std::future::ready(Ok(asked.lock().limited_here.clone()))
@@ -85,7 +95,6 @@ impl SiteWatch {
 
     /// Returns at once unless this is a service of root's, which alone can read the firewall.
     pub(super) async fn follow_firewall(&self) {
-        let mut interval = INTERVAL_MIN;
         while std::env::var_os("STATE_DIRECTORY").is_some() && rustix::process::geteuid().is_root()
         {
             let settings = self.settings();
@@ -96,10 +105,14 @@ impl SiteWatch {
                 self.read_firewall(&settings).await;
             }
             if !self.openings(&settings).is_empty() {
-                interval = INTERVAL_MIN;
+                // The operator may correct it on any host. A node that misses the call gets the next.
+                self.network.lock().validity = None;
+                self.parts
+                    .rpc
+                    .call_all::<()>(REREAD, &(), CALL_TIMEOUT)
+                    .await;
             }
-            sleep(interval).await;
-            interval = INTERVAL_MAX.min(2 * interval);
+            sleep(INTERVAL).await;
         }
     }
 
@@ -148,19 +161,32 @@ impl SiteWatch {
 
     /// After a failure, what was read last stands.
     async fn read_firewall(&self, settings: &Settings) {
-        let firewall = match spawn_blocking(helper::firewall)
-            .await
-            .map_err(std::io::Error::from)
-            .flatten()
+        if !self
+            .network
+            .lock()
+            .validity
+            .as_ref()
+            .is_some_and(Validity::lasts)
         {
-            Ok(firewall) => firewall,
-            Err(error) => return debug!(%error, "cannot read the firewall"),
-        };
-        self.network.lock().limited_here = settings
-            .public_ports()
-            .into_iter()
-            .filter(|port| firewall.limits(*port, Family::V4))
-            .collect();
+            let mut validity = Validity::begin(UNSIGNALLED_INTERVAL);
+            helper::follow_firewall(&mut validity);
+            self.network.lock().validity = Some(validity);
+            let firewall = match spawn_blocking(helper::firewall)
+                .await
+                .map_err(std::io::Error::from)
+                .flatten()
+            {
+                Ok(firewall) => firewall,
+                Err(error) => return debug!(%error, "cannot read the firewall"),
+            };
+            let limited = settings
+                .public_ports()
+                .into_iter()
+                .filter(|port| firewall.limits(*port, Family::V4));
+            let mut network = self.network.lock();
+            network.limited_here = limited.collect();
+            network.firewall = Some(firewall);
+        }
         let responses = self
             .parts
             .rpc
@@ -173,6 +199,5 @@ impl SiteWatch {
             .flatten()
             .collect();
         network.has_ipv6 = has_ipv6();
-        network.firewall = Some(firewall);
     }
 }

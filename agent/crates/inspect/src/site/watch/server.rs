@@ -12,6 +12,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_host::signals::Validity;
 use basic_agent_wiring::choices::SITE_FILE;
 use basic_os::{atomic, paths};
 use parking_lot::Mutex;
@@ -22,7 +23,7 @@ use crate::site::configuration::{CertificateFiles, Configuration};
 use crate::site::files::{SiteFiles, leads_to_app};
 use crate::site::server::{HTTP, HTTPS, Moved, WebServer};
 
-/// How often a node without a known web server looks for one.
+/// How often a node without a known web server looks for one, if systemd sends no signals.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 /// A certificate and its key are replaced one after the other, and a new node is yet to receive both.
 const PROBLEM_GRACE: Duration = Duration::from_secs(30);
@@ -61,7 +62,8 @@ pub struct ServerWatch {
 
 struct Work {
     server: Option<WebServer>,
-    search_due: Instant,
+    /// Ends when a web server may have been started.
+    searched: Option<Validity>,
     /// The state of each file and directory when it was last read.
     stamps: Vec<(PathBuf, Option<Stamp>)>,
     presented: Vec<SiteCertificate>,
@@ -97,7 +99,7 @@ impl ServerWatch {
             presenter,
             work: Mutex::new(Work {
                 server: taken.or_else(earlier),
-                search_due: Instant::now(),
+                searched: None,
                 stamps: Vec::new(),
                 presented: Vec::new(),
                 outdated_since: None,
@@ -112,9 +114,11 @@ impl ServerWatch {
 
     pub(super) fn refresh(&self) {
         let mut work = self.work.lock();
-        if work.server.is_none() && Instant::now() >= work.search_due {
+        if work.server.is_none() && !work.searched.as_ref().is_some_and(Validity::lasts) {
+            work.searched
+                .insert(Validity::begin(SEARCH_INTERVAL))
+                .follow_all_units();
             work.server = self.search();
-            work.search_due = Instant::now() + SEARCH_INTERVAL;
         }
         let Some(server) = work.server.clone() else {
             return;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::engine::MountPoint;
+use basic_agent_host::files::PathFacts as _;
 use toml_edit::InlineTable;
 
 use super::{Found, Plan, Request, Result, as_text, refuse};
@@ -159,7 +160,7 @@ fn decide_sqlite(plan: &mut Plan, request: &Request, places: &Places) -> Result<
     let files = roots.flat_map(|it| files_in(it, &is_disposable).into_iter().take(OPENED_MAX));
     let files = files.filter(|it| is_sqlite(it) && !request.dismisses(it));
     let given = request.value("database.url");
-    let largest = files.max_by_key(|it| it.metadata().map_or(0, |it| it.len()));
+    let largest = files.max_by_key(|it| it.stat().map_or(0, |it| it.size));
     let path = match (given.and_then(|it| it.strip_prefix("sqlite:")), &largest) {
         (Some(path), _) => path,
         (None, Some(path)) if given != Some(NO_DATABASE) => as_text(path)?,

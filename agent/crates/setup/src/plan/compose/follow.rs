@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::files::PathFacts as _;
 use toml_edit::Array;
 
 use super::{Found, Plan, Request, Result, engine, program, refuse};
@@ -36,7 +37,8 @@ pub(in crate::plan) fn plan(
             .collect(),
         |it| vec![it],
     );
-    let Some(directory) = Vec::into_iter(candidates).find(|it| it.join(&file).is_file()) else {
+    let Some(directory) = Vec::into_iter(candidates).find(|it| it.join(&file).is_regular_file())
+    else {
         let what = format!(
             "this host lacks the project {}",
             theirs.join(file).display()
@@ -50,7 +52,7 @@ pub(in crate::plan) fn plan(
     let usual = plan
         .get("compose", "engine")
         .map(Path::new)
-        .filter(|it| it.exists());
+        .filter(|it| it.is_present());
     let socket = engine(request)
         .map(|it| it.socket().to_owned())
         .or(usual.map(Path::to_owned));

@@ -16,6 +16,8 @@ use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, Engine, Listed, PROJECT_LABEL, Summary};
 use basic_agent_compose::overrides::{self, AUTOMATIC_FILES};
 use basic_agent_compose::project::Project;
+use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::system;
 use basic_os::paths;
 use basic_os::program::Program;
 use toml_edit::{Array, Table, value};
@@ -74,7 +76,13 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, client: &mut Client) ->
     else {
         return Ok(false);
     };
-    let running = block_on(engine.list_running())?.unwrap_or_default();
+    let running = block_on(engine.list_running())?.unwrap_or_else(|error| {
+        // Without the project, the plan is refused unless the flags name the app's state.
+        plan.note(format!(
+            "it is unknown whether the app is a Compose project: {error}"
+        ));
+        Vec::new()
+    });
     let publishes =
         |it: &&Listed| port.is_some() && it.ports.iter().any(|it| it.public_port == port);
     let Some(app) = running.iter().find(publishes) else {
@@ -139,7 +147,7 @@ fn engine(request: &Request) -> Option<Engine> {
     candidates
         .into_iter()
         .map(Path::new)
-        .find(|it| it.exists())
+        .find(|it| it.is_present())
         .map(Engine::at)
 }
 
@@ -163,7 +171,7 @@ fn program() -> Result<Vec<String>> {
     let search = env::var_os("PATH").unwrap_or_default();
     let path = env::split_paths(&search)
         .map(|it| it.join(words[0]))
-        .find(|it| it.is_file());
+        .find(|it| it.is_regular_file());
     let path = path.map_or(words[0].to_owned(), |it| it.display().to_string());
     Ok([path]
         .into_iter()
@@ -189,7 +197,7 @@ fn locate(plan: &mut Plan, request: &Request, engine: &Engine, app: &Summary) ->
     let is_automatic = matches!(&files[..], [file] if DEFAULT_FILES.contains(&&**file))
         && !AUTOMATIC_FILES
             .iter()
-            .any(|name| directory.join(name).exists())
+            .any(|name| directory.join(name).is_present())
         && !variables.contains("COMPOSE_FILE");
     let mut command = program()?;
     let named = label("environment_file").split(',').map(relative);
@@ -328,7 +336,7 @@ impl Found {
         {
             let what = "the container engine is rootless or remaps users, so its files have other owners on every host";
             return Err(refuse(what, "run the project with an engine of root's"));
-        } else if !rustix::process::geteuid().is_root() {
+        } else if !system::is_root() {
             return Err(refuse(
                 "only root can run a Compose project's servers",
                 "use sudo",
@@ -456,7 +464,7 @@ impl Found {
         let of_fronts = mounts
             .filter(|it| it.r#type == "bind" && mounted::is_front_settings(&it.target))
             .map(|it| PathBuf::from(&it.source))
-            .filter(|it| it.is_file());
+            .filter(|it| it.is_regular_file());
         plan.installation.configuration = files.chain(BTreeSet::from_iter(of_fronts)).collect();
         plan.project
             .get_or_insert_with(ProjectTakeover::default)

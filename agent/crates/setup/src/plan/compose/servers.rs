@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::Container;
 use basic_agent_compose::server::{Kind, SUBDIRECTORY};
+use basic_agent_host::files::PathFacts as _;
 use basic_os::paths;
 use basic_primary::{redis, versions};
 use basic_sql::DatabaseUrl;
@@ -117,7 +118,7 @@ fn kind_of(process: &Process) -> Option<Kind> {
         Service::Postgres => Some(Kind::Postgres),
         Service::Mysql => Some(Kind::Mysql),
         Service::Redis => Some(Kind::Redis),
-        Service::Mongo => None,
+        _ => None,
     }
 }
 
@@ -203,7 +204,7 @@ fn place_of(server: &Running<'_>, found: &Found) -> Result<(Option<PathBuf>, boo
     }
     let mut mounts = server.container.mounts.iter();
     if let Some(inner) = mounts.find(|it| {
-        it.destination.starts_with(&inside) && it.destination != inside && it.source.is_dir()
+        it.destination.starts_with(&inside) && it.destination != inside && it.source.is_directory()
     }) {
         let what = format!(
             "{} has a second mount inside its data, {}",

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_compose::engine::{Listed, MountPoint};
 use basic_agent_compose::project::{Project, ServiceVolume};
+use basic_agent_host::files::PathFacts as _;
 
 use super::{Found, Request, Result, refusal, refuse};
 use crate::block_on;
@@ -15,7 +16,7 @@ use crate::inspect::service::Service;
 /// The agent creates the containers anew from the project's files, so those must give the mounts that they have now.
 pub(super) fn check_mounts(found: &Found) -> Result<()> {
     for (name, container) in &found.running {
-        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let real = |path: &Path| path.resolved().unwrap_or_else(|| path.to_owned());
         if let Some(difference) = difference(&found.project, name, &container.mounts, &real) {
             return Err(refuse(
                 format!(
