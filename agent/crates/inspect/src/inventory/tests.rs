@@ -333,3 +333,23 @@ fn an_unidentified_process_during_an_update_is_the_updates_and_the_app_is_still_
     assert!(is_news("one/a.pdf", true, now - minute));
     assert!(is_news("two/a.pdf", false, now + minute));
 }
+
+#[test]
+fn the_files_that_an_app_compiles_are_one_place() {
+    let disk = Disk::with(&["app.php", "notes.json"]);
+    let mut inventory = disk.inventory("");
+    for number in 0..50 {
+        for name in [
+            format!("compiled/{number}.tpl.php"),
+            format!("compiled/{number:02x}/page.php"),
+        ] {
+            disk.write(&[&name]);
+            inventory.note_file(&disk.top.join(name), Evidence::Changed);
+        }
+    }
+    inventory.note_file(&disk.top.join("notes.json"), Evidence::Changed);
+    assert_eq!(
+        disk.places(&mut inventory, Class::Open),
+        ["compiled/*.php", "notes.json"]
+    );
+}
