@@ -202,8 +202,7 @@ def test_a_failed_set_up_restores_every_unit_and_crontab_and_the_next_names_the_
     wait(has_named)
 
 
-def test_a_site_under_apache_keeps_the_uploads_of_its_own_pool(boot):
-    [machine] = boot(1)
+def start_site_under_apache(machine):
     pool = "[shop]\nuser = shop\nlisten = 127.0.0.1:9001\npm = ondemand\npm.max_children = 2\n"
     handler = '<FilesMatch "\\.php$">\nSetHandler "proxy:fcgi://127.0.0.1:9001"\n</FilesMatch>'
     site = f"<VirtualHost *:80>\nDocumentRoot /var/www/shop/public\n{handler}\n</VirtualHost>\n"
@@ -214,6 +213,11 @@ def test_a_site_under_apache_keeps_the_uploads_of_its_own_pool(boot):
         rm -f /etc/apache2/mods-enabled/*passenger* /etc/apache2/mods-enabled/php*
         a2enmod proxy_fcgi
         systemctl enable --now $(basename /usr/lib/systemd/system/php*-fpm.service) apache2""")
+
+
+def test_a_site_under_apache_keeps_the_uploads_of_its_own_pool(boot):
+    [machine] = boot(1)
+    start_site_under_apache(machine)
     install_agent(machine)
     set_up(machine, init(machine, 80))
     app = settings(machine)["app"]
