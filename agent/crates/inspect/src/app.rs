@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
-use std::net::ToSocketAddrs as _;
 use std::path::PathBuf;
 
 use basic_agent_config::AppUrl;

@@ -1,6 +1,5 @@
 //! Compares an app's state with the settings, and names what they do not cover.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

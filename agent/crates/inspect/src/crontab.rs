@@ -1,6 +1,5 @@
 //! The lines of this host's crontabs, as crontab(5) describes them.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Schedule;

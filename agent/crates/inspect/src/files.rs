@@ -1,8 +1,6 @@
 //! What an app has written below its roots.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::io::Read as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 

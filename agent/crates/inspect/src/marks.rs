@@ -1,6 +1,5 @@
 //! Decides whether a unit, a crontab line or a process belongs to the app, by its account and by what it names.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{AppUrl, ComposeConfig};

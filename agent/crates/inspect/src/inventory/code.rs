@@ -5,8 +5,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::io::Read as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_host::files::PathFacts as _;

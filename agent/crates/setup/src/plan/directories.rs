@@ -5,7 +5,6 @@
 //! tried on one host would then reach all. Whatever else the app can write to is listed as left out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::names::{self, file_name};

@@ -1,7 +1,6 @@
 //! A PostgreSQL, MySQL or MariaDB server on this host: its settings, its units, and an account on it for the agent.
 
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::inspect::names::file_name;
