@@ -91,6 +91,16 @@ impl Handover {
 }
 
 impl View {
+    /// Whether a planned handover has named its successor, whose server is sound and is about to open.
+    pub(super) fn awaits_successor(&self) -> bool {
+        let successor = self.record().and_then(|it| self.status(&it.writer.name));
+        let access = self.access();
+        matches!(self.handover.resumption, Some(Resumption::Due))
+            && !access.is_open
+            && !access.is_cut_off
+            && successor.is_some_and(|it| it.position.is_some())
+    }
+
     /// Whether all nodes take part in the stages. An older agent does not, and the writer then holds its commands.
     pub(super) fn moves_clients(&self) -> bool {
         self.peers.values().all(|peer| peer.moves_clients)

@@ -125,7 +125,8 @@ impl View {
         if node == self.quorum.node.name {
             let others = self.others.values().filter(|member| !member.left).count();
             let warnings = |record| Failover::warnings(record, &self.quorum, others);
-            let is_handing_over = writer.is_some() && self.handover.is_draining();
+            let is_handing_over =
+                writer.is_some() && self.handover.is_draining() || self.awaits_successor();
             let refusal = (!access.is_open && !is_handing_over).then(|| self.refusal());
             report.problems.extend(refusal);
             report.problems.extend(is_handing_over.then(|| {
