@@ -42,6 +42,10 @@ pub(super) async fn connect(address: std::net::SocketAddr) -> io::Result<TcpStre
 }
 
 pub(super) fn buffered(tcp: TcpStream) -> Socket {
+    // Most connections have one message in flight, whose retransmissions would otherwise back off for seconds on a lossy
+    // link, just when the writer's role must leave it. A kernel that refuses the option only makes that slower.
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(&tcp).set_tcp_thin_linear_timeouts(true);
     BufReader::with_capacity(READ_BUFFER_BYTES, tcp)
 }
 
