@@ -148,7 +148,7 @@ impl Site {
         !self.upstreams.is_empty() || self.has_php()
     }
 
-    fn has_php(&self) -> bool {
+    pub fn has_php(&self) -> bool {
         self.roots.iter().chain(&self.aliases).any(|it| has_php(it))
     }
 

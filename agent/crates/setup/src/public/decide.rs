@@ -117,6 +117,7 @@ pub(crate) fn decide(
         }
     }
     if let Some(configuration) = &configuration {
+        decided.note_other_sites(settings, installation, configuration);
         match mode {
             Mode::Proxy => web::decide(&mut decided, &present, configuration)?,
             Mode::Passthrough => passthrough::decide_server(&mut decided, &present, configuration)?,
@@ -356,6 +357,30 @@ impl Decided {
             return self.pass_through(settings, owner, port.port);
         }
         self.forward(owner, port)
+    }
+
+    /// The visitors of every site follow the writer, but the inventory knows only the app's files.
+    fn note_other_sites(
+        &mut self,
+        settings: &Settings,
+        installation: &Installation,
+        configuration: &Configuration,
+    ) {
+        let is_known = |root: &Path| {
+            let mut known = installation
+                .directory
+                .iter()
+                .chain(settings.directories.paths.values());
+            known.any(|it| root.starts_with(it) || it.starts_with(root))
+        };
+        for hosted in configuration.sites.iter().filter(|it| it.site.has_php()) {
+            for root in hosted.site.roots.iter().filter(|it| !is_known(it)) {
+                self.notes.push(format!(
+                "the site {} also runs on whichever host is the writer, but what it stores in {} is not replicated. Add its directories for data to [app] directories",
+                hosted.title(), root.display()
+            ));
+            }
+        }
     }
 
     /// A port behind the web server that listens on all addresses may have clients of its own too.
