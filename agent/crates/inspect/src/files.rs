@@ -10,6 +10,7 @@ use basic_agent_host::files::{self, Format, Kind, Stat};
 use super::app::{App, Usage};
 use super::names::{self, file_name};
 use super::roots::{Account, Roots};
+use crate::inventory::tracked::Tracked;
 
 /// The limits of one search. It goes breadth first, so they cut off the deepest entries.
 pub(crate) const ENTRIES_MAX: usize = 20_000;
@@ -85,6 +86,11 @@ impl Files {
         if account.is_some_and(|it| it.is_for_service) && deployed.len() <= EDITS_MAX {
             files.written.extend(deployed);
         }
+        // `git pull` writes as the app's account too, and the app may have run since before that.
+        let tracked = Tracked::around(files.written.iter().filter_map(|it| it.parent()));
+        files
+            .written
+            .retain(|it| usage.files.contains(it) || !tracked.is_unchanged(it));
         files
     }
 }

@@ -72,7 +72,9 @@ impl Code {
         } else if is_for_data || names::means_state(file_name(directory)) {
             is_mostly_code(directory, 0) || is_mostly_code(directory, DEPTH_MAX)
         } else {
+            // Without other entries, an `index.php` has nothing to guard.
             has_code(directory, DEPTH_MAX)
+                || matches!(&entries(directory)[..], [only] if is_guard(only))
         }
     }
 
@@ -182,6 +184,11 @@ pub(super) fn is_source(file: &Path) -> bool {
     names::is_code(file) && file_name(file) != "index.php"
 }
 
+/// Whether it is such an `index.php`, which is no longer than a licence's header and a redirect.
+fn is_guard(file: &Path) -> bool {
+    file_name(file) == "index.php" && file.stat().is_some_and(|it| it.size <= 2048)
+}
+
 /// Code in a subdirectory for data was uploaded.
 fn has_code(directory: &Path, depth: usize) -> bool {
     entries(directory)
@@ -194,7 +201,7 @@ fn has_code(directory: &Path, depth: usize) -> bool {
                     && !names::means_state(file_name(entry))
                     && has_code(entry, depth - 1)
             }
-            false => looks_like_code(entry),
+            false => looks_like_code(entry) && !is_guard(entry),
         })
 }
 

@@ -210,6 +210,11 @@ fn a_program_is_told_from_data_that_has_the_names_of_scripts() {
             false,
         ),
         (&["scans/a.pdf"], false),
+        (
+            &["albums/index.php", "albums/a/index.php", "albums/a/1.jpg"],
+            false,
+        ),
+        (&["health/index.php"], true),
     ] {
         let disk = Disk::with(files);
         let top = disk.top.join(files[0].split('/').next().unwrap());

@@ -3,11 +3,13 @@
 //! The index is read directly, as gitformat-index(5) describes it, because git would run programs that the
 //! repository's settings name.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use basic_agent_host::facts::observe;
 use basic_agent_host::files::PathFacts as _;
@@ -21,8 +23,9 @@ const DEPTH_MAX: usize = 4;
 /// Files that keep an empty directory in a repository, or close it to a web server.
 const PLACEHOLDERS: [&str; 4] = [".", "index.", "readme", "web.config"];
 
+/// Each file with the time of modification that git has noted, since the epoch.
 #[derive(Debug, Default)]
-pub struct Tracked(BTreeSet<PathBuf>);
+pub struct Tracked(BTreeMap<PathBuf, Duration>);
 
 impl Tracked {
     /// Those of the repositories around `directories`. One without code is an app's way to store data.
@@ -31,7 +34,7 @@ impl Tracked {
             path.ancestors()
                 .find(|it| it.join(".git/index").is_regular_file())
         };
-        let mut tracked = BTreeSet::new();
+        let mut tracked = BTreeMap::new();
         for top in BTreeSet::from_iter(directories.filter_map(top)) {
             let path = top.join(".git/index");
             let look = || {
@@ -42,17 +45,25 @@ impl Tracked {
                     .and_then(|_| parse(&index))
                     .unwrap_or_default())
             };
-            let files: Vec<PathBuf> =
+            let files: Vec<(PathBuf, Duration)> =
                 observe(format_args!("tracked {top:?}"), look).unwrap_or_default();
-            if files.iter().any(|it| names::is_code(it)) {
-                tracked.extend(files.iter().map(|file| top.join(file)));
+            if files.iter().any(|(file, _)| names::is_code(file)) {
+                tracked.extend(files.iter().map(|(file, time)| (top.join(file), *time)));
             }
         }
         Self(tracked)
     }
 
     pub fn contains(&self, file: &Path) -> bool {
-        self.0.contains(file)
+        self.0.contains_key(file)
+    }
+
+    /// Whether a file is as git has last checked it out or committed it, so that the app has not written it since.
+    pub(crate) fn is_unchanged(&self, file: &Path) -> bool {
+        self.0.get(file).is_some_and(|time| {
+            file.lstat()
+                .is_some_and(|it| it.modified() == UNIX_EPOCH + *time)
+        })
     }
 
     /// Whether a directory has tracked content, and no other.
@@ -79,13 +90,14 @@ impl Tracked {
     }
 
     pub(super) fn below<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
-        let from = self.0.range(path.to_owned()..);
+        let from = self.0.range(path.to_owned()..).map(|(file, _)| file);
         from.take_while(move |file| file.starts_with(path))
     }
 }
 
-/// The paths of an index with SHA-1 hashes, in any version.
-fn parse(index: &[u8]) -> Option<Vec<PathBuf>> {
+/// The paths and times of an index with SHA-1 hashes, in any version.
+fn parse(index: &[u8]) -> Option<Vec<(PathBuf, Duration)>> {
+    const MODIFIED_AT: usize = 8;
     const FLAGS_AT: usize = 60;
     const IS_EXTENDED: u8 = 0x40;
     let number = |at: usize| Some(u32::from_be_bytes(*index.get(at..)?.first_chunk()?));
@@ -114,7 +126,9 @@ fn parse(index: &[u8]) -> Option<Vec<PathBuf>> {
         name.truncate(name.len().checked_sub(dropped)?);
         let suffix = rest.get(at..)?.split(|byte| *byte == 0).next()?;
         name.extend_from_slice(suffix);
-        paths.push(PathBuf::from(OsStr::from_bytes(&name)));
+        let time_at = index.len() - rest.len() + MODIFIED_AT;
+        let time = Duration::new(number(time_at)?.into(), number(time_at + 4)?);
+        paths.push((PathBuf::from(OsStr::from_bytes(&name)), time));
         let end = at + suffix.len() + 1;
         rest = rest.get(
             if is_compressed {
@@ -168,6 +182,13 @@ mod tests {
             let filled =
                 ["mails", "photos", "scans", "mail"].map(|it| tracked.fills(&top.join(it)));
             assert_eq!(filled, [true, false, false, false], "{version}");
+            let code = top.join("a.py");
+            assert!(tracked.is_unchanged(&code));
+            fs::File::open(&code)
+                .unwrap()
+                .set_modified(UNIX_EPOCH)
+                .unwrap();
+            assert!(!tracked.is_unchanged(&code));
         }
     }
 
