@@ -149,6 +149,11 @@ pub fn commands(text: &str) -> String {
 /// The configuration of a web server, or of PHP-FPM.
 pub fn directives(text: &str) -> String {
     map_lines(text, |line| {
+        // PHP-FPM needs no blanks around its equals sign.
+        let line = match line.split_once('=') {
+            Some((name, rest)) if is_known_directive(name) => format!("{name} = {rest}"),
+            _ => line.to_owned(),
+        };
         let statements = line.split_inclusive([';', '{']).map(|statement| {
             let mut name: Option<String> = None;
             map_words(statement, |text| match name.as_deref() {
@@ -260,7 +265,8 @@ fn word(text: &str, directory: &Path) -> String {
         text.trim_start_matches("sqlite:")
             .trim_start_matches("unix:"),
     );
-    let is_harmless = VOCABULARY.contains(&text)
+    let is_variable = |it: &str| it.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+    let is_harmless = VOCABULARY.contains(&text) || text.strip_prefix('$').is_some_and(is_variable)
         // A port, or a field of a schedule.
         || text.len() <= 12 && text.split(['*', '/', ',', '-', ':', '=']).all(is_short_number)
         || text.parse::<IpAddr>().is_ok()
@@ -347,6 +353,8 @@ mod tests {
         assert_eq!(commands(line), line);
         let site = "server { listen 80; server_name shop.test; location / { proxy_pass http://127.0.0.1:8000; } }";
         assert_eq!(directives(site), site);
+        assert_eq!(directives("include=/a/*.conf"), "include = /a/*.conf");
+        assert_eq!(commands("sh $TASK"), "sh $TASK");
         let url = value(
             "DATABASE_URL",
             "postgres://shop:a@b@127.0.0.1:5432/shop?password=c",
