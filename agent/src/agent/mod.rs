@@ -320,6 +320,14 @@ impl Agent {
             // The app still serves meanwhile, so a slow storage costs the visitors nothing.
             if can_hand_over() && !starts_again {
                 flush_backup(&self.backups, Occasion::Handover).await;
+                if let Some(mirror) = self
+                    .roles
+                    .placement
+                    .as_ref()
+                    .and_then(|placement| placement.mirror())
+                {
+                    mirror.flush_before_stop().await;
+                }
             }
             // A node that is still catching up takes no traffic, and must not be listed as
             // one that can take some if need be.

@@ -36,7 +36,7 @@ pub(crate) struct Roles {
     pub(crate) writer: Writer,
     pub(crate) jobs: Arc<Jobs>,
     /// `None` if nothing runs only on the writer.
-    pub(super) placement: Option<Arc<Placement>>,
+    pub(crate) placement: Option<Arc<Placement>>,
     pub(crate) primary: Option<Primary>,
     only_on_writer: bool,
     has_server: bool,

@@ -50,6 +50,7 @@ pub(super) fn start(
         .push(api::jobs::routes(jobs, writer, context.audit.clone()));
     let pause = api::pause::routes(core.records.clone(), context.audit.clone());
     features.routes.push(pause);
+    let hosts = super::mirror::start(context, tasks, features);
     let backups = start_backups(context, tasks, features);
     let advisor = Advisor::new(
         &config.scaling,
@@ -64,7 +65,12 @@ pub(super) fn start(
     });
     let flusher = Flusher::new(backups.clone(), core.cluster.clone(), core.rpc.clone());
     features.routes.extend([
-        api::handover::routes(context.roles.writer.clone(), flusher, context.audit.clone()),
+        api::handover::routes(
+            context.roles.writer.clone(),
+            flusher,
+            hosts,
+            context.audit.clone(),
+        ),
         api::autopilot::routes_following(context.apps.clone(), backups.clone(), advisor),
         api::discovery::routes(core.cluster.clone()),
     ]);
@@ -99,6 +105,11 @@ fn start_backups(
         primary: roles.primary.clone(),
         directories: context.directories.cloned(),
         redis: roles.writer.redis().clone(),
+        mirror: roles
+            .placement
+            .as_ref()
+            .and_then(|placement| placement.mirror())
+            .map(|mirror| mirror.clone() as _),
     });
     let backups = service.current();
     let drills = Drills::new(

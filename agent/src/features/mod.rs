@@ -6,6 +6,7 @@ mod directories;
 mod files;
 mod inspection;
 mod links;
+mod mirror;
 pub(crate) mod observe;
 pub(crate) mod public;
 mod reload;

@@ -57,6 +57,8 @@ pub enum ConditionKind {
     FilesMissing,
     /// The writer no longer waits for it to receive files.
     FilesLagging,
+    /// It has parts of two snapshots of the mirror.
+    SnapshotIncomplete,
     /// A deployment is updating it.
     Updating,
     /// A deployment keeps it out of rotation for another reason.
@@ -73,6 +75,8 @@ pub enum ConditionKind {
     AppWaiting,
     /// Its code differs from the writer's, and another standby's does not.
     CodeDiffers,
+    /// Its packages, its settings or its mirrored files differ from the writer's, and another standby's do not.
+    HostDiffers,
     /// It has failed `handover --test`, and another standby has not.
     TestFailed,
     /// The cause of the app's failure is being examined.
@@ -348,12 +352,14 @@ impl ConditionKind {
             | (Self::WeightZero | Self::AppUnchecked, Rows)
             | (Self::Updating | Self::Withdrawn, Site | Rows)
             | (Self::AppFailing | Self::AppFailedHere | Self::AppCannotStart, Site | Rows)
-            | (Self::WebServerDown | Self::FilesMissing, Site)
+            | (Self::WebServerDown | Self::FilesMissing | Self::SnapshotIncomplete, Site)
             | (Self::FilesUnwritable | Self::FilesNotStored, Site) => Rank::LastResort,
             // A stopping node hands over by itself, once it has drained. An updating one would start no job.
             (Self::Stopping | Self::FilesLagging, Database | Site)
             | (Self::Updating | Self::FilesUnwritable | Self::FilesNotStored, Database)
-            | (Self::CodeDiffers | Self::TestFailed, Site) => Rank::SecondChoice,
+            | (Self::CodeDiffers | Self::HostDiffers | Self::TestFailed, Site) => {
+                Rank::SecondChoice
+            }
             _ => Rank::Fit,
         }
     }

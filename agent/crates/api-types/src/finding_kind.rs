@@ -42,7 +42,7 @@ kinds! {
     AppCrashLoop;
     AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
     AppUnhealthy: SiteDown, HealthCheckFailing, FrontPageDiverted, AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppCodeDiffers, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven, AppChangedByHand, DeploymentFailed;
+    AppMistaken: AppCodeDiffers, HostDiffers, MirrorFailed, MirrorDiverged, MirrorIncomplete, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven, AppChangedByHand, DeploymentFailed;
     AppUnreachable: AddressOnOneHost, PortTaken, PortOpened, PassthroughInactive, WebServerDown, NameLeadsNowhere, NameHasOneNode;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:

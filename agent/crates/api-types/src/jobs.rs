@@ -136,4 +136,7 @@ pub struct HandedOver {
     pub previous: Option<String>,
     /// Why the previous writer did not first complete its continuous backup. The new one continues it.
     pub backup_error: Option<String>,
+    /// What the new writer's host lacks or has otherwise than the previous one's, such as "lacks the package php-gd".
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_differences: Vec<String>,
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use basic_agent_api_types::app_reason::{AppReason, Cause};
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_control::rpc::Rpc;
+use basic_agent_mirror::node::{Mirror, Tenure};
 use basic_directories::Directories;
 use basic_membership::{Cluster, Member, MemberState};
 use basic_os::pace;
@@ -44,6 +45,7 @@ pub struct Placement {
     primary: Option<Primary>,
     supervisor: Arc<Supervisor>,
     jobs: Arc<Jobs>,
+    mirror: std::sync::OnceLock<Arc<Mirror>>,
     lease: watch::Sender<Lease>,
     /// When it was last renewed, for the processes' reapers.
     renewed: watch::Sender<Instant>,
@@ -73,6 +75,7 @@ impl Placement {
             .store(app_follows, SeqCst);
         let this = Arc::new(Self {
             is_probed: watch::Sender::new(!supervisor.follows_writer()),
+            mirror: std::sync::OnceLock::new(),
             started: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cluster,
@@ -114,6 +117,18 @@ impl Placement {
         self.jobs.directories.get_or_init(|| directories);
     }
 
+    /// Makes a new writer complete the mirror's snapshot before it starts anything.
+    #[doc(hidden)]
+    pub fn include_mirror(&self, mirror: Arc<Mirror>) {
+        self.mirror.get_or_init(|| mirror);
+    }
+
+    /// The mirror of a node that could have it turned on.
+    #[doc(hidden)]
+    pub fn mirror(&self) -> Option<&Arc<Mirror>> {
+        self.mirror.get()
+    }
+
     /// Lets the processes start, once this node has caught up.
     pub fn start(&self) {
         self.started.cancel();
@@ -138,8 +153,10 @@ impl Placement {
         };
         let serving = async {
             self.started.cancelled().await;
-            while let Some(term) = self.stopped.run_until_cancelled(self.acquire()).await {
+            while let Some((term, tenure)) = self.stopped.run_until_cancelled(self.acquire()).await
+            {
                 self.serve(term).await;
+                drop(tenure);
                 self.update(|lease, now, _, _| lease.release(now));
             }
             std::future::pending::<()>().await;
@@ -151,7 +168,7 @@ impl Placement {
     }
 
     /// Waits until this node is the writer, and no other runs anything.
-    async fn acquire(&self) -> Version {
+    async fn acquire(&self) -> (Version, Option<Tenure>) {
         let idle = self.lease.borrow().clone();
         sleep_until(idle.idle_until().into()).await;
         loop {
@@ -183,6 +200,9 @@ impl Placement {
                 if let Some(directories) = self.jobs.directories.get() {
                     directories.take_over().await;
                 }
+                let tenure =
+                    futures_util::future::OptionFuture::from(self.mirror().map(Mirror::take_over))
+                        .await;
                 if let Some(primary) = &self.primary {
                     primary.app_permission_changes(false).await;
                 }
@@ -190,9 +210,10 @@ impl Placement {
                 {
                     sleep(POLL_INTERVAL).await;
                 }
+                tenure
             };
             tokio::select! {
-                () = cleared => return term,
+                tenure = cleared => return (term, tenure),
                 () = self.ends(term) => {}
             }
         }

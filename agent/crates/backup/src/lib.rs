@@ -28,6 +28,8 @@ pub mod drill;
 mod error;
 #[doc(hidden)]
 pub mod file;
+#[doc(hidden)]
+pub mod mirror;
 mod place;
 #[doc(hidden)]
 pub mod restore;

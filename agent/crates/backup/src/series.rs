@@ -15,6 +15,7 @@ use crate::storage::{Result, Storage};
 pub(crate) enum Folder {
     Settings,
     SharedFiles,
+    Mirror,
 }
 
 /// Whose versions are meant.
@@ -36,13 +37,14 @@ impl Folder {
         match self {
             Self::Settings => "settings",
             Self::SharedFiles => "shared-files",
+            Self::Mirror => "mirror",
         }
     }
 
     /// How many versions are kept within the retention.
     fn versions_max(self) -> usize {
         match self {
-            Self::Settings => usize::MAX,
+            Self::Settings | Self::Mirror => usize::MAX,
             // Each version is large, and has the files' histories.
             Self::SharedFiles => 10,
         }
@@ -50,7 +52,7 @@ impl Folder {
 }
 
 impl Series<'_> {
-    fn suffix(self) -> String {
+    pub(crate) fn suffix(self) -> String {
         match self {
             Self::Writer => "writer".to_owned(),
             Self::Node(node) => format!("node-{node}"),
@@ -69,6 +71,17 @@ impl Storage {
         let limit = until.map_or(i64::MAX, Timestamp::as_millisecond);
         let versions = self.versions(folder, series).await?;
         match versions.into_iter().rfind(|it| it.time <= limit) {
+            Some(version) => self.get(version.name).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) async fn oldest_version(
+        &self,
+        folder: Folder,
+        series: Series<'_>,
+    ) -> Result<Option<Vec<u8>>> {
+        match self.versions(folder, series).await?.into_iter().next() {
             Some(version) => self.get(version.name).await.map(Some),
             None => Ok(None),
         }

@@ -42,6 +42,7 @@ pub struct Node {
     pub primary: Option<Primary>,
     pub directories: Option<Directories>,
     pub redis: RedisNode,
+    pub mirror: Option<Arc<dyn crate::mirror::Keeper>>,
 }
 
 /// Owns a node's backups.

@@ -61,6 +61,13 @@ impl Handover {
                 Printable::plain(error)
             ));
         }
+        if !done.host_differences.is_empty() {
+            output.remark(format_args!(
+                "warning: the app may not work as before, because the host of {} {}",
+                Printable::plain(&done.writer),
+                Printable::plain(&done.host_differences.join(", "))
+            ));
+        }
         if self.change.format.json {
             return output.document(&response.body);
         }

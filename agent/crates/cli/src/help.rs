@@ -7,6 +7,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Everyday",
         &[
+            "setup",
             "init",
             "join",
             "configure",
@@ -28,6 +29,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "jobs",
             "database",
             "directories",
+            "mirror",
             "dev",
         ],
     ),

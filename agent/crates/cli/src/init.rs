@@ -49,9 +49,13 @@ pub(super) struct SetupArgs {
     #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = public_mode())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
     public: Option<Mode>,
+    /// With --detect and --service, keep the other hosts' code and settings equal to the writer's. The app then runs only
+    /// on the writer. `join` follows the cluster.
+    #[arg(long, requires_all = ["detect", "service"])]
+    mirror: bool,
     /// With --detect or --recover, do not ask.
     #[arg(long, requires = "planned")]
-    yes: bool,
+    pub(super) yes: bool,
     /// Replace an existing configuration file; with `join`, also allow the id of a live node. Data, identity and
     /// secret are never replaced.
     #[arg(long)]
@@ -72,6 +76,12 @@ pub(super) struct SetupArgs {
     /// The command with which the agent launches the app.
     #[arg(last = true)]
     command: Vec<String>,
+    /// The command is `setup`.
+    #[arg(skip)]
+    pub(super) reproduces: bool,
+    /// The peer address that `setup` has found.
+    #[arg(skip)]
+    pub(super) address: Option<std::net::SocketAddr>,
 }
 
 /// A node whose settings have been checked, before its own files are written.
@@ -87,12 +97,19 @@ pub(super) struct Prepared {
 #[derive(Debug, Args)]
 pub(super) struct Init {
     #[command(flatten)]
-    setup: SetupArgs,
+    pub(super) setup: SetupArgs,
     #[command(flatten)]
-    recovery: RecoveryArgs,
+    pub(super) recovery: RecoveryArgs,
 }
 
 impl SetupArgs {
+    /// Adds the flags that `setup` implies on the first host.
+    pub(super) fn recommend(&mut self) {
+        self.closed = true;
+        self.mirror = true;
+        self.public.get_or_insert(Mode::Passthrough);
+    }
+
     /// Whether the operator can be asked, and has not said that they are not to be.
     pub(super) fn may_ask(&self) -> bool {
         !self.yes && !self.json && std::io::IsTerminal::is_terminal(&std::io::stdin())
@@ -111,9 +128,18 @@ impl SetupArgs {
         let admin_group = platform::other_admin_group().filter(|_| self.closed);
         let admin_group = admin_group
             .map(|name| node::flag(basic_agent_config::SET, format!("api.admin_group={name}")));
+        let mirror = ["app.mirror=true", "app.run_on=writer"]
+            .into_iter()
+            .filter(|_| self.mirror)
+            .map(|setting| node::flag(basic_agent_config::SET, setting));
         closed
             .into_iter()
             .chain(admin_group)
+            .chain(mirror)
+            .chain(
+                self.address
+                    .map(|address| node::flag("--advertise", address)),
+            )
             .chain(self.settings.flags().iter().cloned())
             .chain(app)
             .chain(command)
@@ -219,6 +245,17 @@ impl SetupArgs {
 impl Init {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
         let file = self.setup.file()?;
+        let mut recovery = None;
+        let mut reproduced = None;
+        if self.setup.reproduces {
+            recovery = block_on(self.recovery.open(&self.setup.flags(), output))?;
+            reproduced = recovery
+                .as_ref()
+                .map(|recovery| {
+                    basic_agent_setup::reproduce::from_backup(recovery, self.setup.yes, output)
+                })
+                .transpose()?;
+        }
         let transaction = if self.recovery.is_given() {
             Some(Transaction::open(&file, self.setup.service)?)
         } else {
@@ -231,7 +268,9 @@ impl Init {
         if self.setup.detect {
             flags.extend(basic_agent_setup::id::for_first(&flags, self.setup.service));
         }
-        let recovery = block_on(self.recovery.open(&flags, output))?;
+        if recovery.is_none() {
+            recovery = block_on(self.recovery.open(&flags, output))?;
+        }
         let origin = recovery.map_or(Origin::App, |it| Origin::Backup(it.into()));
         let Prepared {
             node,
@@ -249,6 +288,9 @@ impl Init {
         let secret = read_or_make_secret(&node)?;
         if let Some(chores) = chores {
             chores.finish(&node, output)?;
+            reproduced
+                .iter()
+                .try_for_each(|host| host.note_idle_services(output))?;
             return self.report(&node, &identity, secret, output);
         }
         node.write()?;
@@ -314,7 +356,11 @@ impl Init {
                 ", with the same flags for the app and its data",
             )
         };
-        let join = format!("basic-agent join {token}{detect}{service}{address}");
+        let join = if node.settings.mirror {
+            format!("basic-agent setup {token}")
+        } else {
+            format!("basic-agent join {token}{detect}{service}{address}")
+        };
         let database = database::settings(config, identity.id.as_str())
             .map(|settings| match primary::settings(config, "") {
                 Some(_) => Topology::Primary,

@@ -37,6 +37,13 @@ pub(super) struct Join {
 }
 
 impl Join {
+    pub(super) fn new(token: String, setup: SetupArgs) -> Self {
+        Self {
+            token: Some(token),
+            setup,
+        }
+    }
+
     pub(super) fn execute(
         self,
         environment: &Environment,
@@ -45,6 +52,17 @@ impl Join {
         let token = self.token(environment, output)?;
         let file = self.setup.file()?;
         let flags = self.setup.flags();
+        let mut reproduced = None;
+        if self.setup.reproduces {
+            let (choices, contact) =
+                choices_of(&self.with_address_and_id(flags.clone(), &token), &token)?;
+            reproduced = Some(basic_agent_setup::reproduce::from_cluster(
+                &choices,
+                contact,
+                self.setup.yes,
+                output,
+            )?);
+        }
         let mut transaction = self.setup.begin(&file)?;
         if let Some(transaction) = transaction.as_mut().filter(|_| self.setup.force) {
             let data_dir = basic_agent_setup::id::data_dir(&flags, self.setup.service);
@@ -100,6 +118,9 @@ impl Join {
         self.report(&node, identity.id.as_str(), &attempts, output)?;
         if let Some(chores) = chores {
             chores.finish(&node, output)?;
+            reproduced
+                .iter()
+                .try_for_each(|host| host.note_idle_services(output))?;
             if self.setup.service {
                 self.offer_test(identity.id.as_str(), environment, output)?;
             }

@@ -45,6 +45,7 @@ mod link;
 mod logs;
 mod members;
 mod migrate;
+mod mirror;
 mod operate;
 mod output;
 mod proxy;
@@ -56,6 +57,7 @@ mod run;
 mod running;
 mod safety;
 mod settings;
+mod setup;
 mod sinks;
 mod status;
 mod sync;
@@ -140,6 +142,9 @@ enum Command {
     /// Keep the kernel's rules for the agent, or report the firewall.
     #[command(hide = true)]
     NetworkHelper { request: String },
+    /// Change this host's files for the agent's mirror.
+    #[command(hide = true)]
+    MirrorHelper { request: std::path::PathBuf },
     /// Carry out a change of the settings for this host's agent.
     #[command(hide = true)]
     ApplySettings {
@@ -149,6 +154,11 @@ enum Command {
     /// Write the manual pages into a directory.
     #[command(hide = true)]
     Manpages(completions::Manpages),
+    /// Protect this server; with a token, make an empty host the same server.
+    ///
+    /// On the server, it is `init --detect --service --closed --public=passthrough --mirror`. With a token or with --recover,
+    /// it first installs the server's packages, creates its accounts, and copies its code and its settings.
+    Setup(setup::Setup),
     /// Set up the first node of a cluster and print a join token; --detect finds the settings, and --recover
     /// takes them from a backup, with the data.
     Init(init::Init),
@@ -199,6 +209,8 @@ enum Command {
     /// It needs a majority of the nodes, and never overrides their vote. The present writer first completes the continuous
     /// backup. Exit code 1 if the node has not become the writer.
     Handover(handover::Handover),
+    /// Give all hosts this host's code and settings, or earlier ones.
+    Mirror(mirror::Mirror),
     /// Inspect and repair the app's replicated directories.
     Directories(directories::Directories),
     /// Read, write and watch the documents that are replicated to every node.
@@ -335,6 +347,9 @@ impl Cli {
                 basic_agent_setup::public::helper::serve(&request)
                     .map_err(|error| CliError::Agent(error.into()))
             }
+            Command::MirrorHelper { request } => basic_agent_mirror::node::helper::serve(&request)
+                .map_err(|error| CliError::Agent(error.into())),
+            Command::Mirror(mirror) => mirror.execute(&environment, output),
             Command::TryServer { config } => installed::try_server(config),
             Command::ApplySettings { data_dir, id } => Ok(
                 basic_agent_setup::configure::local::carry_out(&data_dir, &id, output)?,
@@ -354,6 +369,7 @@ impl Cli {
                 let client = Client::new(restart.change.client.api(&environment)?);
                 block_on(restart.execute(&client, output))
             }
+            Command::Setup(setup) => setup.execute(&environment, output),
             Command::Init(init) => init.execute(output),
             Command::Join(join) => join.execute(&environment, output),
             Command::Token(token) => token.execute(environment, output),

@@ -36,6 +36,10 @@ pub struct ApplicationConfig {
     pub environment_file: Option<PathBuf>,
     /// The subjects of findings about unreplicated state that are not reported. It can be reloaded.
     pub dismiss: Vec<String>,
+    /// Whether the writer's code and settings are copied to the other hosts. It can be reloaded.
+    pub mirror: bool,
+    /// Further paths for that.
+    pub mirror_paths: Vec<PathBuf>,
     /// Whether `[database] migrations` is `pause`.
     pub pauses_on_migrations: bool,
     /// The keys of `[proxy]` for ACME.

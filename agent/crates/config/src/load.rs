@@ -93,6 +93,7 @@ impl Config {
         }
         let settings = Settings::new(&config, &reader.application);
         reader.check_continuous(&settings);
+        reader.check_mirror(&settings);
         let Reader {
             mut problems,
             effective,

@@ -38,6 +38,7 @@ fn scope(table: &str, key: &str) -> Scope {
         ("node", "labels") | ("app", "weight") | ("alert_receivers", _) => Scope::Local,
         ("backup" | "deploy", _) | ("public", "names" | "limited") => Scope::Local,
         ("app", "start_timeout" | "trial_timeout" | "busy_timeout") => Scope::Local,
+        ("app", "mirror" | "mirror_paths") => Scope::Local,
         ("jobs" | "services", _) => Scope::Tasks,
         _ => Scope::Startup,
     }

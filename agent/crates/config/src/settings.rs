@@ -50,6 +50,10 @@ pub struct Settings {
     pub process: ProcessSettings,
     /// The subjects of findings about unreplicated state that are not reported. It can be reloaded.
     pub dismiss: Vec<String>,
+    /// Whether the writer's code and settings are copied to the other hosts. It can be reloaded.
+    pub mirror: bool,
+    /// Further paths for that.
+    pub mirror_paths: Vec<PathBuf>,
     /// Off-site and continuous backups, and drills.
     pub offsite: OffsiteConfig,
     config: Config,
@@ -140,6 +144,8 @@ impl Settings {
                 busy_timeout: application.busy_timeout,
             },
             dismiss: application.dismiss,
+            mirror: application.mirror,
+            mirror_paths: application.mirror_paths,
             offsite: application.offsite,
             config: config.clone(),
         }

@@ -32,6 +32,8 @@ pub enum Observer {
     Code,
     Test,
     Network,
+    Host,
+    Mirror,
 }
 
 /// The conditions of this node, and the last reports of the others. Clones share them.

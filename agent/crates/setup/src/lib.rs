@@ -46,6 +46,8 @@ mod recover;
 #[doc(hidden)]
 pub mod replaced;
 #[doc(hidden)]
+pub mod reproduce;
+#[doc(hidden)]
 pub mod standby;
 mod steps;
 #[doc(hidden)]

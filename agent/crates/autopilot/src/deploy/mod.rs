@@ -21,6 +21,7 @@ mod commands;
 mod disk;
 mod driver;
 pub(crate) mod history;
+mod mirror;
 mod node;
 mod report;
 mod script;

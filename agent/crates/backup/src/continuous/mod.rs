@@ -97,6 +97,7 @@ pub struct Continuous {
     settings: Option<watch::Receiver<Loaded>>,
     /// `None` for the released constructor.
     shared_files: Option<SharedFiles>,
+    mirror: Option<Arc<dyn crate::mirror::Keeper>>,
     started: Instant,
     /// A random id of this object. With `started`, it orders the marks of two chains that overlap.
     run: u64,
@@ -171,6 +172,7 @@ impl Continuous {
             redis: node.redis.store().cloned(),
             settings: offsite.key_file.as_ref().map(|_| node.reloader.loaded()),
             shared_files: Some(SharedFiles::new(settings, node)),
+            mirror: node.mirror.clone(),
             ..Self::at(settings, place.clone(), node.name(), primary, records)
         }))
     }
@@ -193,6 +195,7 @@ impl Continuous {
             redis: None,
             settings: None,
             shared_files: None,
+            mirror: None,
             started: Instant::now(),
             run: getrandom::u64().unwrap_or_default(),
             spans: watch::Sender::default(),

@@ -96,6 +96,7 @@ impl Continuous {
             error = self.refusal(changes) => Err(error),
             never = self.keep_settings() => match never {},
             never = self.keep_shared_files() => match never {},
+            never = self.keep_mirror() => match never {},
             never = self.keep_redis() => match never {},
         }
     }
@@ -132,6 +133,16 @@ impl Continuous {
         };
         let report = |error| self.note_lag(Part::Settings, error);
         settings::keep(&self.place, Series::Writer, settings, report).await
+    }
+
+    /// It has secrets, so it is stored only where the settings may be.
+    async fn keep_mirror(&self) -> Infallible {
+        crate::mirror::keep(
+            &self.place,
+            Series::Writer,
+            self.mirror.as_ref().filter(|_| self.settings.is_some()),
+        )
+        .await
     }
 
     /// Only a recovery reads them, and that needs the settings.

@@ -55,6 +55,10 @@ pub struct Recovery {
     pub with_secrets: bool,
     /// When Redis held what is restored.
     redis_taken: Option<Timestamp>,
+    /// The node whose versions of the mirror count, unless those are the writer's.
+    mirror_node: Option<String>,
+    /// The time of the wanted version, unless that is the newest.
+    mirror_time: Option<Timestamp>,
     pub(super) offsite: OffsiteConfig,
     /// A private directory with the key, the credentials, and the backup's documents, shared files and Redis.
     pub(super) scratch: TempDir,
@@ -107,6 +111,8 @@ impl Recovery {
             has_clean_end: false,
             with_secrets: false,
             redis_taken: None,
+            mirror_node: None,
+            mirror_time: None,
             offsite,
             scratch,
         };
@@ -123,6 +129,10 @@ impl Recovery {
                 recovery.moment = newest.map(|it| it.time);
             }
         }
+        recovery.mirror_node = (recovery.moment.is_none() && !is_continuous(&choices))
+            .then(|| survey.manifest.node.clone());
+        // The code must fit the schema of the restored database.
+        recovery.mirror_time = at.or(taken.filter(|_| recovery.moment.is_none()));
         let mut shared_files = Vec::new();
         if named.is_none() {
             let series = if recovery.moment.is_some() || is_continuous(&choices) {
@@ -182,6 +192,28 @@ impl Recovery {
             ));
         }
         Ok(())
+    }
+
+    /// Where the server's code and settings are. `None` if the cluster had no mirror.
+    #[doc(hidden)]
+    pub fn mirror(&self) -> Result<Option<crate::mirror::Archive<'_>>, Error> {
+        // Versions from before the mirror was turned off are outdated.
+        if parse(&self.choices)?
+            .get("app")
+            .and_then(|app| app.get("mirror")?.as_bool())
+            != Some(true)
+        {
+            return Ok(None);
+        }
+        let series = self
+            .mirror_node
+            .as_deref()
+            .map_or(Series::Writer, Series::Node);
+        Ok(Some(crate::mirror::Archive {
+            storage: self.storage()?,
+            series,
+            until: self.mirror_time,
+        }))
     }
 
     /// Fails if a cluster still stores its log there.

@@ -61,6 +61,7 @@ pub struct Backups {
     database: Option<Database>,
     /// `None` for the released constructors.
     shared_files: Option<SharedFiles>,
+    mirror: Option<Arc<dyn crate::mirror::Keeper>>,
     /// `None` for the released constructors.
     records: Option<Records>,
     // The released setters, such as `include`, set the next four late.
@@ -82,6 +83,7 @@ struct Included {
     /// The node's settings and secrets. Only an encrypted backup has them.
     settings: Option<watch::Receiver<Loaded>>,
     shared_files: Option<SharedFiles>,
+    mirror: Option<Arc<dyn crate::mirror::Keeper>>,
     records: Option<Records>,
     continuous: Option<Arc<Continuous>>,
 }
@@ -136,6 +138,7 @@ impl Backups {
             redis: Some(node.redis.clone()),
             settings: Some(node.reloader.loaded()),
             shared_files: Some(SharedFiles::new(settings, node)),
+            mirror: node.mirror.clone(),
             records: Some(node.records.clone()),
             continuous,
         };
@@ -200,6 +203,7 @@ impl Backups {
             redis,
             settings,
             shared_files,
+            mirror,
             records,
             continuous,
         } = included;
@@ -216,6 +220,7 @@ impl Backups {
             replica,
             database,
             shared_files,
+            mirror,
             records,
             directories: directories.map(OnceLock::from).unwrap_or_default(),
             settings: settings.map(OnceLock::from).unwrap_or_default(),
@@ -334,6 +339,7 @@ impl Backups {
         tokio::select! {
             never = settings::keep(place, series, settings.clone(), report) => match never {},
             never = files => match never {},
+            never = crate::mirror::keep(place, series, self.mirror.as_ref()) => match never {},
         }
     }
 

@@ -43,6 +43,9 @@ pub(super) struct Configure {
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local"])]
     public: Option<Mode>,
+    /// Turn the mirror on, and give all hosts this host's code and settings. Run it on the host whose files are right.
+    #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local", "public"])]
+    mirror: bool,
     /// Change only this node.
     #[arg(long)]
     local: bool,
@@ -70,6 +73,18 @@ impl Configure {
     ) -> Result<(), CliError> {
         crate::init::log_decisions()?;
         let text = local::read()?;
+        if self.mirror {
+            self.change(
+                edits::of_argument(&edits::parse(&text)?, Operation::Set, "app.mirror=true")?,
+                environment,
+                output,
+            )?;
+            return crate::mirror::Mirror::equalize(
+                self.credentials,
+                self.yes || !stdin().is_terminal(),
+            )
+            .execute(environment, output);
+        }
         if let Some(mode) = self.public {
             return self.make_public(mode, environment, output);
         }

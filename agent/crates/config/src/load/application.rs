@@ -62,6 +62,12 @@ impl Reader {
             .map(|entry| entry.0)
             .filter(|entry| !entry.is_empty())
             .collect();
+        self.application.mirror = self.required(&app::MIRROR);
+        self.application.mirror_paths = self
+            .required(&app::MIRROR_PATHS)
+            .into_iter()
+            .map(|path| path.0.into())
+            .collect();
         self.application.ports = self.required(&app::PORTS);
         let own_port = self.application.ports.first();
         if let Some(first) =
@@ -74,6 +80,37 @@ impl Reader {
         self.application.services = self.tables(&service::SERVICES, Self::service);
         self.refuse_shared_names();
         launch
+    }
+
+    pub(super) fn check_mirror(&mut self, settings: &crate::Settings) {
+        if let Some(path) = settings
+            .mirror_paths
+            .iter()
+            .find(|path| !path.is_absolute())
+        {
+            self.refuse(
+                app::MIRROR_PATHS.id(),
+                path.display().to_string(),
+                "an absolute path",
+            );
+        }
+        let mut placements = settings
+            .services
+            .values()
+            .map(|service| service.run_on)
+            .chain([settings.run_on]);
+        let expected = if !settings.mirror || self.is_witness {
+            return;
+        } else if settings.compose.is_some() {
+            "possible for a Compose project, whose images the mirror does not copy; use `init` without --mirror"
+        } else if settings.launch.command.words().is_empty() && settings.process.unit.is_none() {
+            "possible without [app] unit or command, because the agent must know where the app runs"
+        } else if placements.any(|run_on| run_on != crate::RunOn::Writer) {
+            "possible unless the app and its services have run_on = \"writer\", because code must not change under a running program"
+        } else {
+            return;
+        };
+        self.refuse(app::MIRROR.id(), true.to_string(), expected);
     }
 
     fn has_container(&self) -> bool {

@@ -45,6 +45,8 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &IGNORE,
     &WIPES,
     &DISMISS,
+    &MIRROR,
+    &MIRROR_PATHS,
     &PORTS,
 ];
 
@@ -262,6 +264,18 @@ pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
     id("dismiss"),
     Initial::Default(""),
     "State of the app that need not be replicated or backed up, and is not reported, such as paths or addresses, and files that may differ between hosts or change between deployments. Each finding names its entry.",
+);
+
+pub(crate) static MIRROR: Key<bool> = Key::new(
+    id("mirror"),
+    Initial::Default("false"),
+    "Copy the writer's code and settings to the other hosts whenever they change. `--mirror` sets it.",
+);
+
+pub(crate) static MIRROR_PATHS: Key<Vec<Text>> = Key::new(
+    id("mirror_paths"),
+    Initial::Default(""),
+    "Further files and directories for the mirror, which no unit and no site names.",
 );
 
 pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(

@@ -315,7 +315,7 @@ fn every_key_of_the_schema_takes_effect_when_set() {
         [redis]\nurl = 'redis://localhost'\ndata_dir = 'r'\ncontainer = 'redis'\n\
         [compose]\ndirectory = '/srv'\nname = 'shop'\nfiles = ['a.yaml']\noverride_file = 'b.yaml'\n\
         command = ['docker-compose']\nengine = '/run/engine.sock'";
-    let public = "[app]\nunit = 'shop'\nports = [2222]\n\
+    let public = "[app]\nunit = 'shop'\nports = [2222]\nmirror = false\nmirror_paths = ['/opt/fonts']\n\
         [public]\nports = [80, 443]\nnames = ['shop.example.org']\nserver = 'nginx'\nserver_unit = 'nginx'\n\
         server_configuration = '/etc/nginx/nginx.conf'\nhttp_port = 9480\nhttps_port = 9443\n\
         passthrough = [8448]\nweb_ports = [8448]\nwriter_ports = [8448]\nipv4_only = [80]\nlimited = [80]";
@@ -328,6 +328,22 @@ fn every_key_of_the_schema_takes_effect_when_set() {
         });
         assert!(is_set, "{}", key.id());
     }
+}
+
+#[test]
+fn the_mirror_needs_an_app_that_the_agent_runs_only_on_the_writer() {
+    let is_valid = |keys: &str| {
+        Given::nothing()
+            .file(format!("[app]\nmirror = true\n{keys}"))
+            .load()
+            .is_ok()
+    };
+    assert!(is_valid("unit = 'shop'\nrun_on = 'writer'"));
+    assert!(!is_valid("unit = 'shop'"));
+    assert!(!is_valid("run_on = 'writer'"));
+    assert!(!is_valid(
+        "unit = 'shop'\nrun_on = 'writer'\nmirror_paths = ['fonts']"
+    ));
 }
 
 #[test]

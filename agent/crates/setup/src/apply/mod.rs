@@ -9,6 +9,7 @@
 pub(crate) mod access;
 pub(crate) mod checks;
 pub(crate) mod facts;
+pub(crate) mod host_differences;
 pub(crate) mod intent;
 pub(crate) mod sequence;
 mod units;
@@ -75,6 +76,7 @@ pub fn prepare(
     crate::uninstall::Kept::resume(&mut request)?;
     let (located, facts) = snapshot::take(|| plan::public::locate_app(&mut request));
     snapshot::judge(&facts, &|it| request.dismisses(it)).and(located)?;
+    host_differences::show(&request, output)?;
     let (planned, facts) = snapshot::take(|| make_plan(&request, output));
     let warning = snapshot::judge(&facts, &|it| request.dismisses(it))?;
     drop(facts);

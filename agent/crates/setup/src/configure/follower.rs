@@ -228,7 +228,10 @@ fn digests(settings: BTreeMap<Key, String>) -> BTreeMap<String, String> {
                 "public",
                 "ports" | "http_port" | "https_port" | "passthrough" | "web_ports" | "writer_ports",
             ]
-            | ["app", "run_on" | "ignore" | "ports"]
+            | [
+                "app",
+                "run_on" | "ignore" | "ports" | "mirror" | "mirror_paths",
+            ]
             | ["database", "peer_authentication" | "exclude"]
             | ["gossip", "interval"]
             | [

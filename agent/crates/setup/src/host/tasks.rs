@@ -80,10 +80,15 @@ pub(super) fn perform(
     task: &Task,
 ) -> Result<()> {
     let unplanned = || Error::Failed("a step lacks what it needs; please report this".to_owned());
+    // The host has no node yet.
+    if let Task::Reproduce(piece) = task {
+        return piece.perform(host.hold);
+    }
     let work = work.ok_or_else(unplanned)?;
     let settings = &work.node.settings;
     match task {
         Task::InstallBinary { path } => install_binary(path).map_err(about(path)),
+        Task::Reproduce(_) => unreachable!("it is done above"),
         Task::CreateServiceUser => crate::systemd::installation::create_default_user(),
         Task::CreateContainers => containers::create(settings),
         Task::SetVolumeOwners => containers::set_owners(settings, &work.volumes),
@@ -171,6 +176,7 @@ pub(super) fn revert(
     let done = |()| Vec::new();
     match (task, reason) {
         (Task::InstallBinary { path }, _) => host.remove(path).map(done),
+        (Task::Reproduce(piece), _) => piece.clean_up().map(done),
         (Task::TryServer, _) => trial::clean_up(host).map(done),
         (Task::CreateAccount(account), Reason::Failure) => account.drop_all(true).map(done),
         // The account may own tables by now, and only the operator can say who is to get them.
@@ -302,6 +308,7 @@ fn release_data(host: &mut RealHost<'_, '_>, data: &ManagedData) -> Result<()> {
     }
     let removed = crate::public::helper::remove();
     data.database.as_deref().map_or(Ok(()), release_database)?;
+    basic_agent_mirror::node::helper::remove_traces()?;
     removed
         .map_err(|error| Error::Failed(format!("cannot remove the rules of passthrough: {error}")))
 }

@@ -86,6 +86,8 @@ pub(crate) enum Task {
     CompareSites {
         visits: Vec<crate::public::visits::Visit>,
     },
+    /// Gives an empty host a part of the server. `setup` shows these in a plan of their own.
+    Reproduce(crate::reproduce::Piece),
     StartAgent,
     AwaitAgent(Goal),
     ReloadAgent,

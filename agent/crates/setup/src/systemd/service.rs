@@ -173,6 +173,7 @@ impl Service {
             || compose.is_some()
             || settings.redis.is_some()
             || settings.public.is_passthrough()
+            || settings.mirror
             || settings.process.user.is_some()
             || !settings.units().is_empty()
             || settings

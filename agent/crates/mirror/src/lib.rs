@@ -1,0 +1,65 @@
+//! Makes sure that a standby is the same server as the writer, apart from the data, which other crates replicate.
+//!
+//! - [`comparison`] describes each host's system and settings, and reports how they differ. Every cluster has it.
+//! - [`snapshot`] captures the app's trees and settings, stores them, and applies them to a host. It knows no cluster.
+//! - [`node`] is the mirror: it sends the writer's snapshots to the standbys. A cluster must ask for it.
+//! - [`blueprint`] adds the packages and the accounts to a snapshot, for a host that has nothing yet.
+//! - [`archive`] keeps blueprints with the backups.
+//!
+//! `programs` finds what the app consists of, and `exchange` tells the nodes about each other.
+//! This crate knows nothing of how the app is supervised, or of how a host is set up.
+#![doc(hidden)]
+
+pub mod archive;
+pub mod blueprint;
+pub mod comparison;
+mod error;
+mod exchange;
+pub mod node;
+mod programs;
+pub mod snapshot;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_config::Loaded;
+use basic_agent_control::conditions::Conditions;
+use basic_agent_control::rpc::Rpc;
+use basic_agent_wiring::writer::Writer;
+
+pub use error::Error;
+
+/// The kernel and the peers announce changes. This is for an announcement that is lost.
+const SAFETY_INTERVAL: Duration = Duration::from_secs(30 * 60);
+/// How often a state in memory is read again while something waits for it, such as the end of a deployment.
+const WAIT_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What the comparison and the mirror work with.
+#[derive(Clone)]
+pub struct Parts {
+    pub settings: tokio::sync::watch::Receiver<Loaded>,
+    pub rpc: Rpc,
+    pub writer: Writer,
+    pub conditions: Conditions,
+    pub deployments: Arc<dyn Deployments>,
+}
+
+/// What this crate needs to know of `basic-agent deploy`, which changes the same files.
+pub trait Deployments: Send + Sync {
+    /// Whether the hosts' code is meant to differ now.
+    fn is_in_progress(&self) -> bool;
+
+    /// The id of the newest deployment, whatever its outcome.
+    fn last_id(&self) -> std::io::Result<Option<String>>;
+
+    /// Takes this host's files for those that the last update has left, so that they do not count as changed by hand.
+    fn accept_files(&self) -> futures_util::future::BoxFuture<'_, ()>;
+}
+
+/// Runs work that blocks. It goes on if the caller is cancelled.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await?
+}

@@ -1,0 +1,195 @@
+//! A standby's side: installs the writer's snapshots, and has a whole one before its own app starts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_membership::AnnouncedState;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::report::{self, Role};
+use super::{Mirror, Source, helper, requests, transfer};
+use crate::error::{Error, Result};
+use crate::snapshot::{self, Blob, Head, Index, Listing};
+
+/// Visitors wait while a new writer asks for the last changes, and the previous writer may be lost.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// While this exists, the app may run on this node.
+pub struct Tenure(Arc<Mirror>);
+
+impl Mirror {
+    /// Call this once the app has stopped on all other nodes, and start it afterwards. It is safe to cancel.
+    pub async fn take_over(self: &Arc<Self>) -> Tenure {
+        if self.is_on() {
+            let this = self.clone();
+            if let Err(error) = tokio::spawn(async move { this.catch_up().await })
+                .await
+                .map_err(Error::from)
+                .flatten()
+            {
+                warn!(%error, "the app starts without the mirror's last snapshot");
+            }
+        }
+        let _turn = self.turn.lock().await;
+        self.update(|own| {
+            own.role = Role::Writer;
+            own.own_changes = Listing::default();
+            own.failure = None;
+        });
+        Tenure(self.clone())
+    }
+
+    async fn catch_up(self: &Arc<Self>) -> Result<()> {
+        self.complete_pending().await?;
+        let mut reports = self.reports.all();
+        for (node, report) in reports
+            .iter_mut()
+            .filter(|(node, report)| report.is_outstanding && *node != self.node())
+        {
+            match self.call(node, requests::FINISH, (), FINISH_TIMEOUT).await {
+                Ok(head) => Arc::make_mut(report).head = head,
+                Err(error) => warn!(%error, "the previous writer keeps its last changes"),
+            }
+        }
+        let own = self.own.borrow().head.clone();
+        let Some((node, head)) = report::newer(&reports, own.as_ref()) else {
+            return Ok(());
+        };
+        timeout(FETCH_TIMEOUT, self.fetch(node, head.index))
+            .await
+            .map_err(|elapsed| Error::Peer(node.clone(), elapsed.into()))??;
+        self.install_as_standby(head).await
+    }
+
+    /// Installs the writer's snapshot, and looks for changes by hand.
+    pub(super) async fn follow(self: &Arc<Self>, wanted: Option<&Head>) -> Result<()> {
+        self.complete_pending()
+            .await
+            .or_else(|error| if wanted.is_some() { Ok(()) } else { Err(error) })?;
+        // A starting agent may yet run a deployment that it has missed.
+        if self.cluster().metadata().announced != AnnouncedState::Active {
+            return Err(Error::Deploying);
+        }
+        let Some(head) = wanted else { return Ok(()) };
+        self.update(|own| {
+            if own.role == Role::FormerWriter {
+                own.role = Role::Standby;
+                own.is_outstanding = false;
+            }
+        });
+        if self.deployment()? != head.deployment {
+            return Err(Error::Deploying);
+        }
+        if !self.has(head) {
+            self.fetch(&head.node, head.index).await?;
+            self.install_as_standby(head).await?;
+        }
+        let changes = self.differences(head.index).await?;
+        self.deployment()?;
+        self.update(|own| {
+            if own.role == Role::Standby && own.head.as_ref() == Some(head) {
+                own.own_changes = changes;
+            }
+        });
+        Ok(())
+    }
+
+    async fn complete_pending(self: &Arc<Self>) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        match self.state().await?.pending {
+            Some(head) if self.role() != Role::Writer => self.install(head).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn install_as_standby(self: &Arc<Self>, head: &Head) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        let is_outdated = self
+            .own
+            .borrow()
+            .head
+            .as_ref()
+            .is_some_and(|own| own != head && own.includes(head));
+        if self.role() == Role::Writer || is_outdated || self.has(head) {
+            return Ok(());
+        } else if self.deployment()? != head.deployment {
+            return Err(Error::Deploying);
+        }
+        self.install(head.clone()).await
+    }
+
+    /// The caller holds the turn.
+    pub(super) async fn install(self: &Arc<Self>, head: Head) -> Result<()> {
+        info!(
+            snapshot = head.id(),
+            writer = head.node,
+            "installing a snapshot of the mirror"
+        );
+        let follows_deployment = head.deployment.is_some()
+            && self
+                .own
+                .borrow()
+                .head
+                .as_ref()
+                .is_none_or(|own| own.deployment != head.deployment);
+        let protected = self
+            .locked(|this| Ok(snapshot::protected(&this.settings())))
+            .await?;
+        let outcome = self
+            .ask_helper(helper::Request::Install { head, protected })
+            .await;
+        if outcome.is_ok() {
+            if follows_deployment {
+                self.parts.deployments.accept_files().await;
+            }
+            self.update(|own| own.failure = None);
+        }
+        self.state().await?;
+        outcome
+    }
+
+    /// How this host's files differ from a stored index.
+    pub(super) async fn differences(self: &Arc<Self>, index: Blob) -> Result<Listing> {
+        self.locked(move |this| {
+            let mut target = Index::read(&this.store, index)?;
+            target.exclude(&snapshot::protected(&this.settings()));
+            Ok(snapshot::differences(
+                &this.scan(target.scope.clone())?.index,
+                &target,
+            ))
+        })
+        .await
+    }
+
+    pub(super) async fn fetch(&self, node: &str, index: Blob) -> Result<()> {
+        self.source(node)
+            .await?
+            .fetch_all(&self.store, index, |_, _| {})
+            .await
+    }
+
+    pub(super) async fn source(&self, node: &str) -> Result<Source> {
+        let opened = self
+            .parts
+            .rpc
+            .open(node, self.member(node)?.peer, transfer::METHOD)
+            .await;
+        Ok(Source {
+            node: node.to_owned(),
+            stream: opened.map_err(|error| Error::Peer(node.to_owned(), error))?,
+        })
+    }
+
+    fn has(&self, head: &Head) -> bool {
+        let own = self.own.borrow();
+        own.head.as_ref() == Some(head) && !own.is_mixed
+    }
+}
+
+impl Drop for Tenure {
+    fn drop(&mut self) {
+        self.0.update(|own| own.role = Role::FormerWriter);
+    }
+}

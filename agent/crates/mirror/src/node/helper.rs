@@ -1,0 +1,140 @@
+//! Changes the host's files for the agent, whose unit may not. Everything here blocks.
+//!
+//! The helper is this program in a transient unit, so it also completes a snapshot if the agent stops meanwhile. Its
+//! request and its result are files in the store, which only root can enter.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, process};
+
+use basic_os::paths;
+use basic_os::program::Program;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result, about, run};
+use crate::programs::UNIT_DIRECTORY;
+use crate::snapshot::{self, Head, Index, Scope, Store};
+
+/// `pam_motd` shows it at each login.
+const NOTICE: &str = "/run/motd.d/basic-agent";
+const PROPERTIES: [&str; 4] = [
+    "Description=Basic Agent: the mirror's changes to this host",
+    "DefaultDependencies=no",
+    "NoNewPrivileges=yes",
+    "TimeoutStartSec=1h",
+];
+/// The settings of programs that may run on a standby, each with its units.
+const RELOADED: [(&str, &str); 3] = [
+    ("/etc/php", "php*-fpm.service"),
+    ("/etc/postfix", "postfix*.service"),
+    ("/etc/exim4", "exim4*.service"),
+];
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    Install {
+        head: Head,
+        protected: BTreeSet<PathBuf>,
+    },
+    /// Tells whoever logs in which node is the writer, or stops that.
+    Notice { writer: Option<String> },
+}
+
+/// The helper's own side: `basic-agent mirror-helper FILE`. The result replaces the request in that file.
+pub fn serve(file: &Path) -> Result<()> {
+    let request =
+        serde_json::from_slice(&fs::read(file).map_err(about(file))?).map_err(about(file))?;
+    let outcome = perform(request).map_err(|error| error.to_string());
+    fs::write(file, serde_json::to_vec(&outcome).map_err(about(file))?).map_err(about(file))
+}
+
+/// Removes the snapshots and the notice, when the agent leaves the host.
+pub fn remove_traces() -> Result<()> {
+    perform(Request::Notice { writer: None })?;
+    Store::of_host().remove()
+}
+
+pub(super) fn has_notice() -> bool {
+    Path::new(NOTICE).exists()
+}
+
+pub(super) fn ask(store: &Store, request: &Request) -> Result<()> {
+    store.create()?;
+    let directory = store.directory().join("incoming");
+    let file = tempfile::NamedTempFile::new_in(&directory).map_err(about(&directory))?;
+    serde_json::to_writer(&file, request).map_err(about(&file))?;
+    let mut unit = Program::new("systemd-run");
+    unit.args(["--quiet", "--collect", "--service-type=oneshot"])
+        .args(PROPERTIES.map(|property| format!("--property={property}")));
+    unit.arg(format!(
+        "--unit=basic-agent-mirror-{:08x}",
+        rand::random::<u32>()
+    ));
+    // An upgrade may have replaced the binary's file.
+    run(unit
+        .arg(format!("/proc/{}/exe", process::id()))
+        .arg("mirror-helper")
+        .arg(file.path()))?;
+    let outcome: Result<(), String> =
+        serde_json::from_slice(&fs::read(&file).map_err(about(&file))?).map_err(about(&file))?;
+    outcome.map_err(Error::Helper)
+}
+
+fn perform(request: Request) -> Result<()> {
+    match request {
+        Request::Install { head, protected } => {
+            let store = Store::of_host();
+            if let Some(root) = Index::scope_of(&store, head.index)?.forbidden() {
+                return Err(Error::Forbidden(root.clone()));
+            }
+            snapshot::install(&store, &head, &protected, &activate)
+        }
+        Request::Notice {
+            writer: Some(writer),
+        } => {
+            let text = format!(
+                "\nThis host is a standby. Change the site on the writer, {writer}; the mirror copies it here.\n"
+            );
+            paths::create_dir_all(basic_os::atomic::directory_of(NOTICE.as_ref()), 0o755)
+                .and_then(|()| paths::write(NOTICE, text, 0o644))
+                .map_err(about(NOTICE))
+        }
+        Request::Notice { writer: None } => paths::if_present(fs::remove_file(NOTICE))
+            .map(drop)
+            .map_err(about(NOTICE)),
+    }
+}
+
+/// Has the running programs read their changed settings. It starts and enables nothing.
+fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
+    // The app cannot have root read a file on the writer, so a change of one of its own does not do that here.
+    let has_changed = |tree: &Path| {
+        changed
+            .iter()
+            .any(|path| path.starts_with(tree) && paths::other_owners(path).is_empty())
+    };
+    let mut units = Vec::from_iter(
+        RELOADED
+            .iter()
+            .filter(|(tree, _)| has_changed(tree.as_ref()))
+            .map(|(_, unit)| *unit),
+    );
+    if let Some(server) = scope
+        .server
+        .as_ref()
+        .filter(|_| scope.server_files.iter().any(|path| has_changed(path)))
+    {
+        let words = server.check_command();
+        run(Program::new(&words[0]).args(&words[1..]))?;
+        units.push(&server.unit);
+    }
+    if has_changed(UNIT_DIRECTORY.as_ref()) {
+        run(Program::new("systemctl").arg("daemon-reload"))?;
+    }
+    if !units.is_empty() {
+        run(Program::new("systemctl")
+            .args(["--no-block", "try-reload-or-restart", "--"])
+            .args(units))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,358 @@
+//! The mirror on one node.
+//!
+//! Only the node that runs the app makes snapshots (`publish`). It names the newest in its `report`, and each standby
+//! fetches that (`transfer`) and has its `helper` install it (`follow`). `requests` has what operators and other nodes ask for.
+
+mod backups;
+#[cfg_attr(not(target_os = "linux"), path = "unwatched.rs")]
+mod changes;
+mod follow;
+pub mod helper;
+mod publish;
+mod report;
+mod requests;
+mod transfer;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_api_types::candidacy::ConditionKind;
+use basic_agent_api_types::exact::Finding;
+use basic_agent_config::Settings;
+use basic_agent_control::conditions::Observer;
+use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_membership::Cluster;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, warn};
+
+use self::changes::Watch;
+pub use self::follow::Tenure;
+use self::report::{Failure, Report, Role};
+pub use self::requests::{Client, Proposal};
+pub use self::transfer::Source;
+use crate::error::{Error, Result};
+use crate::exchange::Exchange;
+use crate::programs::UNIT_DIRECTORY;
+use crate::snapshot::{Head, Scope, State, Store};
+use crate::{Parts, RETRY_INTERVAL, SAFETY_INTERVAL, WAIT_INTERVAL, blocking};
+
+const REPORTS: &str = "mirror.reports.1";
+/// A scan waits until no file has changed for this long, so that it does not see half of an update...
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// ...but no longer than this.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(10);
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(3600);
+
+pub struct Mirror {
+    parts: Parts,
+    store: Store,
+    own: watch::Sender<Report>,
+    reports: Exchange<Report>,
+    /// The scope of the last scan, whose directories are watched.
+    scope: Mutex<Arc<Scope>>,
+    /// It exists from the first scan on.
+    watch: tokio::sync::SetOnce<Watch>,
+    /// Counts the changes of files.
+    changes: watch::Sender<u64>,
+    /// Held while the host's snapshot changes, and while the node becomes the writer.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Mirror {
+    /// Also begins to serve other agents' calls. It does nothing else until `[app] mirror` is set.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        let this = Arc::new(Self {
+            reports: Exchange::new(REPORTS, parts.conditions.cluster(), &parts.rpc),
+            parts,
+            store: Store::of_host(),
+            own: watch::Sender::default(),
+            scope: Mutex::default(),
+            watch: tokio::sync::SetOnce::new(),
+            changes: watch::Sender::default(),
+            turn: tokio::sync::Mutex::default(),
+        });
+        this.serve_requests();
+        this
+    }
+
+    /// Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let _ = self
+            .parts
+            .settings
+            .clone()
+            .wait_for(|loaded| loaded.application().mirror)
+            .await;
+        let serving = transfer::serve(self.store.clone(), self.parts.rpc.accept(transfer::METHOD));
+        tokio::join!(
+            serving,
+            self.reports.run(),
+            self.keep_reporting(),
+            self.keep_watching(),
+            self.keep_equal(),
+            self.keep_notice()
+        );
+    }
+
+    async fn keep_equal(self: &Arc<Self>) {
+        let mut settings = self.parts.settings.clone();
+        let mut changes = self.changes.subscribe();
+        let mut collected = Instant::now();
+        loop {
+            let _ = settings
+                .wait_for(|loaded| loaded.application().mirror)
+                .await;
+            changes.mark_unchanged();
+            let situation = self.situation();
+            let outcome = match &situation {
+                (Role::Writer, _) => self.publish_observed().await,
+                (_, wanted) => self.follow(wanted.as_ref()).await,
+            };
+            debug!(role = ?situation.0, ?outcome, "the mirror has done a round");
+            let (delay, failure) =
+                match outcome.and_then(|()| self.watch.get().map_or(Ok(()), Watch::check)) {
+                    Ok(()) => (SAFETY_INTERVAL, None),
+                    Err(Error::Deploying | Error::SiteFails) => (WAIT_INTERVAL, None),
+                    Err(error) => {
+                        warn!(%error, "the mirror fails");
+                        (
+                            RETRY_INTERVAL,
+                            Some(Failure {
+                                wanted: situation.1.clone(),
+                                cause: error.to_string(),
+                            }),
+                        )
+                    }
+                };
+            // Taking a snapshot back changes files too, which must not lead to the next attempt at once.
+            let heeds_files = failure.is_none() || situation.0 == Role::Writer;
+            self.update(|own| own.failure = failure);
+            if collected.elapsed() > COLLECTION_INTERVAL {
+                collected = Instant::now();
+                if let Err(error) = self.locked(|this| this.store.collect_garbage()).await {
+                    warn!(%error, "cannot delete the mirror's old files");
+                }
+            }
+            let changed = async {
+                let _ = changes.changed().await;
+                let _ = timeout(QUIET_TIMEOUT, async {
+                    while timeout(QUIET_TIME, changes.changed()).await.is_ok() {}
+                })
+                .await;
+            };
+            tokio::select! {
+                () = changed, if heeds_files => {}
+                () = self.until(|| self.situation() != situation) => {}
+                Ok(()) = settings.changed() => {}
+                () = sleep(delay) => {}
+            }
+        }
+    }
+
+    async fn keep_watching(&self) {
+        let watch = self.watch.wait().await;
+        let matters = |path: &Path| {
+            let scope = self.scope.lock();
+            scope.contains(path) || scope.leads_through(path) || path.starts_with(UNIT_DIRECTORY)
+        };
+        loop {
+            watch.changed(matters).await;
+            self.changes.send_modify(|count| *count += 1);
+            self.update(|own| own.is_outstanding = own.role != Role::Standby);
+        }
+    }
+
+    async fn keep_reporting(&self) {
+        let mut settings = self.parts.settings.clone();
+        let mut own = self.own.subscribe();
+        let mut peers = self.reports.changes();
+        loop {
+            self.reports
+                .set(self.is_on().then(|| own.borrow_and_update().clone()));
+            self.parts.conditions.report(
+                Observer::Mirror,
+                report::condition(&self.reports.all(), self.node()),
+            );
+            tokio::select! {
+                _ = own.changed() => {}
+                _ = peers.changed() => {}
+                Ok(()) = settings.changed() => {}
+            }
+        }
+    }
+
+    async fn keep_notice(self: &Arc<Self>) {
+        let mut settings = self.parts.settings.clone();
+        let wanted = || {
+            self.writer()
+                .ok()
+                .filter(|writer| self.is_on() && writer != self.node())
+        };
+        loop {
+            let writer = wanted();
+            let request = helper::Request::Notice {
+                writer: writer.clone(),
+            };
+            if (writer.is_some() || helper::has_notice())
+                && let Err(error) = self.ask_helper(request).await
+            {
+                warn!(%error, "cannot change the notice for logins");
+            }
+            tokio::select! {
+                () = self.until(|| wanted() != writer) => {}
+                Ok(()) = settings.changed() => {}
+            }
+        }
+    }
+
+    /// This node's role, and the snapshot that the writer has published if that is another node.
+    fn situation(&self) -> (Role, Option<Head>) {
+        let reports = self.reports.all();
+        let published = report::writer(&reports).and_then(|(node, report)| {
+            report
+                .head
+                .clone()
+                .filter(|head| head.node == *node && node != self.node())
+        });
+        (self.role(), published)
+    }
+
+    /// Waits for a condition on the nodes' reports.
+    async fn until(&self, holds: impl Fn() -> bool) {
+        let mut own = self.own.subscribe();
+        let mut peers = self.reports.changes();
+        while !holds() {
+            tokio::select! {
+                _ = own.changed() => {}
+                _ = peers.changed() => {}
+            }
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Report)) {
+        self.own.send_if_modified(|own| {
+            let before = own.clone();
+            change(own);
+            *own != before
+        });
+    }
+
+    /// Runs work that blocks, with the store's lock.
+    async fn locked<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        if !self.is_on() {
+            return Err(Error::Off);
+        }
+        let this = self.clone();
+        blocking(move || {
+            let _lock = this.store.lock()?;
+            work(&this)
+        })
+        .await
+    }
+
+    /// Reads the store's state, which the helper changes too, and reports it.
+    async fn state(self: &Arc<Self>) -> Result<State> {
+        self.locked(|this| {
+            let state = this.store.state()?;
+            let conflicts = this.store.conflicts()?;
+            this.update(|own| {
+                own.head = state.current().cloned();
+                own.is_mixed = state.pending.is_some();
+                own.conflicts = conflicts;
+            });
+            Ok(state)
+        })
+        .await
+    }
+
+    /// Scans a scope, and watches it from now on. It blocks.
+    fn scan(&self, scope: Scope) -> Result<crate::snapshot::Scan> {
+        if !self.watch.initialized() {
+            let _ = self.watch.set(Watch::new());
+        }
+        let watch = self.watch.get().expect("it was set above");
+        watch.add(UNIT_DIRECTORY.as_ref());
+        *self.scope.lock() = Arc::new(scope.clone());
+        crate::snapshot::scan(&self.store, scope, &|directory| watch.add(directory))
+    }
+
+    async fn ask_helper(&self, request: helper::Request) -> Result<()> {
+        let store = self.store.clone();
+        blocking(move || helper::ask(&store, &request)).await
+    }
+
+    /// The id of the newest deployment. Fails while the files are a deployment's to change.
+    fn deployment(&self) -> Result<Option<String>> {
+        let Parts {
+            deployments,
+            conditions,
+            ..
+        } = &self.parts;
+        if deployments.is_in_progress()
+            || conditions.has(ConditionKind::Updating)
+            || conditions.has(ConditionKind::Withdrawn)
+        {
+            return Err(Error::Deploying);
+        }
+        deployments.last_id().map_err(Error::Deployments)
+    }
+
+    fn writer(&self) -> Result<String> {
+        if self.role() == Role::Writer {
+            return Ok(self.node().to_owned());
+        }
+        let mut others = self.reports.all();
+        others.remove(self.node());
+        report::writer(&others)
+            .map(|(node, _)| node.clone())
+            .ok_or(Error::NoWriter)
+    }
+
+    fn role(&self) -> Role {
+        self.own.borrow().role
+    }
+
+    fn is_on(&self) -> bool {
+        self.parts.settings.borrow().application().mirror
+    }
+
+    fn settings(&self) -> Settings {
+        self.parts.settings.borrow().settings()
+    }
+
+    fn cluster(&self) -> &Cluster {
+        self.parts.conditions.cluster()
+    }
+
+    fn node(&self) -> &str {
+        self.cluster().identity().id.as_str()
+    }
+}
+
+impl Monitored for Mirror {
+    fn exact_findings(&self) -> Vec<Finding> {
+        self.reports
+            .all()
+            .iter()
+            .filter(|_| self.is_on())
+            .flat_map(|(node, report)| report.findings(node))
+            .collect()
+    }
+
+    fn metrics(&self, _: &mut Encoder<'_>) -> fmt::Result {
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Mirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mirror").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,191 @@
+//! The writer's side: makes snapshots while the site works.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use basic_agent_api_types::candidacy::ConditionKind;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use super::Mirror;
+use super::report::Role;
+use crate::error::{Error, Result};
+use crate::snapshot::{Blob, Head, Index, Scope, State};
+
+/// How long the health checks get to notice that a change has broken the site.
+const OBSERVATION: Duration = Duration::from_secs(8);
+const FAILURES: [ConditionKind; 4] = [
+    ConditionKind::AppFailedHere,
+    ConditionKind::AppCannotStart,
+    ConditionKind::PagesFail,
+    ConditionKind::WebServerDown,
+];
+
+/// This host's files at one time.
+pub(super) struct Capture {
+    pub(super) index: Blob,
+    pub(super) state: State,
+    deployment: Option<String>,
+    /// The count of changes before the scan.
+    changes: u64,
+}
+
+impl Mirror {
+    pub(super) async fn publish_observed(self: &Arc<Self>) -> Result<()> {
+        self.require_working_site()?;
+        let capture = self.capture().await?;
+        if capture
+            .state
+            .current()
+            .is_some_and(|head| head.index != capture.index)
+        {
+            tokio::select! {
+                () = sleep(OBSERVATION) => {}
+                () = self.until(|| self.role() != Role::Writer) => return Ok(()),
+            }
+        }
+        let _turn = self.turn.lock().await;
+        self.publish(capture).await
+    }
+
+    /// Publishes what is outstanding, unless the site fails or a deployment runs. Returns the host's snapshot.
+    pub(super) async fn publish_now(self: &Arc<Self>) -> Result<Option<Head>> {
+        let _turn = self.turn.lock().await;
+        let publishing = async {
+            self.require_working_site()?;
+            self.publish(self.capture().await?).await
+        };
+        match publishing.await {
+            Ok(()) | Err(Error::SiteFails | Error::Deploying | Error::NoSnapshot) => {
+                Ok(self.own.borrow().head.clone())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until a running node has a snapshot, or has failed to install it.
+    pub(super) async fn await_installed(
+        &self,
+        node: &str,
+        head: &Head,
+        limit: Duration,
+    ) -> Result<()> {
+        let behind = |cause: &str| Error::Behind {
+            node: node.to_owned(),
+            cause: cause.to_owned(),
+        };
+        let outcome = || {
+            let Some(report) = self
+                .reports
+                .all()
+                .remove(node)
+                .filter(|_| node != self.node())
+            else {
+                return Some(Ok(()));
+            };
+            let includes =
+                |other: &Option<Head>| other.as_ref().is_some_and(|other| other.includes(head));
+            if includes(&report.head) {
+                return Some(Ok(()));
+            }
+            report
+                .failure
+                .as_ref()
+                .filter(|failure| includes(&failure.wanted))
+                .map(|failure| Err(behind(&failure.cause)))
+        };
+        let _ = timeout(limit, self.until(|| outcome().is_some())).await;
+        outcome().unwrap_or_else(|| Err(behind("it is still being copied")))
+    }
+
+    pub(super) async fn capture(self: &Arc<Self>) -> Result<Capture> {
+        let deployment = self.deployment()?;
+        self.locked(|this| {
+            let changes = *this.changes.borrow();
+            let state = this.store.state()?;
+            let settings = this.settings();
+            let previous = state
+                .current()
+                .map(|head| Index::scope_of(&this.store, head.index))
+                .transpose()?;
+            let (scope, mut omitted) = Scope::find(&settings, previous.as_ref())?;
+            let scan = this.scan(scope)?;
+            omitted.extend(scan.omitted);
+            omitted.dedup();
+            omitted.retain(|_| {
+                !settings
+                    .dismiss
+                    .iter()
+                    .any(|entry| entry == "mirror-omissions")
+            });
+            this.update(|own| own.omitted = omitted);
+            Ok(Capture {
+                index: scan.index.store(&this.store)?,
+                state,
+                deployment,
+                changes,
+            })
+        })
+        .await
+    }
+
+    /// The caller holds the turn.
+    async fn publish(self: &Arc<Self>, capture: Capture) -> Result<()> {
+        let state = self.state().await?;
+        let current = state.current();
+        // Only an operator knows which of several hosts has the right files.
+        let is_alone = self
+            .cluster()
+            .roster()
+            .iter()
+            .all(|entry| entry.id.as_str() == self.node());
+        if state.pending.is_some() || current.is_none() && !is_alone {
+            return Err(Error::NoSnapshot);
+        } else if self.deployment()? != capture.deployment {
+            return Err(Error::Deploying);
+        } else if current != capture.state.current() || self.role() == Role::Standby {
+            return Ok(());
+        }
+        self.require_working_site()?;
+        if current.is_none_or(|head| {
+            head.index != capture.index
+                || head.node != self.node()
+                || head.deployment != capture.deployment
+        }) {
+            self.record(self.next_head(&state, capture.index)?).await?;
+        }
+        self.update(|own| own.is_outstanding = *self.changes.borrow() != capture.changes);
+        Ok(())
+    }
+
+    pub(super) fn next_head(&self, state: &State, index: Blob) -> Result<Head> {
+        Ok(Head::after(
+            state.current(),
+            index,
+            self.node(),
+            basic_agent_api_types::millis(SystemTime::now()),
+            self.deployment()?,
+        ))
+    }
+
+    /// Publishes a snapshot of the files that this host has already.
+    pub(super) async fn record(self: &Arc<Self>, head: Head) -> Result<()> {
+        info!(snapshot = head.id(), "publishing a snapshot of the mirror");
+        self.locked(|this| this.store.advance(this.store.state()?, head))
+            .await?;
+        self.state().await.map(drop)
+    }
+
+    fn require_working_site(&self) -> Result<()> {
+        let has = |kind| self.parts.conditions.has(kind);
+        let is_unproven = self.role() == Role::Writer
+            && (has(ConditionKind::AppWaiting) || has(ConditionKind::AppUnchecked));
+        if is_unproven
+            || FAILURES.into_iter().any(has)
+            || has(ConditionKind::AppFailing) && !has(ConditionKind::OnlyCheckFails)
+        {
+            return Err(Error::SiteFails);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,222 @@
+//! What each node says about its mirror, and the findings and conditions that follow. No IO.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
+use basic_agent_api_types::exact::{Finding, Kind};
+use serde::{Deserialize, Serialize};
+
+use crate::snapshot::{Head, Listing};
+
+pub(super) type Reports = BTreeMap<String, Arc<Report>>;
+
+/// Agents of different releases exchange this.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    pub(super) role: Role,
+    /// The snapshot that the host has.
+    pub(super) head: Option<Head>,
+    /// It has parts of two snapshots, and has failed to complete either.
+    pub(super) is_mixed: bool,
+    /// Its files may have changed since its last snapshot as the writer.
+    pub(super) is_outstanding: bool,
+    /// How a standby's files differ from `head`.
+    pub(super) own_changes: Listing,
+    /// The directories with its own files that a snapshot has replaced.
+    pub(super) conflicts: Vec<PathBuf>,
+    /// What the writer's snapshots leave out.
+    pub(super) omitted: Vec<String>,
+    pub(super) failure: Option<Failure>,
+    /// Why it cannot store `head` with the backups.
+    pub(super) backup_failure: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Role {
+    #[default]
+    Standby,
+    /// The app runs here, so no snapshot is installed unless an operator asks for it.
+    Writer,
+    /// The app has stopped here, and the next writer may still ask for the last changes.
+    FormerWriter,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Failure {
+    /// The writer's snapshot at that time.
+    pub(super) wanted: Option<Head>,
+    pub(super) cause: String,
+}
+
+/// A writer that is cut off cannot withdraw its report, so the one with the later snapshot counts.
+pub(super) fn writer(reports: &Reports) -> Option<(&String, &Arc<Report>)> {
+    reports
+        .iter()
+        .filter(|(_, report)| report.role == Role::Writer)
+        .max_by_key(|(_, report)| report.head.as_ref().map(|head| head.time))
+}
+
+/// The newest snapshot that derives from `own`, and a node that has it. A lost writer is asked last.
+pub(super) fn newer<'a>(
+    reports: &'a Reports,
+    own: Option<&Head>,
+) -> Option<(&'a String, &'a Head)> {
+    let heads = reports
+        .iter()
+        .filter_map(|(node, report)| Some((node, report.head.as_ref()?)));
+    heads
+        .filter(|(_, head)| own.is_none_or(|own| head.includes(own) && *head != own))
+        .max_by_key(|(node, head)| (head.time, reports[*node].role != Role::Writer))
+}
+
+pub(super) fn condition(reports: &Reports, node: &str) -> Option<NodeCondition> {
+    let own = reports.get(node)?;
+    if own.is_mixed {
+        return Some(NodeCondition::new(
+            ConditionKind::SnapshotIncomplete,
+            "it has parts of two snapshots of the mirror",
+        ));
+    }
+    // If no standby has the writer's files, none would be a better successor.
+    let has_better = reports
+        .values()
+        .any(|other| other.role != Role::Writer && other.shortcoming().is_none());
+    let reason = own
+        .shortcoming()
+        .filter(|_| has_better && own.role != Role::Writer)?;
+    Some(NodeCondition::new(ConditionKind::HostDiffers, reason))
+}
+
+impl Report {
+    fn shortcoming(&self) -> Option<String> {
+        match (&self.failure, self.own_changes.named.first()) {
+            (Some(failure), _) => Some(format!("its mirror fails: {}", failure.cause)),
+            (_, Some(first)) => Some(format!(
+                "its files differ from the mirror's, such as {first}"
+            )),
+            _ => self
+                .head
+                .is_none()
+                .then(|| "it has no snapshot of the mirror yet".to_owned()),
+        }
+    }
+
+    pub(super) fn findings(&self, node: &str) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if let Some(failure) = &self.failure {
+            findings.push(
+                Finding::warning(Kind::MirrorFailed, format!("the mirror on {node} fails, so a failover may lack the last changes of the code and the settings"))
+                    .subject("mirror")
+                    .cause(&failure.cause)
+                    .next("correct that; the agent tries again every minute"),
+            );
+        }
+        if let Some(cause) = &self.backup_failure {
+            findings.push(
+                Finding::warning(
+                    Kind::BackupIncomplete,
+                    format!("the backups of {node} lack the mirror's last snapshot"),
+                )
+                .subject("mirror")
+                .cause(cause)
+                .next("correct that; the agent keeps trying"),
+            );
+        }
+        if let Some(first) = self.own_changes.named.first() {
+            findings.push(
+                Finding::warning(Kind::MirrorDiverged, format!("{node} has changes that the writer lacks, such as {first}"))
+                    .subject("changes")
+                    .cause("they were made on a standby, or had not been sent when the writer moved")
+                    .evidence(self.own_changes.to_string())
+                    .next(format!("run `sudo basic-agent mirror` on {node} to make them the cluster's, or on the writer to replace them")),
+            );
+        }
+        if let Some(last) = self.conflicts.last() {
+            findings.push(
+                Finding::warning(Kind::MirrorDiverged, format!("the writer's files have replaced changes on {node}"))
+                    .subject("conflicts")
+                    .cause("the same files were changed on both hosts")
+                    .evidence(format!("the replaced files are in {}", last.display()))
+                    .next("repeat on the writer what you need of them, and run `sudo basic-agent mirror` there"),
+            );
+        }
+        if let Some(first) = self.omitted.first().filter(|_| self.role == Role::Writer) {
+            findings.push(
+                Finding::warning(Kind::MirrorIncomplete, format!("the mirror leaves something out on {node}: {first}"))
+                    .subject("omitted")
+                    .cause("it cannot be copied safely")
+                    .evidence(self.omitted.join("; "))
+                    .next("change that; or provide it on every host yourself, and add \"mirror-omissions\" to [app] dismiss"),
+            );
+        }
+        findings
+            .into_iter()
+            .map(|finding| finding.about(node))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::{Blob, Digest};
+
+    fn after(previous: Option<&Head>, node: &str) -> Head {
+        Head::after(
+            previous,
+            Blob {
+                digest: Digest([0; 32]),
+                size: 0,
+            },
+            node,
+            1,
+            None,
+        )
+    }
+
+    /// The first node is the writer.
+    fn reports(heads: &[Option<&Head>]) -> Reports {
+        let report = |(head, number): (&Option<&Head>, u32)| {
+            let role = if number == 1 {
+                Role::Writer
+            } else {
+                Role::Standby
+            };
+            (
+                format!("n{number}"),
+                Arc::new(Report {
+                    role,
+                    head: head.cloned(),
+                    ..Report::default()
+                }),
+            )
+        };
+        heads.iter().zip(1..).map(report).collect()
+    }
+
+    #[test]
+    fn a_new_writer_takes_a_later_snapshot_from_a_standby_but_not_a_diverged_one() {
+        let first = after(None, "n1");
+        let second = after(Some(&first), "n1");
+        let all = reports(&[Some(&second), Some(&second), Some(&first)]);
+        assert_eq!(newer(&all, Some(&first)).unwrap().0, "n2");
+        assert_eq!(newer(&all, Some(&second)), None);
+        assert_eq!(newer(&all, Some(&after(Some(&first), "n3"))), None);
+    }
+
+    #[test]
+    fn a_standby_without_the_snapshot_is_passed_over_only_for_one_that_has_it() {
+        let head = after(None, "n1");
+        assert_eq!(condition(&reports(&[Some(&head), None]), "n2"), None);
+        let all = reports(&[Some(&head), None, Some(&head)]);
+        assert_eq!(
+            condition(&all, "n2").unwrap().kind,
+            ConditionKind::HostDiffers
+        );
+        assert_eq!(condition(&all, "n3"), None);
+    }
+}

@@ -1,0 +1,334 @@
+//! What operators and other nodes ask of a node's mirror.
+//!
+//! All of it goes through the peer port, and none through the API. A snapshot has root's files, so it takes the cluster's
+//! secret to read or to choose one.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_config::WITNESS_LABEL;
+use basic_agent_control::rpc;
+use basic_agent_peer::Connector;
+use basic_membership::{Member, MemberState};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::report::Role;
+use super::{Mirror, Source};
+use crate::blueprint::Blueprint;
+use crate::error::{Error, Result};
+use crate::snapshot::{Blob, Head, Index, Listing};
+
+pub(super) const FINISH: &str = "mirror.finish.1";
+const FLUSH: &str = "mirror.flush.1";
+const HISTORY: &str = "mirror.history.1";
+const PROPOSE: &str = "mirror.propose.1";
+const PROPOSE_EARLIER: &str = "mirror.propose-earlier.1";
+const COMPARE: &str = "mirror.compare.1";
+const ADOPT: &str = "mirror.adopt.1";
+const BLUEPRINT: &str = "mirror.blueprint.1";
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the nodes may take to hear of a writer, as just after the mirror was turned on.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A first snapshot reads and copies every file.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// A command's connection to an agent.
+pub struct Client {
+    pub connector: Connector,
+    pub address: SocketAddr,
+}
+
+/// Files that an operator may give to all hosts.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The node whose store has them.
+    node: String,
+    index: Blob,
+    pub writer: String,
+    /// Set for a rollback.
+    pub earlier: Option<Head>,
+    pub roots: Vec<PathBuf>,
+    /// How each node's files differ from them, or why that is unknown.
+    pub differences: BTreeMap<String, Result<Listing, String>>,
+}
+
+impl Client {
+    /// The newest comes first.
+    pub async fn history(&self) -> io::Result<Vec<Head>> {
+        self.call(HISTORY, ()).await
+    }
+
+    /// Proposes the files that the agent's host has now.
+    pub async fn propose(&self) -> io::Result<Proposal> {
+        self.call(PROPOSE, ()).await
+    }
+
+    /// Proposes the snapshot with this id, or else the newest that differs from the writer's files.
+    pub async fn propose_earlier(&self, id: Option<&str>) -> io::Result<Proposal> {
+        self.call(PROPOSE_EARLIER, id).await
+    }
+
+    /// Makes the proposal the cluster's snapshot. Returns the failures of the standbys.
+    pub async fn adopt(&self, proposal: &Proposal) -> io::Result<Vec<String>> {
+        self.call(ADOPT, proposal).await
+    }
+
+    pub async fn blueprint(&self) -> io::Result<Blueprint> {
+        self.call(BLUEPRINT, ()).await
+    }
+
+    pub async fn source(&self) -> Result<Source> {
+        Source::at(&self.connector, self.address).await
+    }
+
+    async fn call<R: DeserializeOwned>(
+        &self,
+        method: &str,
+        request: impl Serialize,
+    ) -> io::Result<R> {
+        timeout(
+            COMMAND_TIMEOUT,
+            rpc::call_at(&self.connector, self.address, method, &request),
+        )
+        .await?
+    }
+}
+
+impl Mirror {
+    /// Has the writer publish what is outstanding, and waits until `node` has it, or every running node.
+    pub async fn flush(&self, node: Option<&str>) -> Result<()> {
+        match self.writer() {
+            Ok(writer) if self.is_on() && self.deployment().is_ok() => {
+                self.call(&writer, FLUSH, node, 2 * FLUSH_TIMEOUT).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Mirror::flush`], for a writer that is about to stop whatever the outcome.
+    pub async fn flush_before_stop(&self) {
+        if self.role() == Role::Writer
+            && let outcome @ (Err(_) | Ok(Err(_))) = timeout(STOP_TIMEOUT, self.flush(None)).await
+        {
+            tracing::warn!(
+                ?outcome,
+                "a standby may lack the last changes of the code and the settings"
+            );
+        }
+    }
+
+    pub(super) fn serve_requests(self: &Arc<Self>) {
+        self.handle(FINISH, |this, ()| async move { this.publish_now().await });
+        self.handle(FLUSH, Self::send_outstanding);
+        self.handle(HISTORY, |this, ()| async move {
+            Ok(this.state().await?.history)
+        });
+        self.handle(PROPOSE, |this, ()| this.propose());
+        self.handle(PROPOSE_EARLIER, Self::propose_earlier);
+        self.handle(COMPARE, |this, (node, index): (String, Blob)| async move {
+            if node != this.node() && this.is_on() {
+                this.source(&node)
+                    .await?
+                    .fetch(&this.store, vec![index], |_, _| {})
+                    .await?;
+            }
+            this.differences(index).await
+        });
+        self.handle(ADOPT, Self::adopt);
+        self.handle(BLUEPRINT, |this, ()| async move {
+            this.flush(Some(this.node())).await?;
+            this.blueprint().await
+        });
+    }
+
+    async fn send_outstanding(self: Arc<Self>, only: Option<String>) -> Result<()> {
+        let deployment = self.deployment()?;
+        // The standbys follow no other snapshot than such a one.
+        let Some(head) = self
+            .publish_now()
+            .await?
+            .filter(|head| head.node == self.node() && head.deployment == deployment)
+        else {
+            return Ok(());
+        };
+        for node in self
+            .reports
+            .all()
+            .into_keys()
+            .filter(|node| only.as_ref().is_none_or(|only| only == node))
+        {
+            self.await_installed(&node, &head, FLUSH_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    async fn propose(self: Arc<Self>) -> Result<Proposal> {
+        // A standby's proposal must not take the writer's last changes back.
+        if self.await_writer().await? != self.node() {
+            self.flush(Some(self.node())).await?;
+        }
+        let index = self.capture().await?.index;
+        self.proposal(index, None).await
+    }
+
+    async fn propose_earlier(self: Arc<Self>, id: Option<String>) -> Result<Proposal> {
+        let writer = self.await_writer().await?;
+        let history = self.state().await?.history;
+        let earlier = match id {
+            Some(id) => history.into_iter().find(|head| head.id() == id),
+            None if writer != self.node() => {
+                return self
+                    .call(&writer, PROPOSE_EARLIER, id, COMMAND_TIMEOUT)
+                    .await;
+            }
+            None => self.first_different(history).await?,
+        };
+        let earlier = earlier.ok_or(Error::UnknownSnapshot)?;
+        if earlier.deployment != self.deployment()? {
+            return Err(Error::BeforeDeployment);
+        }
+        self.proposal(earlier.index, Some(earlier)).await
+    }
+
+    async fn first_different(self: &Arc<Self>, history: Vec<Head>) -> Result<Option<Head>> {
+        for head in history {
+            if self.differences(head.index).await?.count > 0 {
+                return Ok(Some(head));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn proposal(self: &Arc<Self>, index: Blob, earlier: Option<Head>) -> Result<Proposal> {
+        let scope = self
+            .locked(move |this| Index::scope_of(&this.store, index))
+            .await?;
+        let mut differences = BTreeMap::new();
+        for member in self.cluster().members().iter() {
+            if member.state != MemberState::Removed
+                && !member.metadata.labels.contains_key(WITNESS_LABEL)
+                && (earlier.is_some() || !member.is_self)
+            {
+                let listing = self
+                    .call(
+                        member.id.as_str(),
+                        COMPARE,
+                        (self.node(), index),
+                        COMMAND_TIMEOUT,
+                    )
+                    .await;
+                differences.insert(
+                    member.id.to_string(),
+                    listing.map_err(|error| error.to_string()),
+                );
+            }
+        }
+        let roots = scope
+            .roots
+            .into_iter()
+            .filter(|root| root.exists())
+            .collect();
+        Ok(Proposal {
+            node: self.node().to_owned(),
+            index,
+            writer: self.writer()?,
+            earlier,
+            roots,
+            differences,
+        })
+    }
+
+    async fn adopt(self: Arc<Self>, proposal: Proposal) -> Result<Vec<String>> {
+        if proposal.writer != self.node() {
+            return self
+                .call(&proposal.writer, ADOPT, &proposal, COMMAND_TIMEOUT)
+                .await;
+        } else if proposal.node != self.node() {
+            self.fetch(&proposal.node, proposal.index).await?;
+        }
+        let turn = self.turn.lock().await;
+        if self.role() != Role::Writer {
+            return Err(Error::WriterMoved);
+        }
+        let mut head = self.next_head(&self.state().await?, proposal.index)?;
+        head.equalized = head.time;
+        if proposal.node == self.node() && proposal.earlier.is_none() {
+            self.record(head.clone()).await?;
+        } else {
+            self.install(head.clone()).await?;
+        }
+        drop(turn);
+        self.update(|own| own.failure = None);
+        // The writer's files may have changed since the proposal.
+        self.changes.send_modify(|count| *count += 1);
+        let mut failures = Vec::new();
+        for node in self.reports.all().into_keys() {
+            failures.extend(
+                self.await_installed(&node, &head, COMMAND_TIMEOUT)
+                    .await
+                    .err()
+                    .map(|error| error.to_string()),
+            );
+        }
+        Ok(failures)
+    }
+
+    async fn await_writer(&self) -> Result<String> {
+        if !self.is_on() {
+            return Err(Error::Off);
+        }
+        let _ = timeout(WRITER_TIMEOUT, self.until(|| self.writer().is_ok())).await;
+        self.writer()
+    }
+
+    /// The work goes on if the caller disconnects, because it may hold the turn for the helper.
+    fn handle<Q, R, F>(self: &Arc<Self>, method: &'static str, work: fn(Arc<Self>, Q) -> F)
+    where
+        Q: DeserializeOwned + 'static,
+        R: Serialize + Send + 'static,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        let asked = Arc::downgrade(self);
+        self.parts.rpc.handle(method, move |request| {
+            let task = asked
+                .upgrade()
+                .map(|this| tokio::spawn(work(this, request)));
+            async {
+                task.ok_or("the agent is stopping")?
+                    .await
+                    .map_err(Error::from)
+                    .flatten()
+                    .map_err(|error| error.to_string())
+            }
+        });
+    }
+
+    pub(super) async fn call<R: DeserializeOwned>(
+        &self,
+        node: &str,
+        method: &str,
+        request: impl Serialize,
+        limit: Duration,
+    ) -> Result<R> {
+        self.parts
+            .rpc
+            .call(&self.member(node)?, method, &request, limit)
+            .await
+            .map_err(|error| Error::Peer(node.to_owned(), error))
+    }
+
+    pub(super) fn member(&self, node: &str) -> Result<Member> {
+        let members = self.cluster().members();
+        let member = members.iter().find(|member| member.id.as_str() == node);
+        member
+            .cloned()
+            .ok_or_else(|| Error::Peer(node.to_owned(), io::ErrorKind::HostUnreachable.into()))
+    }
+}

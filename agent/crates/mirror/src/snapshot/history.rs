@@ -1,0 +1,106 @@
+//! Which snapshots a host has had, and how they derive from each other. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Blob;
+
+const NEWEST_KEPT: usize = 10;
+const HOUR_MS: u64 = 3_600_000;
+/// The last snapshot of each such period is kept too, for this many periods.
+const PERIODS_KEPT: [(u64, usize); 2] = [(HOUR_MS, 6), (24 * HOUR_MS, 7)];
+
+/// A snapshot that a writer has published.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Head {
+    pub index: Blob,
+    /// The writer that has published it.
+    pub node: String,
+    /// In milliseconds since 1970. It is later than that of every snapshot from which this one derives.
+    pub time: u64,
+    /// A version vector: the time of each node's last snapshot from which this one derives.
+    lineage: BTreeMap<String, u64>,
+    /// When an operator or a deployment has last made the hosts equal. Local changes from before then are replaced.
+    pub(crate) equalized: u64,
+    /// The newest deployment at that time.
+    pub(crate) deployment: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct State {
+    /// The newest comes first, and is the one that the host has.
+    pub(crate) history: Vec<Head>,
+    /// While this is set, the host may have a mixture of this snapshot and the previous one.
+    pub(crate) pending: Option<Head>,
+}
+
+impl Head {
+    /// What operators call it. Snapshots of the same files have the same id.
+    pub fn id(&self) -> String {
+        self.index.digest.to_string()[..12].to_owned()
+    }
+
+    pub(crate) fn after(
+        previous: Option<&Self>,
+        index: Blob,
+        node: &str,
+        now: u64,
+        deployment: Option<String>,
+    ) -> Self {
+        let time = previous.map_or(now, |previous| now.max(previous.time + 1));
+        let mut lineage = previous.map_or_else(BTreeMap::new, |previous| previous.lineage.clone());
+        lineage.insert(node.to_owned(), time);
+        // A deployment has built each host's files separately.
+        let equalized = previous
+            .filter(|previous| previous.deployment == deployment)
+            .map_or(time, |previous| previous.equalized);
+        Self {
+            index,
+            node: node.to_owned(),
+            time,
+            lineage,
+            equalized,
+            deployment,
+        }
+    }
+
+    /// Whether it is `other`, or derives from it.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        other
+            .lineage
+            .iter()
+            .all(|(node, time)| self.lineage.get(node) >= Some(time))
+    }
+}
+
+impl State {
+    pub(crate) fn current(&self) -> Option<&Head> {
+        self.history.first()
+    }
+
+    /// The newest snapshot that this host has in common with `target`. A writer that returns may have later ones, which
+    /// no other host has received.
+    pub(super) fn base_of(&self, target: &Head) -> Option<&Head> {
+        self.history.iter().find(|head| target.includes(head))
+    }
+
+    pub(super) fn is_equalized_by(&self, head: &Head) -> bool {
+        self.current()
+            .is_none_or(|current| current.equalized < head.equalized)
+    }
+
+    pub(crate) fn push(&mut self, head: Head) {
+        self.pending = None;
+        self.history.insert(0, head);
+        let mut kept =
+            BTreeSet::from_iter(self.history.iter().take(NEWEST_KEPT).map(|head| head.time));
+        for (period, count) in PERIODS_KEPT {
+            let periods = self
+                .history
+                .chunk_by(|one, other| one.time / period == other.time / period);
+            kept.extend(periods.take(count).map(|heads| heads[0].time));
+        }
+        self.history.retain(|head| kept.contains(&head.time));
+    }
+}

@@ -1,0 +1,200 @@
+//! The list of a snapshot's files.
+//!
+//! It is stored as JSON values in a row, compressed with zstd: the scope, and then `[PATH, ENTRY]` in the order of the paths.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Batch, Blob, Scope, Store};
+use crate::error::{Error, Result, about};
+use crate::programs::normalized;
+
+/// A directory comes before its content.
+pub(super) type Entries = BTreeMap<PathBuf, Entry>;
+
+#[derive(Debug, Default, PartialEq)]
+pub struct Index {
+    pub scope: Scope,
+    pub(super) entries: Entries,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) content: Content,
+    pub(super) owner: Arc<Owner>,
+    pub(super) mode: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Content {
+    Directory,
+    /// `modified` is in seconds since 1970. Web servers make their `ETag` from it.
+    File {
+        blob: Blob,
+        modified: i64,
+    },
+    Link(Name),
+}
+
+/// Names, because the numbers differ between hosts. An owner without a name has its number here.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Owner {
+    pub user: String,
+    pub group: String,
+}
+
+/// A path in any encoding.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Name {
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+impl Index {
+    /// Fails for an entry that is outside the scope.
+    pub fn read(store: &Store, blob: Blob) -> Result<Self> {
+        let (scope, lines) = Self::open(store, blob)?;
+        let mut entries = Entries::new();
+        let mut owners = BTreeSet::<Arc<Owner>>::new();
+        for line in lines {
+            let (path, mut entry) = line?;
+            let belongs =
+                scope.contains(&path) || entry.is_directory() && scope.leads_through(&path);
+            if !belongs
+                || !path.is_absolute()
+                || path.parent().is_none()
+                || normalized(&path) != path
+            {
+                return Err(Error::Forbidden(path));
+            }
+            match owners.get(&entry.owner) {
+                Some(known) => entry.owner = known.clone(),
+                None => drop(owners.insert(entry.owner.clone())),
+            }
+            entries.insert(path, entry);
+        }
+        Ok(Self { scope, entries })
+    }
+
+    pub fn scope_of(store: &Store, blob: Blob) -> Result<Scope> {
+        Ok(Self::open(store, blob)?.0)
+    }
+
+    /// The contents of a stored index's files.
+    pub fn blobs_of(store: &Store, blob: Blob) -> Result<BTreeSet<Blob>> {
+        Self::open(store, blob)?
+            .1
+            .filter_map(|line| line.map(|(_, entry)| entry.blob()).transpose())
+            .collect()
+    }
+
+    /// The roots that exist.
+    pub fn roots(&self) -> impl Iterator<Item = &PathBuf> {
+        self.scope
+            .roots
+            .iter()
+            .filter(|root| self.entries.contains_key(*root))
+    }
+
+    pub fn owners(&self) -> BTreeSet<&Owner> {
+        self.entries.values().map(|entry| &*entry.owner).collect()
+    }
+
+    /// The number of files, and the sum of their sizes.
+    pub fn totals(&self) -> (usize, u64) {
+        self.entries
+            .values()
+            .filter_map(Entry::blob)
+            .fold((0, 0), |(count, bytes), blob| {
+                (count + 1, bytes + blob.size)
+            })
+    }
+
+    /// Leaves further paths out.
+    pub(crate) fn exclude(&mut self, paths: &BTreeSet<PathBuf>) {
+        if !self.scope.excluded.is_superset(paths) {
+            self.scope.excluded.extend(paths.iter().cloned());
+            self.entries
+                .retain(|path, _| self.scope.contains(path) || self.scope.leads_through(path));
+        }
+    }
+
+    pub(crate) fn store(&self, store: &Store) -> Result<Blob> {
+        let encode = || {
+            let mut output = BufWriter::new(zstd::Encoder::new(Vec::new(), 1)?);
+            serde_json::to_writer(&mut output, &self.scope)?;
+            for (path, entry) in &self.entries {
+                output.write_all(b"\n")?;
+                output.write_all(&serde_json::to_vec(&(Name::of(path), entry))?)?;
+            }
+            output.into_inner()?.finish()
+        };
+        let mut batch = Batch::new(store)?;
+        let blob = batch.add_bytes(&encode().map_err(about(store.directory()))?)?;
+        batch.commit()?;
+        Ok(blob)
+    }
+
+    fn open(
+        store: &Store,
+        blob: Blob,
+    ) -> Result<(Scope, impl Iterator<Item = Result<(PathBuf, Entry)>>)> {
+        let mut compressed = Vec::new();
+        store.copy_to(blob, &mut compressed)?;
+        let corrupt = move |_: io::Error| Error::Corrupt(blob.digest.to_string());
+        let mut lines =
+            BufReader::new(zstd::Decoder::new(io::Cursor::new(compressed)).map_err(corrupt)?)
+                .lines();
+        let first = lines
+            .next()
+            .unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
+        let scope = first
+            .and_then(|line| Ok(serde_json::from_str(&line)?))
+            .map_err(corrupt)?;
+        let parse = |line: String| {
+            let (name, entry): (Name, Entry) = serde_json::from_str(&line)?;
+            Ok((name.into_path(), entry))
+        };
+        Ok((
+            scope,
+            lines.map(move |line| line.and_then(parse).map_err(corrupt)),
+        ))
+    }
+}
+
+impl Entry {
+    pub(super) fn is_directory(&self) -> bool {
+        self.content == Content::Directory
+    }
+
+    pub(super) fn blob(&self) -> Option<Blob> {
+        match self.content {
+            Content::File { blob, .. } => Some(blob),
+            _ => None,
+        }
+    }
+}
+
+impl Name {
+    pub(super) fn of(path: &Path) -> Self {
+        path.to_str().map_or_else(
+            || Self::Bytes(path.as_os_str().as_bytes().to_vec()),
+            |text| Self::Text(text.to_owned()),
+        )
+    }
+
+    pub(super) fn into_path(self) -> PathBuf {
+        match self {
+            Self::Text(text) => text.into(),
+            Self::Bytes(bytes) => OsString::from_vec(bytes).into(),
+        }
+    }
+}

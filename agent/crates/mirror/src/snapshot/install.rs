@@ -1,0 +1,154 @@
+//! Gives a host a whole snapshot, or leaves it with the previous one.
+//!
+//! All contents are in the store before the first file changes, and the state names the snapshot as pending until the last
+//! one is durable. After a crash, the same call completes it without any other host.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use basic_os::atomic::directory_of;
+use basic_os::paths;
+
+use super::index::Entries;
+use super::merge::{self, Change, OwnChanges};
+use super::store::CONFLICT;
+use super::write::{Accounts, write};
+use super::{Blob, Head, Index, Scope, Store, disk, scan};
+use crate::error::{Error, Result, about};
+
+/// How [`overlay`] treats what a host has already.
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Overlay {
+    /// The host gets exactly these files.
+    Exact,
+    /// The host gets only what it lacks, and has the owners for.
+    Missing,
+}
+
+/// `protected` has this host's data. `activate` gets the changed paths, and the snapshot is taken back if it fails.
+pub(crate) fn install(
+    store: &Store,
+    head: &Head,
+    protected: &BTreeSet<PathBuf>,
+    activate: &dyn Fn(&Scope, &[&Path]) -> Result<()>,
+) -> Result<()> {
+    let _lock = store.lock()?;
+    let mut state = store.state()?;
+    let mut target = Index::read(store, head.index)?;
+    target.exclude(protected);
+    let local = scan(store, target.scope.clone(), &|_| {})?.index;
+    let base = state.base_of(head);
+    let is_ordered = state.is_equalized_by(head);
+    // The remains of another snapshot cannot be told from changes by hand.
+    let is_mixed = state
+        .pending
+        .as_ref()
+        .is_some_and(|pending| pending != head);
+    let own = if is_ordered || is_mixed || base.is_none() {
+        OwnChanges::Replace
+    } else {
+        OwnChanges::Keep
+    };
+    let base = base.map_or_else(
+        || Ok(Index::default()),
+        |base| Index::read(store, base.index),
+    )?;
+    let changes = merge::changes(&base.entries, &local, &target, own);
+    drop(base);
+    Accounts::of(&changes)?;
+    let saved = save(store, &changes, !is_ordered)?;
+    let interrupted = state.pending.replace(head.clone());
+    store.set_state(&state)?;
+
+    let mut changed = Vec::from_iter(changes.iter().map(|change| change.path));
+    // The programs have not been told of what an interrupted attempt has changed.
+    changed.extend(
+        target
+            .scope
+            .roots
+            .iter()
+            .filter(|_| interrupted.is_some())
+            .map(PathBuf::as_path),
+    );
+    if let Err(error) =
+        write(store, &changes, &target.entries).and_then(|()| activate(&target.scope, &changed))
+    {
+        let mixed = scan(store, local.scope.clone(), &|_| {})?.index;
+        write(
+            store,
+            &merge::changes(&Entries::new(), &mixed, &local, OwnChanges::Replace),
+            &local.entries,
+        )?;
+        state.pending = interrupted;
+        store.set_state(&state)?;
+        saved
+            .iter()
+            .try_for_each(|path| fs::remove_dir_all(path).map_err(about(path)))?;
+        return Err(error);
+    }
+    store.advance(state, head.clone())
+}
+
+/// Writes an index's files on a host that is no node yet. It can be repeated after an interruption.
+pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
+    let _lock = store.lock()?;
+    let target = Index::read(store, index)?;
+    if let Some(root) = target.scope.forbidden() {
+        return Err(Error::Forbidden(root.clone()));
+    }
+    let local = scan(store, target.scope.clone(), &|_| {})?.index;
+    let mut changes = merge::changes(&Entries::new(), &local, &target, OwnChanges::Replace);
+    if how == Overlay::Missing {
+        let unusable = Vec::from_iter(
+            changes
+                .iter()
+                .filter(|change| {
+                    change.from.is_none()
+                        && (change.path.is_symlink() || Accounts::of(&[**change]).is_err())
+                })
+                .map(|change| change.path),
+        );
+        changes.retain(|change| {
+            change.from.is_none() && !unusable.iter().any(|path| change.path.starts_with(path))
+        });
+    }
+    save(store, &changes, false)?;
+    write(store, &changes, &target.entries)
+}
+
+/// Copies the files that only this host has, each with its whole path. Returns their directory, if there are any.
+fn save(store: &Store, changes: &[Change<'_>], is_conflict: bool) -> Result<Option<PathBuf>> {
+    let own = Vec::from_iter(
+        changes
+            .iter()
+            .filter(|change| change.is_own)
+            .filter_map(|change| Some((change.path, change.from?.blob()?))),
+    );
+    if own.is_empty() {
+        return Ok(None);
+    }
+    let mut directory = store.directory().join(format!(
+        "saved/{}",
+        basic_agent_api_types::millis(SystemTime::now())
+    ));
+    if is_conflict && !own.iter().all(|(path, _)| merge::is_of_git(path)) {
+        directory.set_extension(CONFLICT);
+    }
+    let handle = paths::open(store.directory()).map_err(about(&directory))?;
+    disk::require_space(
+        &handle,
+        store.directory(),
+        own.iter().map(|(_, blob)| blob.size).sum(),
+    )?;
+    for (path, blob) in own {
+        let copy = directory.join(path.strip_prefix("/").expect("an index has absolute paths"));
+        let created = paths::create_dir_all(directory_of(&copy), 0o700)
+            .and_then(|()| paths::create(&copy, 0o600));
+        store.copy_to(blob, &mut created.map_err(about(&copy))?)?;
+    }
+    disk::sync_file_system(&handle).map_err(about(&directory))?;
+    Ok(Some(directory))
+}

@@ -1,0 +1,148 @@
+//! Decides what a snapshot changes on a host that may have changes of its own. No IO.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::Index;
+use super::index::{Entries, Entry};
+
+const NAMED_MAX: usize = 10;
+
+/// Some paths, for a message.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Listing {
+    pub count: usize,
+    /// The first ones, each with how it differs.
+    pub named: Vec<String>,
+}
+
+/// What becomes of the host's own changes at the paths that the snapshot does not change.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum OwnChanges {
+    Keep,
+    Replace,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change<'a> {
+    pub(super) path: &'a Path,
+    pub(super) from: Option<&'a Entry>,
+    pub(super) to: Option<&'a Entry>,
+    /// `from` is in no snapshot, so it must be saved.
+    pub(super) is_own: bool,
+}
+
+/// The changes that take `local` to `target`, in the order of their paths. Both derive from `base`.
+pub(super) fn changes<'a>(
+    base: &Entries,
+    local: &'a Index,
+    target: &'a Index,
+    own: OwnChanges,
+) -> Vec<Change<'a>> {
+    let mut all = Vec::from_iter(unequal(local, target).map(|change| Change {
+        is_own: !is_alike(change.from, base.get(change.path)) && !is_alike(change.from, change.to),
+        ..change
+    }));
+    if own == OwnChanges::Replace {
+        return all;
+    }
+    let is_wanted =
+        |change: &Change<'_>| !change.is_own || !is_alike(change.to, base.get(change.path));
+    // A new file needs its directories, and a directory that goes takes the host's own files along.
+    let mut needed = BTreeSet::new();
+    let mut removed = BTreeSet::new();
+    for change in all.iter().filter(|change| is_wanted(change)) {
+        if change.to.is_some() {
+            needed.extend(change.path.ancestors().skip(1));
+        }
+        if change.from.is_some_and(Entry::is_directory)
+            && !change.to.is_some_and(Entry::is_directory)
+        {
+            removed.insert(change.path);
+        }
+    }
+    all.retain(|change| {
+        is_wanted(change)
+            || needed.contains(change.path)
+            || change.path.ancestors().any(|above| removed.contains(above))
+    });
+    all
+}
+
+/// How `local` differs from `target` in ways that the app can notice.
+pub(crate) fn differences(local: &Index, target: &Index) -> Listing {
+    let mut listing = Listing::default();
+    for change in unequal(local, target)
+        .filter(|change| !is_alike(change.from, change.to) && !is_of_git(change.path))
+    {
+        listing.count += 1;
+        let how = match (change.from, change.to) {
+            (None, _) => "missing",
+            (_, None) => "added",
+            _ => "changed",
+        };
+        if listing.named.len() < NAMED_MAX {
+            listing
+                .named
+                .push(format!("{} ({how})", change.path.display()));
+        }
+    }
+    listing
+}
+
+/// Even `git status` writes there.
+pub(super) fn is_of_git(path: &Path) -> bool {
+    path.iter().any(|name| name == ".git")
+}
+
+fn unequal<'a>(local: &'a Index, target: &'a Index) -> impl Iterator<Item = Change<'a>> {
+    let mut own = local.entries.iter().peekable();
+    let mut wanted = target.entries.iter().peekable();
+    let pairs = std::iter::from_fn(move || {
+        let path: &PathBuf = own
+            .peek()
+            .into_iter()
+            .chain(wanted.peek())
+            .map(|(path, _)| *path)
+            .min()?;
+        let from = own
+            .next_if(|(next, _)| *next == path)
+            .map(|(_, entry)| entry);
+        let to = wanted
+            .next_if(|(next, _)| *next == path)
+            .map(|(_, entry)| entry);
+        Some(Change {
+            path,
+            from,
+            to,
+            is_own: false,
+        })
+    });
+    // A directory above a root holds other things too, and is never removed.
+    pairs.filter(|change| {
+        change.from != change.to && (change.to.is_some() || target.scope.contains(change.path))
+    })
+}
+
+/// Whether they are equal apart from their times.
+fn is_alike(one: Option<&Entry>, other: Option<&Entry>) -> bool {
+    match one.zip(other) {
+        Some((one, other)) if one.blob().is_some() => {
+            one.blob() == other.blob() && one.owner == other.owner && one.mode == other.mode
+        }
+        _ => one == other,
+    }
+}
+
+impl fmt::Display for Listing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.named.join(", "))?;
+        match self.count.saturating_sub(self.named.len()) {
+            0 => Ok(()),
+            more => write!(f, ", and {more} more"),
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Snapshots of one host's files. Everything here blocks.
+//!
+//! ```text
+//! scope ──► scan ──► index ──► store ··► another host's store ──► merge ──► write
+//! ```
+//!
+//! `install` puts the last two together, so that a host ends with a whole snapshot, and `history` says which that is.
+
+mod disk;
+mod history;
+mod index;
+mod install;
+mod merge;
+mod places;
+mod scan;
+mod scope;
+mod store;
+#[cfg(test)]
+mod tests;
+mod write;
+
+pub use history::Head;
+pub(crate) use history::State;
+pub use index::{Index, Owner};
+pub(crate) use install::install;
+pub use install::{Overlay, overlay};
+pub use merge::Listing;
+pub(crate) use merge::differences;
+pub(crate) use places::protected;
+pub(crate) use scan::{Scan, scan};
+pub use scope::Scope;
+pub use store::{Batch, Blob, Digest, Store};

@@ -1,0 +1,326 @@
+//! Finds the trees and the settings of the app, its services and the web server's sites on this host.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::{Installation, Settings};
+use basic_agent_inspect::names;
+use basic_agent_inspect::roots::matching;
+use basic_agent_inspect::site::configuration::Configuration;
+use basic_agent_inspect::site::server::WebServer;
+use basic_os::paths::{self, Intent, if_present};
+
+use super::scope::{Scope, is_hosts};
+use crate::error::{Result, about};
+use crate::programs::{self, Programs, UNIT_DIRECTORY, is_packaged, normalized};
+
+/// The settings of interpreters, application servers and mail relays.
+const SETTINGS: &[&str] = &[
+    "ImageMagick-*",
+    "exim4",
+    "msmtprc",
+    "nullmailer",
+    "php",
+    "php-fpm.conf",
+    "php-fpm.d",
+    "php.d",
+    "php.ini",
+    "postfix",
+    "uwsgi",
+];
+const LINKS_MAX: usize = 8;
+
+struct Finder {
+    scope: Scope,
+    omitted: Vec<String>,
+}
+
+impl Scope {
+    /// Also returns what is left out, with the reasons. The roots of `previous` stay, because a new writer may know less
+    /// about the app than the host on which that was examined.
+    pub(crate) fn find(
+        settings: &Settings,
+        previous: Option<&Self>,
+    ) -> Result<(Self, Vec<String>)> {
+        let data_dir = &settings.node.data_dir;
+        let installation = Installation::read(data_dir).map_err(about(data_dir))?;
+        let mut finder = Finder {
+            scope: Self {
+                excluded: protected(settings),
+                ..Self::default()
+            },
+            omitted: Vec::new(),
+        };
+        for program in Programs::find(settings)?.all() {
+            for path in program.directory.iter().chain(&program.files()) {
+                finder.add_project(path)?;
+            }
+            for path in program.unit.iter().flat_map(|unit| unit_files(unit)) {
+                finder.add(&path)?;
+            }
+        }
+        for path in installation
+            .directory
+            .iter()
+            .chain(&installation.programs)
+            .chain(&installation.configuration)
+            .chain(&settings.process.environment_file)
+        {
+            finder.add_project(path)?;
+        }
+        for path in SETTINGS
+            .iter()
+            .flat_map(|name| matching(&Path::new("/etc").join(name)))
+            .chain(settings.mirror_paths.iter().cloned())
+        {
+            finder.add(&path)?;
+        }
+        let unusable = settings
+            .mirror_paths
+            .iter()
+            .filter(|path| is_packaged(path) || !path.exists());
+        finder.omitted.extend(unusable.map(|path| {
+            format!(
+                "{} does not exist, or belongs to the packages",
+                path.display()
+            )
+        }));
+        let server = match WebServer::of(settings).or_else(|| previous?.server.clone()) {
+            Some(server) => Some(server),
+            None => WebServer::in_front_of(settings)
+                .map_err(std::io::Error::other)
+                .map_err(about("/proc"))?,
+        };
+        if let Some(server) = server {
+            finder.add_sites(server)?;
+        }
+        let Finder { mut scope, omitted } = finder;
+        scope.roots.extend(
+            previous
+                .iter()
+                .flat_map(|scope| scope.roots.iter().cloned()),
+        );
+        let all = scope.roots.clone();
+        scope.roots.retain(|root| {
+            !root
+                .ancestors()
+                .any(|above| scope.excluded.contains(above) || above != root && all.contains(above))
+        });
+        scope.roots.extend(ignored_code(settings));
+        Ok((scope, omitted))
+    }
+}
+
+impl Finder {
+    fn add_sites(&mut self, server: WebServer) -> Result<()> {
+        let configuration = Configuration::read(&server);
+        for path in configuration
+            .sites
+            .iter()
+            .flat_map(|hosted| hosted.site.roots.iter().chain(&hosted.site.aliases))
+        {
+            self.add_project(path)?;
+        }
+        let mut files = configuration.secrets();
+        files.extend(
+            configuration
+                .read
+                .files
+                .keys()
+                .filter(|path| !path.starts_with(server.root()) || path.is_symlink())
+                .cloned(),
+        );
+        files.insert(server.root().to_owned());
+        for path in files.iter().chain(&unit_files(&server.unit)) {
+            self.add(path)?;
+        }
+        files.extend(Vec::from_iter(
+            files.iter().filter_map(|path| path.canonicalize().ok()),
+        ));
+        files.retain(|path| path.to_str().is_some());
+        self.scope.server_files = files;
+        self.scope.server = Some(server);
+        Ok(())
+    }
+
+    /// Adds the whole project around a path. It holds what no setting names, such as a virtual environment.
+    fn add_project(&mut self, path: &Path) -> Result<()> {
+        if path.parent().is_none()
+            || names::is_system(path) && !path.starts_with("/etc") && !path.is_file()
+            || !path.exists()
+        {
+            return Ok(());
+        }
+        self.add(project_of(&normalized(path)))?;
+        self.add(path)
+    }
+
+    /// Adds an existing path, and the links on the way to it.
+    fn add(&mut self, path: &Path) -> Result<()> {
+        let is_excluded = path
+            .ancestors()
+            .any(|above| self.scope.excluded.contains(above));
+        if is_excluded || is_packaged(path) || !path.is_absolute() {
+            return Ok(());
+        }
+        // The target is written on the other hosts, so the owner of each link must be able to write it here.
+        let real = match if_present(paths::canonicalize(path, Intent::Write)) {
+            Ok(Some(real)) => real,
+            Ok(None) => return Ok(()),
+            // A virtual environment links to the system's interpreter.
+            Err(error)
+                if paths::is_refusal(&error)
+                    && path.canonicalize().is_ok_and(|real| is_packaged(&real)) =>
+            {
+                return Ok(());
+            }
+            Err(error) if paths::is_refusal(&error) => {
+                self.omitted.push(error.to_string());
+                return Ok(());
+            }
+            Err(error) => return Err(about(path)(error)),
+        };
+        for root in links_on_the_way(path)?
+            .into_iter()
+            .chain([real])
+            .filter(|root| {
+                !is_packaged(root)
+                    && !root.starts_with("/dev")
+                    && !root.starts_with("/etc/alternatives")
+            })
+        {
+            if !is_hosts(&root) && root.to_str().is_some() {
+                self.scope.roots.insert(root);
+            } else if !root.starts_with("/etc/ssl/certs") {
+                self.omitted.push(format!(
+                    "{} belongs to the host, or holds what does",
+                    root.display()
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The paths that the mirror neither reads nor writes on this host.
+pub(crate) fn protected(settings: &Settings) -> BTreeSet<PathBuf> {
+    let mut given = programs::managed_paths(settings);
+    given.extend(
+        settings
+            .dismiss
+            .iter()
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute()),
+    );
+    // A link to the data is a part of the tree, so only its target is left out.
+    let real = |path: &PathBuf| {
+        path.ancestors().find_map(|above| {
+            Some(normalized(
+                &above
+                    .canonicalize()
+                    .ok()?
+                    .join(path.strip_prefix(above).ok()?),
+            ))
+        })
+    };
+    given.iter().filter_map(real).collect()
+}
+
+/// What `[app] ignore` names by its path in a replicated directory, as `--detect` does with the code beside the data.
+fn ignored_code(settings: &Settings) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for directory in settings
+        .directories
+        .paths
+        .values()
+        .filter_map(|path| paths::canonicalize(path, Intent::Write).ok())
+    {
+        for pattern in settings
+            .directories
+            .ignore
+            .iter()
+            .filter_map(|pattern| pattern.strip_prefix('/'))
+        {
+            let path = normalized(&directory.join(pattern));
+            found.extend(if pattern.contains(['*', '?']) {
+                matching(&path)
+            } else {
+                vec![path]
+            });
+        }
+    }
+    let is_dismissed = |path: &Path| settings.dismiss.iter().any(|entry| path.starts_with(entry));
+    found.retain(|path| {
+        !is_hosts(path)
+            && !is_dismissed(path)
+            && !names::is_lock(path)
+            && path.to_str().is_some()
+            && !matches!(
+                names::file_name(path),
+                "cache" | "log" | "logs" | "temp" | "tmp"
+            )
+    });
+    found
+}
+
+/// A unit's file and its drop-ins, with those of its timer, its socket and its template, and the settings named after it.
+fn unit_files(unit: &str) -> Vec<PathBuf> {
+    let name = unit.rsplit_once('.').map_or(unit, |(name, _)| name);
+    let stem = name.split_once('@').map_or(name, |(stem, _)| stem);
+    let mut files = vec![
+        Path::new("/etc").join(stem),
+        Path::new("/etc/default").join(stem),
+        format!("/etc/tmpfiles.d/{stem}.conf").into(),
+    ];
+    for suffix in [
+        "service",
+        "service.d",
+        "socket",
+        "socket.d",
+        "timer",
+        "timer.d",
+    ] {
+        files.extend(
+            [format!("{name}.{suffix}"), format!("{stem}@.{suffix}")]
+                .map(|file| Path::new(UNIT_DIRECTORY).join(file)),
+        );
+    }
+    files
+}
+
+/// The highest directory above a path that other programs do not share, such as `/srv/shop` for `/srv/shop/current/web`.
+pub(super) fn project_of(path: &Path) -> &Path {
+    let is_shared = |directory: &Path| {
+        let is_disk = directory.parent().is_none_or(|parent| {
+            ["/", "/mnt", "/media", "/usr/local"]
+                .iter()
+                .any(|top| parent == Path::new(top))
+        });
+        is_disk
+            || names::is_shared(directory)
+            || names::is_system(directory)
+            || is_packaged(directory)
+    };
+    path.ancestors()
+        .skip(1)
+        .take_while(|above| !is_shared(above))
+        .last()
+        .unwrap_or(path)
+}
+
+fn links_on_the_way(path: &Path) -> Result<Vec<PathBuf>> {
+    let mut links = Vec::new();
+    let mut path = normalized(path);
+    while let Some(link) = path
+        .ancestors()
+        .filter(|above| above.is_symlink())
+        .last()
+        .map(Path::to_owned)
+        && links.len() < LINKS_MAX
+    {
+        let target = link.with_file_name(link.read_link().map_err(about(&link))?);
+        path = normalized(&target.join(path.strip_prefix(&link).expect("it is an ancestor")));
+        links.push(link);
+    }
+    Ok(links)
+}

@@ -1,0 +1,279 @@
+//! Reads the files of a scope into the store.
+//!
+//! The app can replace any of its names meanwhile. So no link is followed, and an entry's owner, mode and content always
+//! come from the same inode.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use basic_os::account::Names;
+use basic_os::atomic::{self, directory_of};
+use basic_os::paths::{Directory, if_present};
+use rustix::fs::OFlags;
+
+use super::index::{Content, Entries, Entry, Name};
+use super::{Batch, Blob, Digest, Index, Owner, Scope, Store, disk};
+use crate::error::{Error, Result, about};
+
+/// The files of a database server are of no use without that server's own replication.
+const SERVER_MARKERS: [&str; 2] = ["PG_VERSION", "ibdata1"];
+const PATH_BYTES_MAX: usize = 3500;
+const OMITTED_MAX: usize = 20;
+
+/// A hash of all that changes when a file's content does.
+type Stamp = [u8; 32];
+
+pub(crate) struct Scan {
+    pub(crate) index: Index,
+    /// What is left out, with the reasons.
+    pub(crate) omitted: Vec<String>,
+}
+
+struct Scanner<'a> {
+    store: &'a Store,
+    batch: Batch,
+    known: HashMap<Stamp, Digest>,
+    /// The next scan's cache: each stamp, followed by its digest.
+    stamps: Vec<u8>,
+    /// In seconds since 1970.
+    began: i64,
+    users: Names,
+    groups: Names,
+    owners: HashMap<(u32, u32), Arc<Owner>>,
+    entries: Entries,
+    omitted: Vec<String>,
+}
+
+/// `watch` is called for each directory before it is read. The caller holds the store's lock.
+pub(crate) fn scan(store: &Store, scope: Scope, watch: &dyn Fn(&Path)) -> Result<Scan> {
+    // The small scopes from which a new host is made must not displace the cache of the app's trees.
+    let cache = Some(store.directory().join("stamps")).filter(|_| !scope.is_transient);
+    let mut scanner = Scanner::new(store, cache.as_deref())?;
+    let above = scope
+        .roots
+        .iter()
+        .filter_map(|root| root.parent())
+        .chain(scope.directories.iter().map(PathBuf::as_path));
+    for path in BTreeSet::from_iter(above.flat_map(Path::ancestors)) {
+        watch(path);
+        if let Some(directory) = disk::open_directory(path)?.filter(|_| path.parent().is_some()) {
+            scanner.add_directory(&directory)?;
+        }
+    }
+    let mut pending = Vec::new();
+    for root in scope.roots.iter().filter(|root| scope.admits(root)) {
+        if let Some(parent) = disk::open_directory(directory_of(root))? {
+            pending.extend(scanner.add(&parent, root.clone())?);
+        }
+    }
+    while let Some(path) = pending.pop() {
+        watch(&path);
+        let Some(directory) = disk::open_directory(&path)? else {
+            continue;
+        };
+        scanner.add_directory(&directory)?;
+        for child in scanner
+            .list(&directory)?
+            .into_iter()
+            .filter(|child| scope.admits(child))
+        {
+            pending.extend(scanner.add(&directory, child)?);
+        }
+    }
+    scanner.batch.commit()?;
+    if let Some(cache) = cache {
+        atomic::replace(&cache, &scanner.stamps).map_err(about(&cache))?;
+    }
+    Ok(Scan {
+        index: Index {
+            scope,
+            entries: scanner.entries,
+        },
+        omitted: scanner.omitted,
+    })
+}
+
+impl<'a> Scanner<'a> {
+    fn new(store: &'a Store, cache: Option<&Path>) -> Result<Self> {
+        let cached = cache
+            .map(|path| if_present(fs::read(path)).map_err(about(path)))
+            .transpose()?
+            .flatten();
+        let pairs = cached
+            .iter()
+            .flat_map(|bytes| bytes.as_chunks::<32>().0.as_chunks::<2>().0);
+        Ok(Self {
+            store,
+            batch: Batch::new(store)?,
+            known: pairs
+                .map(|[stamp, digest]| (*stamp, Digest(*digest)))
+                .collect(),
+            stamps: Vec::new(),
+            began: (basic_agent_api_types::millis(SystemTime::now()) / 1000).cast_signed(),
+            users: Names::users(),
+            groups: Names::groups(),
+            owners: HashMap::new(),
+            entries: Entries::new(),
+            omitted: Vec::new(),
+        })
+    }
+
+    fn list(&mut self, directory: &Directory) -> Result<Vec<PathBuf>> {
+        let path = directory.path();
+        let reason = if disk::is_remote(directory).map_err(about(path))? {
+            "is on a network file system"
+        } else if SERVER_MARKERS
+            .iter()
+            .any(|name| directory.join(name).exists())
+        {
+            "belongs to a database server"
+        } else if path.as_os_str().len() > PATH_BYTES_MAX {
+            "is nested too deeply"
+        } else {
+            let entries = if_present(fs::read_dir(directory.pinned())).map_err(about(path))?;
+            return entries
+                .into_iter()
+                .flatten()
+                .map(|entry| Ok(path.join(entry.map_err(about(path))?.file_name())))
+                .collect();
+        };
+        self.omit(path, reason);
+        Ok(Vec::new())
+    }
+
+    fn add_directory(&mut self, directory: &Directory) -> Result<()> {
+        let metadata = directory.metadata().map_err(about(directory.path()))?;
+        self.insert(
+            directory.path().to_owned(),
+            &directory.join("."),
+            Content::Directory,
+            &metadata,
+        )
+    }
+
+    /// Returns the path if it is a directory, which is yet to be added.
+    fn add(&mut self, parent: &Directory, path: PathBuf) -> Result<Option<PathBuf>> {
+        let Some(name) = path.file_name() else {
+            return Err(Error::Forbidden(path));
+        };
+        let pinned = parent.join(name);
+        let Some(mut metadata) = if_present(pinned.symlink_metadata()).map_err(about(&path))?
+        else {
+            return Ok(None);
+        };
+        if metadata.is_dir() {
+            return Ok(Some(path));
+        } else if !metadata.is_file() && !metadata.is_symlink() {
+            // Sockets and pipes are made by the programs that use them.
+            return Ok(None);
+        }
+        let mut blob = self.known.get(&stamp(&metadata)).map(|&digest| Blob {
+            digest,
+            size: metadata.len(),
+        });
+        if !blob.map_or(Ok(false), |blob| self.store.has(blob))? {
+            let file = match disk::open_at(
+                parent,
+                name,
+                if metadata.is_file() {
+                    OFlags::RDONLY
+                } else {
+                    disk::LINK
+                },
+            ) {
+                Err(error) if disk::is_replaced(&error) => return Ok(None),
+                opened => opened.map_err(about(&path))?,
+            };
+            metadata = file.metadata().map_err(about(&path))?;
+            if metadata.is_symlink() {
+                let target = rustix::fs::readlinkat(&file, "", Vec::new()).map_err(about(&path))?;
+                let target = Name::of(&Name::Bytes(target.into_bytes()).into_path());
+                return self
+                    .insert(path, &pinned, Content::Link(target), &metadata)
+                    .map(|()| None);
+            }
+            blob = metadata
+                .is_file()
+                .then(|| self.batch.add_file(&file, metadata.len(), &path))
+                .transpose()?;
+        }
+        let Some(blob) = blob else { return Ok(None) };
+        // A second write within one tick of the kernel's clock would leave the same stamp.
+        if metadata.ctime() < self.began - 1 {
+            self.stamps
+                .extend_from_slice([stamp(&metadata), blob.digest.0].as_flattened());
+        }
+        self.insert(
+            path,
+            &pinned,
+            Content::File {
+                blob,
+                modified: metadata.mtime(),
+            },
+            &metadata,
+        )
+        .map(|()| None)
+    }
+
+    fn insert(
+        &mut self,
+        path: PathBuf,
+        pinned: &Path,
+        content: Content,
+        metadata: &Metadata,
+    ) -> Result<()> {
+        let mut mode = metadata.mode() & 0o7777;
+        if metadata.is_file() && mode & 0o6000 != 0 {
+            // `chmod -R g+s` leaves that bit on every file, where it is not meant.
+            if mode & 0o4000 != 0 {
+                self.omit(&path, "has a set-user-ID bit, which is not copied");
+            }
+            mode &= 0o777;
+        }
+        if let Some(rights) = disk::group_rights(pinned).map_err(about(&path))? {
+            self.omit(&path, "has an access control list, which is not copied");
+            mode &= !0o070 | rights << 3;
+        }
+        let name =
+            |names: &Names, id: u32| names.name(id).map_or_else(|| id.to_string(), str::to_owned);
+        let owner = self
+            .owners
+            .entry((metadata.uid(), metadata.gid()))
+            .or_insert_with(|| {
+                Arc::new(Owner {
+                    user: name(&self.users, metadata.uid()),
+                    group: name(&self.groups, metadata.gid()),
+                })
+            });
+        self.entries.insert(
+            path,
+            Entry {
+                content,
+                owner: owner.clone(),
+                mode,
+            },
+        );
+        Ok(())
+    }
+
+    fn omit(&mut self, path: &Path, reason: &str) {
+        if self.omitted.len() < OMITTED_MAX {
+            self.omitted.push(format!("{} {reason}", path.display()));
+        }
+    }
+}
+
+fn stamp(metadata: &Metadata) -> Stamp {
+    let numbers = [
+        metadata.dev(),
+        metadata.ino(),
+        metadata.len(),
+        metadata.ctime().cast_unsigned(),
+        metadata.ctime_nsec().cast_unsigned(),
+    ];
+    blake3::hash(numbers.map(u64::to_le_bytes).as_flattened()).into()
+}

@@ -1,0 +1,232 @@
+//! `setup TOKEN` and `setup --recover`: make an empty host the same server, before it becomes a node.
+//!
+//! `plan` compares the host with the cluster's blueprint. Each of the `pieces` is a step of the journal that is committed
+//! by itself. A failure leaves the earlier ones in place, so the next attempt goes on from there. `apt` installs packages.
+
+mod apt;
+mod pieces;
+mod plan;
+
+use std::path::Path;
+
+use basic_agent_backup::restore::{Purpose, Recovery};
+use basic_agent_mirror::blueprint::Blueprint;
+use basic_agent_mirror::node::Client;
+use basic_agent_mirror::snapshot::{Index, Store};
+use basic_agent_wiring::choices::Choices;
+
+pub(crate) use self::pieces::Piece;
+use crate::apply::{confirm, host_differences};
+use crate::error::{Error, Result, refuse};
+use crate::host::real::RealHost;
+use crate::host::{Enablement, Host};
+use crate::journal::Transaction;
+use crate::reach::Contact;
+use crate::steps::{Stage, Step, Task};
+use crate::systemd::service::CONFIG;
+use crate::{Operator, block_on, shown};
+
+/// The services that start at boot on the cluster's host.
+#[derive(Debug)]
+pub struct Reproduced(Vec<String>);
+
+/// Copies the server from a member.
+pub fn from_cluster(
+    choices: &Choices,
+    contact: Contact,
+    is_confirmed: bool,
+    output: &mut dyn Operator,
+) -> Result<Reproduced> {
+    let transaction = begin()?;
+    let store = Store::of_host();
+    let client = Client {
+        connector: contact.connector,
+        address: contact.address,
+    };
+    let blueprint = block_on(client.blueprint())?.map_err(|error| {
+        refuse(
+            format!("the cluster does not describe its server: {error}"),
+            "correct that; or install the app here yourself, and use `basic-agent join`",
+        )
+    })?;
+    block_on(async {
+        client
+            .source()
+            .await?
+            .fetch(&store, blueprint.indexes().into(), |_, _| {})
+            .await
+    })??;
+    let pieces = propose(
+        &blueprint,
+        choices,
+        "join the cluster",
+        is_confirmed,
+        output,
+    )?;
+    let fetched = block_on(async {
+        let mut source = client.source().await?;
+        for index in blueprint.indexes() {
+            source
+                .fetch_all(&store, index, |bytes, total| {
+                    output.progress("copying", bytes, Some(total));
+                })
+                .await?;
+        }
+        Ok::<_, Error>(())
+    });
+    output.end_progress();
+    fetched??;
+    carry_out(transaction, pieces, output)?;
+    Ok(Reproduced(Vec::from_iter(blueprint.enabled)))
+}
+
+/// Copies the server from a backup.
+pub fn from_backup(
+    recovery: &Recovery,
+    is_confirmed: bool,
+    output: &mut dyn Operator,
+) -> Result<Reproduced> {
+    const BY_HAND: &str = "install the app here yourself, and use `basic-agent init --recover`";
+    match recovery.purpose {
+        Purpose::StandbySite => {
+            return Err(refuse(
+                "a standby site does not follow the mirror, so its code would become outdated",
+                BY_HAND,
+            ));
+        }
+        Purpose::Rehearsal if !recovery.with_secrets => {
+            return Err(refuse(
+                "the mirror has the app's secrets, with which a rehearsal could act in production's name",
+                format!("give --with-secrets; or {BY_HAND}"),
+            ));
+        }
+        _ => {}
+    }
+    let transaction = begin()?;
+    let archive = recovery
+        .mirror()?
+        .ok_or_else(|| refuse("the cluster had no mirror", BY_HAND))?;
+    let blueprint = block_on(basic_agent_mirror::archive::fetch(
+        &archive,
+        &Store::of_host(),
+        output,
+    ))?
+    .map_err(|error| Error::Other(Box::new(error)))?;
+    let blueprint = blueprint.ok_or_else(|| refuse("the backup has no mirror", BY_HAND))?;
+    let pieces = propose(
+        &blueprint,
+        &recovery.choices,
+        "restore the data",
+        is_confirmed,
+        output,
+    )?;
+    carry_out(transaction, pieces, output)?;
+    Ok(Reproduced(Vec::from_iter(blueprint.enabled)))
+}
+
+impl Reproduced {
+    /// Names the services that the agent does not run, such as a mail relay. Only the operator knows whether they may run twice.
+    pub fn note_idle_services(&self, output: &mut dyn Operator) -> Result<()> {
+        let mut idle = Vec::new();
+        for name in self
+            .0
+            .iter()
+            .filter(|name| name.ends_with(".service") && *name != "postgresql.service")
+        {
+            let unit = RealHost::default().unit(name)?;
+            if unit.is_loaded && !unit.is_running && unit.enablement == Enablement::Disabled {
+                idle.push(name.as_str());
+            }
+        }
+        if !idle.is_empty() {
+            output.remark(&format!("note: these services start at boot in the cluster, and not here: {}. If the app needs one, run `sudo systemctl enable --now` with it", shown(&idle.join(" "))));
+        }
+        Ok(())
+    }
+}
+
+fn begin() -> Result<Transaction> {
+    let mut transaction = Transaction::open_any(CONFIG.as_ref(), true)?;
+    // A power cut has interrupted an earlier attempt.
+    if transaction
+        .journal
+        .entries
+        .last()
+        .is_some_and(|entry| matches!(entry.step, Step::Task(Task::Reproduce(_))))
+    {
+        transaction.undo().failures.pop().map_or(Ok(()), Err)?;
+    }
+    transaction.require_complete()?;
+    if Path::new(CONFIG).exists() {
+        return Err(refuse(
+            "this host is a node already",
+            "`basic-agent status` shows its state. To set it up anew, run `basic-agent uninstall` first",
+        ));
+    }
+    Ok(transaction)
+}
+
+fn propose(
+    blueprint: &Blueprint,
+    choices: &Choices,
+    goal: &str,
+    is_confirmed: bool,
+    output: &mut dyn Operator,
+) -> Result<Vec<Piece>> {
+    let facts = plan::Facts::gather(blueprint)?;
+    let pieces = plan::decide(
+        blueprint,
+        &facts,
+        &host_differences::dismissed(&choices.settings)?,
+    )
+    .map_err(Error::from_refusals)?;
+    if blueprint.description.packages.is_none() {
+        output.remark("warning: the cluster's host has no dpkg, so its packages are unknown; install them before you go on");
+    }
+    let trees = Index::read(&Store::of_host(), blueprint.trees)?;
+    let (count, bytes) = trees.totals();
+    output.remark(&format!(
+        "The server has {count} files of code and settings, with {}, in:",
+        bytesize::ByteSize(bytes)
+    ));
+    for root in trees.roots() {
+        output.remark(&format!("  {}", shown(&root.to_string_lossy())));
+    }
+    let last = format!("{goal}, which has a plan of its own");
+    confirm(
+        &Vec::from_iter(pieces.iter().map(Piece::to_string).chain([last])),
+        is_confirmed,
+        output,
+    )?;
+    Ok(pieces)
+}
+
+fn carry_out(
+    mut transaction: Transaction,
+    pieces: Vec<Piece>,
+    output: &mut dyn Operator,
+) -> Result<()> {
+    let count = pieces.len();
+    for (piece, number) in pieces.into_iter().zip(1..) {
+        output.remark(&format!("[{number}/{count}] {}", shown(&piece.to_string())));
+        if let Err(error) = transaction.run(
+            &[Step::Task(Task::Reproduce(piece)).at(Stage::Preparation)],
+            None,
+        ) {
+            for failure in transaction.undo().failures {
+                output.remark(&format!("not undone: {}", failure.with_causes()));
+            }
+            output.remark("the earlier steps stay, and the same command goes on from here");
+            return Err(error);
+        }
+        transaction.journal.prune();
+        transaction.commit()?;
+    }
+    Ok(())
+}
+
+impl From<basic_agent_mirror::Error> for Error {
+    fn from(error: basic_agent_mirror::Error) -> Self {
+        Self::Other(Box::new(error))
+    }
+}

@@ -1,0 +1,202 @@
+//! The steps that reproduce a server. Each can be repeated, and none starts or enables a program.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io::{PipeWriter, Write};
+use std::path::Path;
+
+use basic_agent_mirror::blueprint::User;
+use basic_agent_mirror::comparison::{Package, Role};
+use basic_agent_mirror::snapshot::{Blob, Overlay, Store, overlay};
+use basic_os::account::{Account, Names};
+use basic_os::paths;
+use serde::{Deserialize, Serialize};
+
+use super::apt;
+use crate::error::{Error, Result, about};
+use crate::systemd::service::run;
+
+const NO_LOGIN: &str = "/usr/sbin/nologin";
+
+/// The files of each index are in the mirror's store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Piece {
+    PackageSources(Blob),
+    Packages(BTreeMap<String, Package>),
+    Locales(Vec<String>),
+    TimeZone(String),
+    Accounts {
+        users: BTreeMap<String, User>,
+        groups: BTreeMap<String, BTreeSet<String>>,
+    },
+    Files {
+        server_settings: Blob,
+        trees: Blob,
+        directories: Blob,
+    },
+}
+
+impl Piece {
+    /// Nothing is undone while a process has `hold` open.
+    pub(crate) fn perform(&self, hold: Option<&PipeWriter>) -> Result<()> {
+        let store = Store::of_host();
+        match self {
+            Self::PackageSources(index) => overlay(&store, *index, Overlay::Missing)?,
+            Self::Packages(packages) => apt::install(packages, hold)?,
+            Self::Locales(names) => generate_locales(names)?,
+            Self::TimeZone(name) => {
+                let file = format!("/usr/share/zoneinfo/{name}");
+                paths::metadata(&file).map_err(about(file.as_ref()))?;
+                run(&["ln", "-sfT", &file, "/etc/localtime"])?;
+                // Java and older releases of Debian read the name from here.
+                let named = Path::new("/etc/timezone");
+                if named.exists() {
+                    paths::write(named, format!("{name}\n"), 0o644).map_err(about(named))?;
+                }
+            }
+            Self::Accounts { users, groups } => create_accounts(users, groups)?,
+            Self::Files {
+                server_settings,
+                trees,
+                directories,
+            } => {
+                overlay(&store, *server_settings, Overlay::Exact)?;
+                overlay(&store, *trees, Overlay::Exact)?;
+                overlay(&store, *directories, Overlay::Missing)?;
+                run(&["systemctl", "daemon-reload"])?;
+                // Status 65 only says that some lines were ignored, as at every boot.
+                run(&[
+                    "sh",
+                    "-c",
+                    "systemd-tmpfiles --create --prefix=/run || [ $? = 65 ]",
+                ])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what only served the step. What it has installed stays for the next attempt.
+    pub(crate) fn clean_up(&self) -> Result<()> {
+        match self {
+            Self::Packages(_) => apt::allow_services(),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn generate_locales(names: &[String]) -> Result<()> {
+    let present = run(&["locale", "-a"])?;
+    let missing = Vec::from_iter(
+        names
+            .iter()
+            .filter(|name| !present.lines().any(|own| own == *name)),
+    );
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let list = Path::new("/usr/share/i18n/SUPPORTED");
+    let supported = paths::read_to_string(list).map_err(about(list))?;
+    let lines = BTreeSet::from_iter(
+        missing
+            .iter()
+            .filter_map(|name| supported.lines().find(|line| yields_locale(line, name))),
+    );
+    if lines.is_empty() {
+        return Err(Error::Failed(format!(
+            "{} does not have {}; create that locale with localedef",
+            list.display(),
+            missing[0]
+        )));
+    }
+    // An upgrade of the package keeps only the locales of this file.
+    let settings = Path::new("/etc/locale.gen");
+    let text = format!("\n{}\n", Vec::from_iter(lines).join("\n"));
+    paths::append(settings, 0o644)
+        .and_then(|mut file| file.write_all(text.as_bytes()))
+        .map_err(about(settings))?;
+    Ok(run(&["locale-gen", "--keep-existing"]).map(drop)?)
+}
+
+/// `locale -a` lists `de_DE.UTF-8 UTF-8` as `de_DE.utf8`, and `en_IN UTF-8` as both `en_IN` and `en_IN.utf8`.
+fn yields_locale(line: &str, name: &str) -> bool {
+    let plain = line.replace('-', "");
+    plain
+        .split(' ')
+        .next()
+        .is_some_and(|first| first.eq_ignore_ascii_case(name))
+        || plain.replace(' ', ".").eq_ignore_ascii_case(name)
+}
+
+fn create_accounts(
+    users: &BTreeMap<String, User>,
+    groups: &BTreeMap<String, BTreeSet<String>>,
+) -> Result<()> {
+    let find = |name: &str| Account::find(name).map_err(about("getent".as_ref()));
+    let known = Names::groups();
+    for name in groups.keys().filter(|name| known.id(name).is_none()) {
+        run(&["groupadd", "--system", "--", name])?;
+    }
+    for (name, user) in users {
+        if find(name)?.is_none() {
+            let mut words = vec![
+                "useradd",
+                "--system",
+                "--no-create-home",
+                "--shell",
+                NO_LOGIN,
+                "--home-dir",
+                &user.home,
+            ];
+            words.extend(user.group.iter().flat_map(|group| ["--gid", group]));
+            run(&[&words[..], &["--", name]].concat())?;
+        }
+    }
+    for (group, members) in groups {
+        for name in members {
+            // A person's login on this host keeps the rights that it has.
+            if find(name)?.is_some_and(|account| {
+                account.shell.ends_with("nologin")
+                    || account.shell.ends_with("false")
+                    || account.user < 1000
+            }) {
+                run(&["usermod", "--append", "--groups", group, "--", name])?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Its line in the plan.
+impl fmt::Display for Piece {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::PackageSources(_) => f.write_str(
+                "add the cluster's further package sources and their keys, if it has any",
+            ),
+            Self::Packages(packages) => {
+                let named = packages
+                    .iter()
+                    .filter(|(_, package)| package.role != Role::Needed)
+                    .map(|(name, _)| name.as_str());
+                write!(
+                    f,
+                    "install the missing packages, and start none of them: {}",
+                    Vec::from_iter(named).join(" ")
+                )
+            }
+            Self::Locales(names) => write!(f, "generate the locales {}", names.join(", ")),
+            Self::TimeZone(name) => write!(f, "set the time zone to {name}"),
+            Self::Accounts { users, .. } => write!(
+                f,
+                "create those of these accounts that are missing, without a login: {}",
+                Vec::from_iter(users.keys().map(String::as_str)).join(", ")
+            ),
+            Self::Files { .. } => write!(
+                f,
+                "write the code and the settings, also those of the database; this host's own files there move to {}/saved",
+                Store::of_host().directory().display()
+            ),
+        }
+    }
+}

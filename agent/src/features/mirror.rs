@@ -1,0 +1,48 @@
+//! The comparison of the hosts, and the mirror.
+
+use basic_agent_api::handover::Hosts;
+use basic_agent_mirror::Parts;
+use basic_agent_mirror::comparison::Comparison;
+use basic_agent_mirror::node::Mirror;
+
+use super::Context;
+use crate::api::Features;
+use crate::tasks::Tasks;
+
+/// Only a service can tell that the host is the app's, and not a container or a developer's machine.
+pub(super) fn start(
+    context: &Context<'_>,
+    tasks: &mut Tasks,
+    features: &mut Features,
+) -> Option<Hosts> {
+    let node = &context.settings.node;
+    if node.is_witness() || node.is_dormant() || !basic_os::systemd::is_service() {
+        return None;
+    }
+    let parts = Parts {
+        settings: context.reloader.loaded(),
+        rpc: context.core.rpc.clone(),
+        writer: context.roles.writer.clone(),
+        conditions: context.core.conditions.clone(),
+        deployments: context.deployments.clone(),
+    };
+    // A containerised app notices nothing of the host's packages.
+    if context
+        .settings
+        .compose
+        .as_ref()
+        .is_some_and(|compose| compose.app.is_some())
+    {
+        return None;
+    }
+    let comparison = Comparison::new(parts.clone());
+    tasks.spawn("comparison of the hosts", comparison.clone().run());
+    features.monitored.push(comparison.clone());
+    let mirror = Mirror::new(parts);
+    tasks.spawn("mirror", mirror.clone().run());
+    features.monitored.push(mirror.clone());
+    if let Some(placement) = &context.roles.placement {
+        placement.include_mirror(mirror.clone());
+    }
+    Some(Hosts { comparison, mirror })
+}
