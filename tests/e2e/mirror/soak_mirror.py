@@ -1,0 +1,82 @@
+"""The mirror in a cluster that was installed by hand. Run by `scripts/soak mirror`."""
+
+import pytest
+
+from harness.steps.systemd import detect, init, set_up, wait_writer
+from harness.support import holds, parallel, wait
+from mirror.servers import STORE, files, findings, get, install_shop, wait_equal, wait_settled
+
+TREES = "/srv/shop /etc/shop.env /etc/systemd/system/shop.service*"
+
+
+@pytest.fixture
+def cluster(hosts):
+    first, second, third = cluster = hosts(3)
+    second.sh("useradd -r takes-the-apps-number")
+    parallel(install_shop, cluster)
+    token = set_up(first, init(first, 8080, "--database none"))
+    for host in second, third:
+        set_up(host, detect(host, f"join {token}"))
+    wait_settled(cluster)
+    second.write("/srv/shop/notes", "own")
+    assert "/srv/shop/notes (added)" in first.sh("basic-agent configure --mirror --yes")
+    assert second.sh(f"cat {STORE}/saved/*/srv/shop/notes") == "own"
+    assert files(first, TREES) == files(second, TREES) == files(third, TREES)
+    return cluster
+
+
+def wait_page(host, text):
+    wait(lambda: get(host, ":9402/") == text)
+
+
+def test_changes_by_hand_reach_the_next_writer_and_can_be_taken_back(cluster):
+    first, second, third = cluster
+    assert f"writer, {first.name}" in wait(second.sh, "cat /run/motd.d/basic-agent")
+    first.sh(f"""cd /srv/shop; cp -a releases/1 releases/2; echo v2 >releases/2/VERSION
+        ln -sfn releases/2 current; echo KEY=second >/etc/shop.env
+        install -d -o shop -m 700 own; cd own
+        runuser -u shop -- sh -c 'ln -s /etc/shadow link; cp /bin/true tool; chmod 2755 tool'
+        mkdir /etc/systemd/system/shop.service.d
+        printf '[Service]\\nNice=3\\n' >/etc/systemd/system/shop.service.d/nice.conf
+        basic-agent handover {second.name}; systemctl daemon-reload; chmod 755 tool""")
+    wait_page(second, "v2 second")
+    assert second.sh("systemctl show -P Nice shop") == "3\n"
+    assert second.sh("stat -c %U:%a /srv/shop/own/*").split() == ["shop:777", "shop:755"]
+    wait_equal(cluster, TREES)
+
+    third.sh("echo v3 >/srv/shop/current/VERSION")
+    wait(lambda: "VERSION (changed)" in findings(first, "mirror-diverged"))
+    third.sh("basic-agent mirror --yes")
+    wait_page(second, "v3 second")
+
+    before = files(second, TREES)
+    second.sh("rm -r /srv/shop/venv")
+    wait(third.sh, "test ! -e /srv/shop/venv")
+    assert second.name in third.sh("basic-agent mirror --list")
+    third.sh("basic-agent mirror --rollback --yes")
+    assert all(files(host, TREES) == before for host in cluster)
+    wait_settled(cluster)
+
+
+def test_neither_a_power_cut_nor_a_broken_release_spoils_a_standby(cluster):
+    first, second, third = cluster
+    # The helper is frozen once it has begun to write, so that the cut always meets it there.
+    second.sh("""systemd-run sh -c 'until [ -e /srv/shop/many/xaaaa ]; do sleep 0.01; done
+        systemctl kill --signal=STOP "basic-agent-mirror-*"; touch /run/frozen'""")
+    first.sh("mkdir /srv/many; cd /srv/many; seq 5000 | split -a4 -l1; mv /srv/many /srv/shop")
+    wait(second.sh, "test -e /run/frozen")
+    assert len(second.sh("ls /srv/shop/many").split()) < 5000
+    second.destroy()
+    second.power_on()
+    second.wait_booted()
+    wait_equal(cluster, TREES)
+    second.plug_in()
+    wait_settled(cluster)
+
+    first.sh("echo broken >/srv/shop/current/shop.py; systemctl restart shop")
+    writer = wait_writer([second, third], "shop")
+    wait_page(writer, "v1 first")
+    wait(lambda: "shop.py (changed)" in findings(writer, "mirror-diverged"))
+    holds(lambda: first.sh("grep broken /srv/shop/current/shop.py"), 2)
+    writer.sh("basic-agent mirror --yes")
+    wait_equal(cluster, TREES)

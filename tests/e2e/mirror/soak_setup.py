@@ -1,0 +1,106 @@
+"""One command on each host makes a cluster of one server. Run by `scripts/soak mirror`."""
+
+from harness.steps.systemd import set_up, wait_writer
+from harness.support import run, wait
+from mirror.servers import (
+    GALLERY,
+    STORE,
+    apt,
+    files,
+    findings,
+    get,
+    install_gallery,
+    install_local_package,
+    install_shop_with_servers,
+    wait_equal,
+    wait_settled,
+)
+
+
+def setup(host, words=""):
+    return f"basic-agent setup {words} --yes --advertise {host.address}:9400"
+
+
+def test_an_empty_host_becomes_the_server(hosts):
+    first, second, third = cluster = hosts(3)
+    install_gallery(first)
+    install_local_package(first, "thumbnails")
+    token = set_up(first, "basic-agent setup --yes")
+
+    assert "none was installed: thumbnails 1.0" in second.sh(f"! {setup(second, token)} 2>&1")
+    second.sh("test ! -e /etc/apache2")
+    first.sh("dpkg --purge thumbnails")
+    for host in second, third:
+        set_up(host, f"echo {token} | basic-agent setup - --yes")
+        host.sh("test ! -e /usr/sbin/policy-rc.d; locale -a | grep de_DE; date | grep JST")
+        assert "Start" not in host.sh("journalctl -u apache2")
+        assert host.sh("systemctl show -P UnitFileState apache2") == "disabled\n"
+    wait_settled(cluster, "state-not-replicated")
+
+    trees = f"{GALLERY} /etc/apache2 /etc/php"
+    get(first, "/?note&update")
+    first.write("/etc/apache2/conf-available/old.conf", f"Alias /old {GALLERY}/albums\n")
+    first.sh("a2enconf old; systemctl reload apache2")
+    wait_equal(cluster, trees)
+    first.destroy()
+    writer = wait_writer([second, third], "apache2")
+    pages = [wait(get, writer, path) for path in ("/", "/plugins/new.php", "/old/old.jpg")]
+    assert pages == ["1", "plugin", "photo"]
+
+
+def test_a_server_with_a_database_is_reproduced_and_deployed(hosts):
+    first, second = cluster = hosts(2)
+    install_shop_with_servers(first)
+    apt(second, "purge 'postgresql*'")
+    first.write(
+        "/srv/shop/update",
+        '#!/bin/sh\ncd /srv/shop/current; echo "$1" >VERSION; hostname >built.js\n',
+    )
+    first.sh("chmod +x /srv/shop/update")
+    deploy = "--set deploy.update=/srv/shop/update --set deploy.user=root --set deploy.observe=1s"
+    set_up(second, setup(second, set_up(first, setup(first, deploy))))
+    second.sh("grep 'max_connections = 123' /etc/postgresql/17/main/postgresql.conf")
+    wait_settled(cluster)
+
+    first.write("/etc/nginx/conf.d/more.conf", "nonsense;\n")
+    assert "nonsense" in first.sh(f"! basic-agent handover {second.name} 2>&1")
+    assert "nonsense" in findings(first, "mirror-failed")
+    second.sh("test ! -e /etc/nginx/conf.d/more.conf")
+    first.write("/etc/nginx/conf.d/more.conf", "server { listen 127.0.0.1:81; return 200 more; }\n")
+    first.sh(f"systemctl reload nginx; basic-agent handover {second.name}")
+    assert [wait(get, second, path) for path in (":81/", "/orders")] == ["more", "42"]
+
+    for version in "v2", "v3":
+        wait_settled(cluster)
+        first.sh(f"basic-agent deploy {version}")
+        wait_equal(cluster, "/srv/shop")
+    writer = wait_writer(cluster, "shop")
+    assert get(writer, "/") == "v3 first"
+    [standby] = set(cluster) - {writer}
+    standby.sh(
+        f"basic-agent uninstall --yes; test ! -e {STORE}/objects; test ! -e /run/motd.d/basic-agent"
+    )
+
+
+def test_a_backup_brings_the_server_back_on_an_empty_host(hosts):
+    first, new = hosts(2)
+    install_shop_with_servers(first)
+    first.sh("mkdir /srv/backups; umask 77; openssl rand -hex 32 >/etc/backup.key")
+    backup = "dir=/srv/backups", "key_file=/etc/backup.key", "continuous=true"
+    set_up(first, setup(first, " ".join(f"--set backup.{each}" for each in backup)))
+    new.write("/root/key", first.sh("cat /etc/backup.key"))
+    new.sh("chmod 600 /root/key")
+    wait(first.sh, "ls /srv/backups/*.backup")
+    wait(first.sh, "ls /srv/backups/*/mirror/*")
+    first.sh("echo v2 >/srv/shop/current/VERSION")
+    wait(lambda: len(first.sh("ls /srv/backups/*/mirror/*").split()) > 1)
+    trees = "/srv/shop /etc/shop.env /etc/nginx"
+    before = files(first, trees)
+    first.destroy()
+    run("cp", "-a", first.disk / "machine/srv/backups", new.disk / "machine/srv")
+
+    recover = setup(new, "--recover /srv/backups --key-file /root/key")
+    assert "--with-secrets" in new.sh(f"! {recover} --rehearse 2>&1")
+    set_up(new, recover)
+    assert [wait(get, new, path) for path in ("/", "/orders")] == ["v2 first", "42"]
+    assert files(new, trees) == before
