@@ -1,7 +1,7 @@
 //! Checks where the DNS records of the site's names lead.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
 use basic_agent_api_types::exact::{Finding, Kind};
@@ -22,6 +22,8 @@ struct Record {
     nodes: Vec<String>,
     /// It is no node's own, but accepts connections, as a node behind NAT or a load balancer does.
     responds: bool,
+    /// This host has a route to it.
+    has_route: bool,
 }
 
 /// `port` is one that every node serves. With `has_standbys`, a single address is a risk that the cluster can avoid.
@@ -58,6 +60,7 @@ pub(super) async fn check(rpc: &Rpc, name: &str, port: u16, has_standbys: bool) 
             address,
             nodes,
             responds,
+            has_route: has_route(address, port),
         }
     };
     judge(
@@ -67,11 +70,39 @@ pub(super) async fn check(rpc: &Rpc, name: &str, port: u16, has_standbys: bool) 
     )
 }
 
+/// Connecting a UDP socket looks up the route, and sends nothing.
+fn has_route(address: IpAddr, port: u16) -> bool {
+    let any: IpAddr = if address.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
+        socket.connect((address, port))?;
+        socket.local_addr()
+    });
+    match (source.map(|source| source.ip()), address) {
+        // A router may announce a route to a host that has no public address.
+        (Ok(IpAddr::V6(own)), IpAddr::V6(theirs)) => {
+            !own.is_unicast_link_local() && (!own.is_unique_local() || theirs.is_unique_local())
+        }
+        (source, _) => source.is_ok(),
+    }
+}
+
 /// No IO.
 fn judge(name: &str, records: &[Record], has_standbys: bool) -> Option<Finding> {
-    let (live, dead): (Vec<_>, Vec<_>) = records
+    let (live, mut dead): (Vec<_>, Vec<_>) = records
         .iter()
         .partition(|it| it.responds || !it.nodes.is_empty());
+    // A host that lacks one of the two families cannot tell whether its records work.
+    let reaches = |is_ipv4: bool| {
+        records
+            .iter()
+            .any(|record| record.has_route && record.address.is_ipv4() == is_ipv4)
+    };
+    let has_only_ipv6 = reaches(false) && !reaches(true);
+    dead.retain(|record| record.has_route || record.address.is_ipv4() && !has_only_ipv6);
     let listed = |records: &[&Record]| {
         Vec::from_iter(records.iter().map(|it| it.address.to_string())).join(", ")
     };
@@ -116,7 +147,7 @@ fn nowhere(name: &str, fact: String) -> Finding {
 mod tests {
     use super::*;
 
-    /// Each record is an address, and then its nodes, `other` or nothing.
+    /// Each record is an address, and then its nodes, `other` or nothing. The host has no route to 2001:db8::/32.
     fn verdict(records: &[&str]) -> Option<String> {
         let record = |text: &&str| {
             let mut words = text.split(' ');
@@ -127,6 +158,7 @@ mod tests {
                 address,
                 nodes,
                 responds: !others.is_empty(),
+                has_route: !text.starts_with("2001:db8:"),
             }
         };
         judge("a.test", &Vec::from_iter(records.iter().map(record)), true)
@@ -154,6 +186,19 @@ mod tests {
             verdict(&["10.0.0.1", "10.0.0.2 n2", "10.0.0.3 n3"])
                 .unwrap()
                 .starts_with("some visitors")
+        );
+    }
+
+    #[test]
+    fn a_record_of_a_family_that_this_host_lacks_is_not_dead() {
+        assert_eq!(
+            verdict(&["10.0.0.1 other", "10.0.0.2 other", "2001:db8::1"]),
+            None
+        );
+        assert!(verdict(&["10.0.0.1 other", "10.0.0.2 other", "fd00::1"]).is_some());
+        assert_eq!(
+            verdict(&["10.0.0.1", "2001:db8::1"]).unwrap(),
+            "a.test leads to no live node"
         );
     }
 }
