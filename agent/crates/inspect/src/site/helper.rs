@@ -102,7 +102,7 @@ pub fn keep(rules: &Rules) -> io::Result<()> {
         stop_keeper();
         launch(
             &Request::Keep(rules.clone(), agent.clone()),
-            &["--service-type=exec", "--unit", KEEPER_UNIT],
+            &["--unit", KEEPER_UNIT],
         )?;
     }
     let began = Instant::now();
