@@ -64,7 +64,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         site,
         source,
         is_whole: site.moved.is_some() || settings.public.is_passthrough(),
-        edit: EditSite::new(server.name(), server.check_command()),
+        edit: checked_edit(server, source),
         notes: Vec::new(),
     };
     if !server.configuration.is_file() || !planner.host.unit(&server.unit)?.is_loaded {
@@ -107,6 +107,20 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         planner.tell_certbot(moved)?;
     }
     planner.finish(settings)
+}
+
+/// An edit without files so far, after which the server checks its settings.
+fn checked_edit(server: &WebServer, source: Source) -> EditSite {
+    let mut check = server.check_command();
+    let is_caddy = server.kind == WebServerKind::Caddy;
+    // Only a validation loads the files that a Caddyfile names. On the first host, the running Caddy has done that.
+    let is_first = source == Source::Own && !Path::new(crate::systemd::service::CONFIG).exists();
+    if is_caddy && !is_first {
+        "validate".clone_into(&mut check[1]);
+    }
+    let mut edit = EditSite::new(server.name(), check);
+    edit.caddy_unit = is_caddy.then(|| server.unit.clone());
+    edit
 }
 
 impl Planner<'_> {

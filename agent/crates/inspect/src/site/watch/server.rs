@@ -204,11 +204,19 @@ impl ServerWatch {
             .iter()
             .filter_map(|hosted| hosted.certificate.as_ref());
         if pairs.all(is_complete) || since.elapsed() > PROBLEM_GRACE {
+            // Caddy reloads through its API.
+            let lacks_api = configuration
+                .named(&["admin"])
+                .any(|admin| admin.word(0) == "off");
             // This leaves a server alone that does not run.
             let reloaded = basic_agent_host::units::run(&[
                 "systemctl",
                 "--no-block",
-                "try-reload-or-restart",
+                if lacks_api {
+                    "try-restart"
+                } else {
+                    "try-reload-or-restart"
+                },
                 "--",
                 &server.unit,
             ]);
