@@ -43,8 +43,6 @@ pub mod mounted;
 pub mod names;
 #[doc(hidden)]
 pub mod neighbors;
-#[doc(hidden)]
-pub mod ownership;
 pub mod periodic;
 #[doc(hidden)]
 pub mod recipes;
@@ -63,6 +61,8 @@ pub mod update;
 pub mod volumes;
 
 pub use basic_agent_host::{process, sockets};
+#[doc(hidden)]
+pub use basic_agent_wiring::ownership;
 #[doc(hidden)]
 pub use error::Error;
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::{ConfigErrors, SecretError};
 use basic_agent_control::keys::{KeyFileError, TokenError};
+use basic_agent_wiring::ownership;
 use basic_membership::{IdentityError, NodeId};
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
@@ -75,14 +76,24 @@ impl From<crate::inspect::Error> for Error {
     fn from(error: crate::inspect::Error) -> Self {
         use crate::inspect::Error as Inspection;
         let next = match error {
-            Inspection::File(path, source) => return Self::File(path, source),
-            Inspection::NoSuchOwner { .. } => "create that account, as on the other hosts",
             Inspection::ServerWithoutUnit(_) => "stop it, and start it with systemctl",
             Inspection::ServerWithoutFile(_) => {
                 "start it with a main file in its usual format, such as a Caddyfile"
             }
         };
         refuse(error.to_string(), next)
+    }
+}
+
+impl From<ownership::Error> for Error {
+    fn from(error: ownership::Error) -> Self {
+        match error {
+            ownership::Error::File(path, source) => Self::File(path, source),
+            ownership::Error::NoSuchOwner { .. } => refuse(
+                error.to_string(),
+                "create that account, as on the other hosts",
+            ),
+        }
     }
 }
 

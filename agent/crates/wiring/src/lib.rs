@@ -53,7 +53,11 @@ pub mod locality;
 #[doc(hidden)]
 pub mod maintenance_page;
 mod multiplex;
+#[doc(hidden)]
+pub mod named_file;
 pub mod namesake;
+#[doc(hidden)]
+pub mod ownership;
 #[doc(hidden)]
 pub mod packet_loss;
 pub mod pause;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+pub(crate) use basic_agent_wiring::named_file::NamedFile;
 use basic_os::{atomic, paths};
 use serde::{Deserialize, Serialize};
 
@@ -18,10 +19,6 @@ use crate::public::site::SiteFiles;
 
 /// A node that has missed more changes than this gets a finding about its settings instead.
 const RECORDS_MAX: usize = 64;
-/// A larger file is no script and no key, so it is the operator's to install.
-const FILE_BYTES_MAX: u64 = 256 << 10;
-/// The distribution installs these programs.
-const SYSTEM_TREES: [&str; 6] = ["/bin", "/sbin", "/lib", "/usr/bin", "/usr/sbin", "/usr/lib"];
 
 /// It may hold secrets.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -48,15 +45,6 @@ pub struct Change {
     /// This copy is for the node on which the change was made.
     #[serde(skip)]
     pub(crate) is_own: bool,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct NamedFile {
-    pub(crate) path: PathBuf,
-    pub(crate) text: String,
-    pub(crate) access: NamedAccess,
-    /// It is only an argument of a command, and may be the app's code or data. A node that has one keeps it.
-    pub(crate) is_argument: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -141,36 +129,6 @@ impl Change {
         let (time, random) = id.split_once('-')?;
         u32::from_str_radix(random, 16).ok()?;
         time.parse().ok()
-    }
-}
-
-impl NamedFile {
-    /// `None` unless the path leads to a small text file that is the operator's.
-    fn read(path: PathBuf, is_argument: bool) -> Result<Option<Self>> {
-        if !path.is_absolute()
-            || SYSTEM_TREES.iter().any(|it| path.starts_with(it))
-            || !path.is_file()
-        {
-            return Ok(None);
-        }
-        let metadata = paths::metadata(&path).map_err(about(&path))?;
-        let is_script = !is_argument
-            || matches!(
-                path.extension().and_then(|it| it.to_str()),
-                Some("sh" | "bash" | "py" | "pl" | "rb")
-            );
-        if metadata.len() > FILE_BYTES_MAX || !is_script {
-            return Ok(None);
-        }
-        let Ok(text) = String::from_utf8(paths::read(&path).map_err(about(&path))?) else {
-            return Ok(None);
-        };
-        Ok(Some(Self {
-            text,
-            access: NamedAccess::of(&metadata, &path)?,
-            is_argument,
-            path,
-        }))
     }
 }
 

@@ -1,14 +1,22 @@
 //! The owner and the mode of a file, in a form that another host can apply.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use basic_os::account::{self, Names};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, Result, about};
+type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot use {}", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error("the user {user}, who owns {}, does not exist", .path.display())]
+    NoSuchOwner { user: String, path: PathBuf },
+}
 
 /// Who may use a file or a directory. An account has another number on each host, so they are named.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,4 +70,8 @@ impl NamedAccess {
             }),
         }
     }
+}
+
+pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::File(path.to_owned(), error)
 }
