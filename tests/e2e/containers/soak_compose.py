@@ -138,6 +138,25 @@ def test_a_project_lives_on_three_hosts(boot, name):
     visitors.assert_nothing_lost(new, is_recovered=True)
 
 
+def test_a_project_reaches_the_database_that_a_dump_has_restored(boot):
+    project = PROJECTS["shop"]
+    [host] = boot(1)
+    store, key = f"{SHARED}/dumps", f"{SHARED}/backup.key"
+    host.write(key, "k" * 32, 0o600)
+    start_alone(host, project)
+    host.sh(f"{INIT} --set backup.dir={store} --set backup.key_file={key}")
+    host.start_agent()
+    wait(host.sh, f"ls {store}/*.backup")
+    host.destroy()
+    [new] = boot(1)
+    project.install(new)
+    new.sh(
+        f"basic-agent init --recover {store} --key-file {key} --yes --advertise {new.address}:9400"
+    )
+    new.start_agent()
+    Visitors([new]).assert_nothing_lost(new, is_recovered=True)
+
+
 def test_a_page_takes_about_as_long_as_before(boot):
     """Prints the figure, and checks that the servers have kept the project's options."""
     [host] = boot(1)

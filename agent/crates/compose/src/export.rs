@@ -217,6 +217,11 @@ impl Compose {
         image.id.clone_from(&container.image);
         image.definition = definition(service);
         image.mounts = mounts(server, container);
+        let method = container
+            .config
+            .variables()
+            .find(|(name, value)| *name == "POSTGRES_HOST_AUTH_METHOD" && !value.is_empty());
+        image.host_auth_method = method.map(|(_, value)| value.to_owned());
         let variables = container.config.variables();
         let variables =
             variables.filter(|(name, _)| !OWN_VARIABLES.iter().any(|it| name.starts_with(it)));

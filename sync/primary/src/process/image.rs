@@ -38,6 +38,8 @@ pub struct Image {
     pub definition: String,
     /// The id of a newer image that cannot read the data.
     pub refused: Option<String>,
+    /// The container's `POSTGRES_HOST_AUTH_METHOD`, which is for its entry script, and so not among `variables`.
+    pub host_auth_method: Option<String>,
 }
 
 /// A path of the host, and its place in the image.

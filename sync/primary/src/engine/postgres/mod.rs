@@ -455,7 +455,16 @@ impl Engine for Postgres {
             }
             None => initdb.args(["--auth=trust"]),
         };
-        initdb.run().await.map(drop)
+        let Some(image) = crate::Image::of(&self.program) else {
+            return initdb.run().await.map(drop);
+        };
+        // The image's entry script trusts the container's own socket, and adds a rule for the other containers. The agent's
+        // server has no socket, so the first matters only after `uninstall`. The method md5 also accepts SCRAM.
+        initdb.args(["--auth-local=trust"]).run().await?;
+        let method = image.host_auth_method.as_deref().unwrap_or("md5");
+        let mut rules = paths::read(target.join("pg_hba.conf"))?;
+        rules.extend(format!("\nhost all all all {method}\n").as_bytes());
+        target.write("pg_hba.conf", &rules)
     }
 
     async fn copy(&self, source: Source<'_>, target: &Directory) -> Result<()> {
