@@ -114,7 +114,6 @@ def replace_host(team):
     add_witness(team, survivor)
     token = last_token(type_in(survivor, page.example("basic-agent token")))
     team.install_agent(new)
-    team.install_script(new)
     type_in(new, page.example("join", {"n2": lost.name, "TOKEN": token}))
     team.hosts.append(new)
     team.check("replaced")

@@ -260,6 +260,18 @@ def test_a_recovery_has_the_last_edit_of_a_site(boot, directory):
         assert "rehearsal" in wait(finding, second, "strange-agent")["next"]
 
 
+def test_a_recovery_fails_if_the_site_does_not_work(boot, directory):
+    with live_site(boot, directory, Nginx(), 2) as (internet, (first, second)):
+        back_up(first, second)
+        first.sh("systemctl stop basic-agent")
+        copy_backups(first, second)
+        drop_in(second, "shop", "ExecStart=", "ExecStart=/bin/sleep infinity")
+        assert "the node is ready" not in recover(second, "", code=1)
+        drop_in(second, "shop", f"Environment=GREETER_PORT={GREETER}")
+        second.sh("systemctl restart basic-agent")
+        assert wait(orders, internet, second) == {"before"}
+
+
 def test_an_outdated_standby_site_is_set_up_again(boot, directory):
     with live_site(boot, directory, Nginx(), 2) as (internet, (first, second)):
         back_up(first, second)

@@ -11,6 +11,7 @@ use std::time::Duration;
 use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
 use basic_agent_control::generation::Generation;
 use basic_agent_wiring::choices::{self, Choices, SITE_FILE};
+use basic_agent_wiring::named_file;
 use basic_os::pace;
 use jiff::Timestamp;
 use tokio::sync::watch;
@@ -98,7 +99,12 @@ fn files_of(loaded: &Loaded) -> Vec<PathBuf> {
     let data_dir = &loaded.config.node.data_dir;
     let own = [KEYS_FILE_NAME, VERSION_FILE_NAME, SITE_FILE].map(|it| data_dir.join(it));
     let records = [Installation::file_in, Generation::file_in].map(|file_in| file_in(data_dir));
-    named.chain(own).chain(records).collect()
+    // An argument may also be a job's output, which changes all the time.
+    let commands = named_file::in_commands(loaded).into_iter();
+    let scripts = commands.filter_map(|(path, is_argument)| {
+        (!is_argument || named_file::is_script(&path)).then_some(path)
+    });
+    named.chain(own).chain(records).chain(scripts).collect()
 }
 
 async fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {

@@ -22,6 +22,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use toml_edit::{DocumentMut, Item, Table};
 
+use crate::named_file::{self, NamedFile};
+
 const METHOD: &str = "setup.choices.1";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,6 +58,12 @@ pub struct Choices {
     /// The content of [`SITE_FILE`], if the app has a web server.
     #[doc(hidden)]
     pub site: Option<String>,
+    /// The scripts of deployments and jobs.
+    #[doc(hidden)]
+    pub scripts: Vec<NamedFile>,
+    /// A new node must run `[deploy] update` before its app starts.
+    #[doc(hidden)]
+    pub has_deployed: bool,
 }
 
 /// The file in the data directory in which the agent keeps a copy of its web server's configuration.
@@ -204,6 +212,12 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     };
     Ok(Choices {
         settings: text,
+        scripts: named_file::scripts(loaded),
+        has_deployed: settings
+            .node
+            .data_dir
+            .join(VERSION_FILE_NAME)
+            .try_exists()?,
         site: paths::if_present(fs::read_to_string(settings.node.data_dir.join(SITE_FILE)))?,
         files: (named_files(&mut tables).into_iter().filter_map(copy)).collect(),
         keys: None,

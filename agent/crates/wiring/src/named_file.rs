@@ -1,7 +1,9 @@
 //! A script or a key that a setting names, as it travels to another host.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
+use basic_agent_config::Loaded;
 use basic_os::paths;
 use serde::{Deserialize, Serialize};
 
@@ -31,12 +33,8 @@ impl NamedFile {
             return Ok(None);
         }
         let metadata = paths::metadata(&path).map_err(about(&path))?;
-        let is_script = !is_argument
-            || matches!(
-                path.extension().and_then(|it| it.to_str()),
-                Some("sh" | "bash" | "py" | "pl" | "rb")
-            );
-        if metadata.len() > FILE_BYTES_MAX || !is_script {
+
+        if metadata.len() > FILE_BYTES_MAX || is_argument && !is_script(&path) {
             return Ok(None);
         }
         let Ok(text) = String::from_utf8(paths::read(&path).map_err(about(&path))?) else {
@@ -44,9 +42,66 @@ impl NamedFile {
         };
         Ok(Some(Self {
             text,
-            access: NamedAccess::of(&metadata, &path)?,
+            access: NamedAccess::of_file(&path)?,
             is_argument,
             path,
         }))
     }
+}
+
+impl fmt::Debug for NamedFile {
+    /// The text may be a secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("NamedFile").field(&self.path).finish()
+    }
+}
+
+/// The absolute paths in the commands of deployments and jobs, each with whether it is an argument. What the cluster
+/// replicates is left out, and so are the commands that run in a container.
+pub fn in_commands(loaded: &Loaded) -> Vec<(PathBuf, bool)> {
+    let settings = loaded.settings();
+    let deploy = &loaded.application().deploy;
+    let mut commands = Vec::from_iter(deploy.iter().map(|deploy| deploy.update.words()));
+    if settings.compose.is_none() {
+        commands.extend(deploy.iter().map(|deploy| deploy.migrate.words()));
+        commands.extend(settings.jobs.values().map(|job| job.command.words()));
+    }
+    let words = commands
+        .into_iter()
+        .flat_map(|words| words.iter().enumerate());
+    let paths = words.map(|(index, word)| (PathBuf::from(word), index > 0));
+    let replicated = &settings.directories.paths;
+    paths
+        .filter(|(path, _)| {
+            path.is_absolute() && !replicated.values().any(|top| path.starts_with(top))
+        })
+        .collect()
+}
+
+/// The scripts among [`in_commands`]. Together they stay within the limit for one, because a backup holds them in one
+/// frame with the settings. A new host reports a program that it gets no copy of.
+pub(crate) fn scripts(loaded: &Loaded) -> Vec<NamedFile> {
+    let mut scripts = Vec::<NamedFile>::new();
+    let mut bytes_left = FILE_BYTES_MAX;
+    for (path, is_argument) in in_commands(loaded) {
+        if scripts.iter().any(|script| script.path == path) {
+            continue;
+        }
+        match NamedFile::read(path, is_argument) {
+            Ok(Some(script)) if script.text.len() as u64 <= bytes_left => {
+                bytes_left -= script.text.len() as u64;
+                scripts.push(script);
+            }
+            outcome => tracing::debug!(?outcome, "a file that a command names is not copied"),
+        }
+    }
+    scripts
+}
+
+/// Whether a command's argument is named like a script.
+pub fn is_script(path: &Path) -> bool {
+    matches!(
+        path.extension().and_then(|it| it.to_str()),
+        Some("sh" | "bash" | "py" | "pl" | "rb")
+    )
 }

@@ -8,6 +8,10 @@ use std::{fs, io};
 use basic_os::account::{self, Names};
 use serde::{Deserialize, Serialize};
 
+/// The bits that let the group and all other accounts pass through a directory.
+pub const GROUP_PASSES: u32 = 0o010;
+pub const OTHERS_PASS: u32 = 0o001;
+
 type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +28,7 @@ pub struct NamedAccess {
     user: String,
     group: Option<String>,
     pub mode: u32,
-    /// For a directory of the app's data, the same about each directory above it.
+    /// The same about each directory above it, if those matter.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub above: BTreeMap<PathBuf, NamedAccess>,
 }
@@ -55,6 +59,56 @@ impl NamedAccess {
         Ok(access)
     }
 
+    /// For a file whose copy will be at `path`, and will be no link even if this is one.
+    pub fn of_file(path: &Path) -> Result<Self> {
+        let metadata = path.metadata().map_err(about(path))?;
+        let mut access = Self::of_directory(&metadata, path)?;
+        let target = path.canonicalize().map_err(about(path))?;
+        for parent in target
+            .ancestors()
+            .skip(1)
+            .filter(|parent| !path.starts_with(parent))
+        {
+            access.limit_to(&Self::of(
+                &parent.metadata().map_err(about(parent))?,
+                parent,
+            )?);
+        }
+        Ok(access)
+    }
+
+    /// Whether some accounts cannot pass through this directory.
+    pub fn is_closed(&self) -> bool {
+        self.mode & OTHERS_PASS == 0
+    }
+
+    /// Whether an account can pass through this directory that cannot pass through the `other`.
+    pub fn admits_more_than(&self, other: &Self) -> bool {
+        let has_same_group = other.mode & GROUP_PASSES != 0 && self.group == other.group;
+        let has_other_user = self.user != other.user && self.user != "root";
+        other.is_closed()
+            && (!self.is_closed()
+                || has_other_user
+                || self.mode & GROUP_PASSES != 0 && !has_same_group)
+    }
+
+    /// Gives a file's own mode the protection that it had from a `directory` above it.
+    pub fn limit_to(&mut self, directory: &Self) {
+        if !directory.is_closed() {
+            return;
+        }
+        let admits_group = directory.mode & GROUP_PASSES != 0;
+        let of_others = self.mode & 0o007;
+        if of_others != 0 && directory.user != "root" || !admits_group && self.user != "root" {
+            self.user.clone_from(&directory.user);
+        }
+        self.mode &= if admits_group { 0o770 } else { 0o700 };
+        if admits_group && of_others != 0 && self.group != directory.group {
+            self.group.clone_from(&directory.group);
+            self.mode = (self.mode & 0o700) | (of_others << 3);
+        }
+    }
+
     /// The numbers of the user and the group on this host.
     pub fn resolve(&self, path: &Path) -> Result<(u32, u32)> {
         let group = self.group.as_deref().and_then(|it| Names::groups().id(it));
@@ -74,4 +128,55 @@ impl NamedAccess {
 
 pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |error| Error::File(path.to_owned(), error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A user, a group and a mode.
+    fn access(text: &str) -> NamedAccess {
+        let words = Vec::from_iter(text.split(' '));
+        NamedAccess {
+            user: words[0].to_owned(),
+            group: Some(words[1].to_owned()),
+            mode: u32::from_str_radix(words[2], 8).unwrap(),
+            above: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn a_file_without_its_directory_has_the_same_readers() {
+        for (file, directory, expected) in [
+            ("root root 644", "root root 755", "root root 644"),
+            ("root root 644", "root root 700", "root root 600"),
+            ("shop shop 644", "root root 700", "root shop 600"),
+            ("root root 644", "caddy caddy 700", "caddy root 600"),
+            ("root root 600", "caddy caddy 700", "root root 600"),
+            ("root root 644", "root ssl-cert 710", "root ssl-cert 640"),
+        ] {
+            let mut file = access(file);
+            file.limit_to(&access(directory));
+            assert_eq!(
+                format!("{} {} {:o}", file.user, file.group.unwrap(), file.mode),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_directory_is_compared_by_who_can_pass() {
+        let admits_more = |own| access(own).admits_more_than(&access("root www 750"));
+        assert_eq!(
+            [
+                "root www 755",
+                "root shop 750",
+                "shop www 700",
+                "root www 710",
+                "root root 700"
+            ]
+            .map(admits_more),
+            [true, true, true, false, false]
+        );
+    }
 }

@@ -14,7 +14,22 @@ use crate::front::{Site, apache, caddy, nginx};
 use crate::names::file_name;
 
 /// The directives that name a key, a certificate or a list of passwords.
-const SECRETS: [&str; 17] = [
+const SECRETS: &[&str] = &[
+    "acme_ca_root",
+    "authdbmgroupfile",
+    "authdbmuserfile",
+    "ca_root",
+    "grpc_ssl_certificate",
+    "grpc_ssl_certificate_key",
+    "grpc_ssl_trusted_certificate",
+    "proxy_ssl_certificate",
+    "proxy_ssl_certificate_key",
+    "proxy_ssl_trusted_certificate",
+    "ssl_session_ticket_key",
+    "ssl_stapling_file",
+    "sslproxycacertificatefile",
+    "sslproxymachinecertificatefile",
+    "sslsessionticketkeyfile",
     "ssl_client_certificate",
     "ssl_crl",
     "ssl_password_file",
@@ -212,7 +227,16 @@ impl Configuration {
             // Caddy and HAProxy have the paths among other arguments, and HAProxy also takes a directory.
             if matches!(
                 &*directive.name,
-                "tls" | "trust_pool" | "bind" | "errorfile"
+                "tls"
+                    | "trust_pool"
+                    | "load"
+                    | "cert"
+                    | "key"
+                    | "tls_client_auth"
+                    | "tls_trust_pool"
+                    | "tls_trusted_ca_certs"
+                    | "bind"
+                    | "errorfile"
             ) {
                 for path in directive
                     .words
@@ -229,6 +253,9 @@ impl Configuration {
                 }
             }
         }
+        // Each host's package maintains the system's own list of authorities.
+        paths.remove(Path::new("/etc/ssl/certs/ca-certificates.crt"));
+        paths.remove(Path::new("/etc/pki/tls/certs/ca-bundle.crt"));
         paths
     }
 

@@ -10,6 +10,8 @@ use basic_os::{account, paths};
 use serde::{Deserialize, Serialize};
 
 use super::configuration::{Configuration, HostedSite};
+use super::packaged;
+use super::renewal::{ACME_SH, Renewal};
 use super::rewrite::{self, DROP_IN, certbot};
 use super::server::{Moved, WebServer};
 use crate::front::text::Text;
@@ -34,6 +36,8 @@ pub struct SiteFiles {
     pub roots: BTreeMap<PathBuf, String>,
     /// The replicated directories of certificates, each with its owner.
     pub stores: BTreeMap<PathBuf, String>,
+    #[serde(default)]
+    pub renewal: Renewal,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,6 +79,17 @@ impl SiteFiles {
                 .map(|moved| text.map(|it| rewrite::to_loopback(server.kind, it, is_main, moved)));
             texts.insert(path.to_owned(), rewritten.unwrap_or_else(|| text.clone()));
         }
+        for original in configuration
+            .read
+            .files
+            .keys()
+            .filter_map(|path| packaged::original_of(path))
+        {
+            if !texts.contains_key(&original) {
+                texts
+                    .extend(paths::if_present(Text::read(&original))?.map(|text| (original, text)));
+            }
+        }
         for path in configuration.secrets() {
             // Apache's packages name files that do not exist, for modules that are not loaded.
             let named = |error: io::Error| {
@@ -96,8 +111,7 @@ impl SiteFiles {
                 &path
             };
             files.push(SiteFile {
-                access: NamedAccess::of(&original.metadata()?, original)
-                    .map_err(io::Error::other)?,
+                access: NamedAccess::of_file(original).map_err(io::Error::other)?,
                 defines_site: sites.iter().any(|it| it.file == path),
                 path,
                 text,
@@ -111,13 +125,14 @@ impl SiteFiles {
             modules: configuration.modules(),
             roots: roots(&sites, settings),
             stores: stores(settings)?,
+            renewal: Renewal::gather(settings)?,
         })
     }
 
     /// Takes back the changes with which the server has `moved` to loopback, if it has.
     pub fn returned_from(mut self, moved: Option<Moved>) -> Self {
         let Some(moved) = moved else { return self };
-        self.files.retain(|file| !file.path.ends_with(DROP_IN));
+        self.files.retain(|file| !rewrite::is_agents(&file.path));
         for file in &mut self.files {
             file.text = file
                 .text
@@ -220,8 +235,8 @@ fn stores(settings: &Settings) -> io::Result<BTreeMap<PathBuf, String>> {
     settings
         .directories
         .paths
-        .values()
-        .filter(|it| is_store(it))
-        .map(owned)
+        .iter()
+        .filter(|(name, path)| is_store(path) || name.starts_with(ACME_SH))
+        .map(|(_, path)| owned(path))
         .collect()
 }

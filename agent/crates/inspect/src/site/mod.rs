@@ -3,6 +3,8 @@
 //! - [`server`], [`configuration`]: which web server the host has, and what its files say.
 //! - [`rewrite`]: moves that server's ports in the text of its files, and back. No IO.
 //! - [`files`]: the server's files as they travel to another host.
+//! - [`renewal`]: what the programs that renew its certificates need there.
+//! - [`packaged`]: the copies that spare the files of nginx's package an edit.
 //! - [`listeners`]: the other ports, and which of all addresses work only on one host.
 //! - [`firewall`], [`openings`]: who can reach the site.
 //! - [`rules`], [`helper`]: the kernel's part of passthrough, and the process that has the privilege for it.
@@ -15,6 +17,8 @@ pub mod firewall;
 pub mod helper;
 pub mod listeners;
 pub mod openings;
+pub mod packaged;
+pub mod renewal;
 pub mod rewrite;
 pub mod rules;
 pub mod server;

@@ -7,16 +7,13 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use basic_agent_wiring::ownership::{GROUP_PASSES, OTHERS_PASS};
 use basic_os::paths;
 
 use crate::configure::change::NamedAccess;
 use crate::error::{Result, about};
 use crate::host::Access;
 use crate::steps::{SetAccess, Step};
-
-/// The bits that let the group and all other accounts pass through a directory.
-const GROUP_PASSES: u32 = 0o010;
-const OTHERS_PASS: u32 = 0o001;
 
 /// A directory's user, group and mode.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -54,6 +54,8 @@ pub(crate) struct Intent {
     pub(crate) site_reload: Option<Step>,
     /// The steps that give existing directories the cluster's permissions.
     pub(crate) access: Vec<Step>,
+    /// The steps that copy the scripts of deployments and jobs.
+    pub(crate) scripts: Vec<Step>,
     /// With `--recover`, the steps that fill the node.
     pub(crate) recovery: Vec<Step>,
     pub(crate) service: Option<ServiceIntent>,
@@ -134,6 +136,7 @@ impl Intent {
             node_files: node_files(request, plan, node)?,
             directories: new_directories(request, plan, node),
             access: Vec::new(),
+            scripts: Vec::new(),
             account: plan.account.clone(),
             crontab: crontab.collect(),
             app_units: [plan.service_units.clone(), own_units.unwrap_or_default()].concat(),

@@ -8,9 +8,11 @@
 
 pub(crate) mod access;
 pub(crate) mod checks;
+pub(crate) mod copies;
 pub(crate) mod facts;
 pub(crate) mod host_differences;
 pub(crate) mod intent;
+mod scripts;
 pub(crate) mod sequence;
 mod units;
 pub(crate) mod verify;
@@ -115,6 +117,9 @@ pub fn prepare(
         obstacles.note(intent.follow_access(&node, &survey.directory_access));
         intent.version = survey.version;
     }
+    intent.scripts = obstacles
+        .note(scripts::steps(&request, &node.loaded, output))
+        .unwrap_or_default();
     let facts = Facts::gather(&mut RealHost::default(), &intent)?;
     let sequence = obstacles.note(sequence::plan(&facts, &intent).map_err(Error::from_refusals));
     obstacles.check()?;
@@ -199,8 +204,10 @@ impl Chores {
         }
         if self.goal == Some(Goal::ReadyWithoutApp) {
             output.remark("start the app now; the agent does not launch it");
-        } else if self.goal == Some(Goal::Ready) && self.recovery.is_some() {
-            verify::recovered_app(&node.settings, output)?;
+        } else if self.goal == Some(Goal::Ready)
+            && let Some(recovery) = &self.recovery
+        {
+            verify::recovered_site(&node.settings, recovery, output)?;
         }
         if self.goal.is_some_and(|it| it != Goal::Responding) {
             output.remark("the node is ready; check the cluster with `basic-agent status`");

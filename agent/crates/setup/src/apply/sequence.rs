@@ -94,6 +94,7 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
         );
     }
     steps.extend(intent.access.iter().cloned());
+    steps.extend(intent.scripts.iter().cloned());
     steps.extend(is_new_project.then_some(Step::Task(Task::SetVolumeOwners)));
     let account = intent.account.clone().filter(|it| !it.is_created_at_start);
     steps.extend(account.map(Task::CreateAccount).map(Step::Task));

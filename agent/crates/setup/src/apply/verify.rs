@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::status::Status;
+use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{ProbeMode, Settings};
 use basic_agent_wiring::primary;
 
@@ -129,19 +130,28 @@ pub(crate) fn service(
     }
 }
 
-/// Waits for the app of a recovered node, which starts only once the agent is ready. The restored data must stay in any
-/// case, so an app that does not serve is only a warning.
-pub(crate) fn recovered_app(settings: &Settings, output: &mut dyn Operator) -> Result<()> {
+/// Waits for the site of a recovered node, whose app starts only once the agent is ready. Call it after the commit,
+/// because the restored data must stay even if this fails.
+pub(crate) fn recovered_site(
+    settings: &Settings,
+    recovery: &Recovery,
+    output: &mut dyn Operator,
+) -> Result<()> {
     let client = Client::new(settings)?;
     let began = Instant::now();
     let mut waiting = Waiting::new(began);
-    while let Some(trouble) = app_trouble(&client, settings, false) {
+    while let Some(trouble) = site_trouble(&client, settings)? {
         let trouble = shown(&trouble);
         if began.elapsed() > RECOVERED_APP_MAX {
-            output.remark(&format!(
-                "warning: the data is restored, but {trouble}; `basic-agent logs` has the app's output"
-            ));
-            break;
+            let is_withheld = recovery.purpose == Purpose::Rehearsal && !recovery.with_secrets;
+            let hint = if is_withheld {
+                " A rehearsal gets the app's variables only with --with-secrets."
+            } else {
+                ""
+            };
+            return Err(Error::Failed(format!(
+                "the data is restored, but the site does not work: {trouble}\n  next: `basic-agent status` and `basic-agent logs` show the cause.{hint} The node stays set up, and serves once you have corrected that; `basic-agent token` then lets other hosts join"
+            )));
         } else if waiting.is_report_due(Instant::now()) {
             output.remark(&format!("waiting for the app: {trouble}"));
         }
@@ -223,6 +233,23 @@ fn server_failure(status: &Status) -> Option<&basic_sql::Error> {
     own.problems
         .iter()
         .find(|it| matches!(it.code, Server | Invalid | Unsupported))
+}
+
+/// A health check may pass without the database, and may not go through the web server.
+fn site_trouble(client: &Client, settings: &Settings) -> Result<Option<String>> {
+    if let Some(trouble) = app_trouble(client, settings, false) {
+        return Ok(Some(trouble));
+    }
+    match client.front_page() {
+        // With 501, an app only says that it has no such page.
+        Ok(page) if page.status.is_server_error() && page.status != 501 => Ok(Some(format!(
+            "the app's front page returns {}",
+            page.status
+        ))),
+        // A rehearsal does not run Caddy, which would order certificates.
+        _ if settings.node.is_rehearsal() => Ok(None),
+        _ => crate::public::visits::outage(settings),
+    }
 }
 
 fn app_trouble(client: &Client, settings: &Settings, front_page_works: bool) -> Option<String> {

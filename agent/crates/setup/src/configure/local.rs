@@ -12,11 +12,12 @@ use super::change::{Change, NamedFile, Phase, Records};
 use super::edits::{self, Edit};
 use super::restarts;
 use crate::apply::check_unchanged;
+use crate::apply::copies::Copies;
 use crate::apply::facts::Facts;
 use crate::apply::intent::{NewDirectory, future_owners};
 use crate::error::{Error, Obstacles, Result, about, refuse};
 use crate::host::real::RealHost;
-use crate::host::{Access, Enablement, Host, Work};
+use crate::host::{Enablement, Host, Work};
 use crate::journal::Transaction;
 use crate::node::{self, NewNode};
 use crate::public::install::{self, SiteSteps, Source};
@@ -154,11 +155,17 @@ fn plan(change: &Change) -> Result<Planned> {
     for edit in &changed {
         obstacles.note(check_edit(&mut host, edit, change, &node));
     }
+    let mut copies = Copies::default();
     let mut files = Vec::new();
     for file in &change.files {
         files.extend(
             obstacles
-                .note(copies_of(&mut host, file, change.replaces_files))
+                .note(copies_of(
+                    &mut host,
+                    &mut copies,
+                    file,
+                    change.replaces_files,
+                ))
                 .unwrap_or_default(),
         );
     }
@@ -171,7 +178,7 @@ fn plan(change: &Change) -> Result<Planned> {
         .any(|named| files.iter().any(|it| it.path == Path::new(&named)));
     let mut directories = Vec::new();
     let paths = &node.settings.directories.paths;
-    let mut steps = Vec::new();
+    let mut steps = Vec::from_iter(copies.steps());
     for (path, access) in change
         .owners
         .iter()
@@ -487,7 +494,12 @@ fn check_edit(host: &mut dyn Host, edit: &Edit, change: &Change, node: &NewNode)
 }
 
 /// The files to write so that this host has one that the change names. They stay after `uninstall`, like the original.
-fn copies_of(host: &mut dyn Host, file: &NamedFile, replaces: bool) -> Result<Vec<HostFile>> {
+fn copies_of(
+    host: &mut dyn Host,
+    copies: &mut Copies,
+    file: &NamedFile,
+    replaces: bool,
+) -> Result<Vec<HostFile>> {
     let copy = |path: PathBuf, content, purpose| HostFile {
         content: Content::Whole(content),
         is_nodes: true,
@@ -510,18 +522,7 @@ fn copies_of(host: &mut dyn Host, file: &NamedFile, replaces: bool) -> Result<Ve
         )),
         None => {}
     }
-    let access = Access {
-        mode: file.access.mode,
-        owner: Some(file.access.resolve(&file.path)?),
-    };
-    files.push(copy(
-        file.path.clone(),
-        Saved {
-            text: file.text.clone(),
-            access,
-        },
-        "a copy",
-    ));
+    files.push(copies.of(file)?);
     Ok(files)
 }
 

@@ -4,12 +4,16 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::atomic::directory_of;
+use basic_os::process::is_executable;
+use basic_os::program::Program;
 
 use super::configuration::Configuration;
-use super::rewrite::{self, DROP_IN, certbot};
+use super::rewrite::{self, certbot};
 use super::server::{self, HTTP, HTTPS, Moved, WebServer};
 use super::site::{SiteFile, SiteFiles};
+use crate::apply::copies::Copies;
 use crate::apply::facts::Facts;
 use crate::error::{Error, Obstacles, Refusal, Result, about, refuse};
 use crate::host::real::RealHost;
@@ -47,6 +51,7 @@ pub(crate) struct SiteSteps {
 struct Planner<'a> {
     host: RealHost<'static, 'static>,
     facts: Facts,
+    copies: Copies,
     site: &'a SiteFiles,
     source: Source,
     /// Every host's visitors reach this server, so it needs exactly the cluster's sites.
@@ -61,6 +66,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
     let mut planner = Planner {
         host: RealHost::default(),
         facts: Facts::default(),
+        copies: Copies::default(),
         site,
         source,
         is_whole: site.moved.is_some() || settings.public.is_passthrough(),
@@ -95,6 +101,10 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         for file in &site.files {
             obstacles.note(planner.install(file));
         }
+        // A rehearsal renews nothing, and must not get the credentials for the site's DNS.
+        if source != Source::Own && !settings.node.is_rehearsal() {
+            obstacles.note(planner.prepare_renewals());
+        }
         obstacles.check()?;
     }
     if planner.is_whole {
@@ -106,7 +116,10 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
     if let Some(moved) = site.moved {
         planner.tell_certbot(moved)?;
     }
-    planner.finish(settings)
+    planner.note_packaged_files();
+    let mut steps = planner.finish(settings)?;
+    steps.early.extend(super::acme_sh::steps(settings, source));
+    Ok(steps)
 }
 
 /// An edit without files so far, after which the server checks its settings.
@@ -172,6 +185,67 @@ impl Planner<'_> {
         refusals
     }
 
+    fn prepare_renewals(&mut self) -> Result<()> {
+        let renewal = &self.site.renewal;
+        for file in &renewal.files {
+            self.install(&SiteFile {
+                path: file.path.clone(),
+                text: file.text.clone().into(),
+                access: file.access.clone(),
+                defines_site: false,
+            })?;
+        }
+        for (root, access) in &renewal.web_roots {
+            // What a site serves is the operator's or a deployment's to install.
+            if !self.site.roots.contains_key(root) {
+                self.copies.add_directory(root, access)?;
+            }
+        }
+        let missing = super::renewals::missing(renewal)?.join(", ");
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let what = format!(
+            "this host could not renew the site's certificates, because it lacks {missing}"
+        );
+        // A recovery and a change of the sites must not wait for that.
+        if self.source == (Source::Joining { lacks_code: false }) {
+            return Err(refuse(what, "install that as on the other hosts"));
+        }
+        self.notes.push(what);
+        Ok(())
+    }
+
+    /// Names the edited files that dpkg would ask about in an upgrade.
+    fn note_packaged_files(&mut self) {
+        if self.site.moved.is_none() || self.edit.is_empty() || !is_executable("dpkg-query") {
+            return;
+        }
+        let listed = match Program::new("dpkg-query")
+            .args(["--show", "--showformat=${Conffiles}\n"])
+            .run()
+        {
+            Ok(listed) => listed,
+            Err(error) => {
+                return self.notes.push(format!(
+                    "it is unknown which of the web server's files belong to a package: {error}"
+                ));
+            }
+        };
+        let packaged = listed
+            .lines()
+            .filter_map(|line| line.split_whitespace().next());
+        let edited = Vec::from_iter(packaged.filter(|path| {
+            self.edit
+                .files
+                .iter()
+                .any(|file| file.path == Path::new(path))
+        }));
+        if !edited.is_empty() {
+            self.notes.push(format!("these files of packages change: {}. If a new version changes one too, unattended upgrades hold that package back; upgrade it with `apt-get -o Dpkg::Options::=--force-confold upgrade` then. --public=passthrough edits no file", edited.join(", ")));
+        }
+    }
+
     fn install(&mut self, file: &SiteFile) -> Result<()> {
         let path = &file.path;
         let own = self.read(path)?;
@@ -187,10 +261,7 @@ impl Planner<'_> {
                     "repeat the command when `basic-agent status` is well",
                 ));
             }
-            (None, _) => Access {
-                mode: file.access.mode,
-                owner: Some(file.access.resolve(path)?),
-            },
+            (None, _) => self.copies.place(path, &file.access)?,
             (Some((own, _)), _) if own == file.text || is_replicated => return Ok(()),
             (Some((own, access)), _) => {
                 if !self.is_whole {
@@ -207,10 +278,17 @@ impl Planner<'_> {
                     (None, Some(moved)) => rewrite::to_public(server.kind, text, moved),
                     (None, None) => text.to_owned(),
                 });
-                if moved != file.text && self.source != Source::Own && !path.ends_with(DROP_IN) {
-                    self.write(&self.kept(path), own, access)?;
+                if moved != file.text && self.source != Source::Own && !rewrite::is_agents(path) {
+                    // It may be a key that only its directory has protected.
+                    self.write(&self.kept(path), own, Access::PRIVATE)?;
                 }
-                access
+                let is_private = file.access.mode & 0o004 == 0
+                    || file.access.above.values().any(NamedAccess::is_closed);
+                if is_private && self.source != Source::Own {
+                    self.copies.place(path, &file.access)?
+                } else {
+                    access
+                }
             }
         };
         self.write(path, file.text.clone(), access)
@@ -250,7 +328,12 @@ impl Planner<'_> {
 
     /// Removes the agent's own file, and what certbot was told about the ports on loopback.
     fn forget_proxy(&mut self, own: &Configuration, moved: Moved) -> Result<()> {
-        for path in own.read.files.keys().filter(|path| path.ends_with(DROP_IN)) {
+        for path in own
+            .read
+            .files
+            .keys()
+            .filter(|path| rewrite::is_agents(path))
+        {
             let before = self.read(path)?;
             self.edit.files.push(FileEdit {
                 path: path.clone(),
@@ -280,6 +363,7 @@ impl Planner<'_> {
         let server = &self.site.server;
         let mut steps = SiteSteps {
             notes: self.notes,
+            early: self.copies.steps().collect(),
             ..SiteSteps::default()
         };
         let moved = settings.public.server.iter();
@@ -299,6 +383,10 @@ impl Planner<'_> {
             && !Path::new(crate::systemd::service::CONFIG).exists();
         let is_current = self.edit.is_empty() && (self.source != Source::Own || is_first);
         if is_current && (is_managed || local.iter().all(is_open)) {
+            // A new host has the same files, but may lack a module or a directory that they name.
+            if self.is_whole && matches!(self.source, Source::Joining { .. }) {
+                steps.early.push(Step::EditSite(self.edit));
+            }
             return Ok(steps);
         }
         let holders = server::holders(&[HTTP, HTTPS]).into_iter();
@@ -306,13 +394,13 @@ impl Planner<'_> {
             holders.filter(|(_, it)| server::kind_of(it).is_some() && self.site.moved.is_some());
         let public = Vec::from_iter(BTreeSet::from_iter(held.map(|(port, _)| port)));
         let unit = server.unit.clone();
-        steps.early = vec![
+        steps.early.extend([
             Step::Task(Task::RestoreWebServer {
                 unit: unit.clone(),
                 public,
             }),
             Step::EditSite(self.edit),
-        ];
+        ]);
         // The agent starts the app's own unit anew.
         let is_app = settings.process.unit.as_ref() == Some(&unit);
         let task = match self.site.returned {

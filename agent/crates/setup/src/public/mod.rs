@@ -15,15 +15,18 @@
 //! - `access`: who could reach the site before, so that nobody new can afterwards.
 //! - `differences`, `visits`: whether the site responds as before.
 //! - `install`: the steps that put the server's files on another host.
+//! - `acme_sh`, `renewals`: keep the certificates' renewals working on every writer.
 //! - `former`: the settings that `uninstall` has kept, without these decisions.
 
 pub(crate) mod access;
+mod acme_sh;
 pub(crate) mod decide;
 mod differences;
 pub(crate) mod former;
 pub(crate) mod install;
 pub(crate) mod passthrough;
 pub(crate) mod project;
+mod renewals;
 pub(crate) mod visits;
 pub(crate) mod web;
 

@@ -204,18 +204,22 @@ fn decide_certificates(
         .sites
         .iter()
         .filter_map(|hosted| hosted.certificate.as_ref());
+    let renewed = super::acme_sh::decide(decided, settings, configuration)?;
     for leaf in BTreeSet::from_iter(certificates.map(|files| &files.chain[0])) {
-        if !leaf.starts_with(certbot::DIRECTORY) {
+        if !leaf.starts_with(certbot::DIRECTORY) && !renewed.contains(leaf) {
             decided.notes.push(format!("the certificate {} is copied to the other hosts. After it is replaced on the writer, run `sudo basic-agent configure --public=passthrough` there", leaf.display()));
         }
     }
-    if !has_certbot {
+    if !has_certbot && renewed.is_empty() {
         return Ok(());
     }
     // Its challenges must reach the writer, also where only its own server ever listens on that port.
     decided.include(&PORTS, HTTP, true)?;
     decided.include(&WRITER_PORTS, HTTP, settings.run_on == RunOn::All)?;
-    web::supervise_certbot(decided, settings)
+    if has_certbot {
+        web::supervise_certbot(decided, settings)?;
+    }
+    Ok(())
 }
 
 /// Another host can neither bind this host's address, nor gets connections to it.

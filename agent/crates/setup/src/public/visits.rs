@@ -43,9 +43,7 @@ struct Response {
 
 /// Visits the web ports of the `planned` settings by each of the site's names. What does not work now is left out.
 pub(super) fn survey(planned: &Settings) -> Result<Vec<Visit>> {
-    let own = addresses::outward(planned.peer.advertised(planned.peer.listen).ip());
-    let Some(own) = own.filter(|_| !planned.dismiss.iter().any(|entry| entry == DIFFERENCES))
-    else {
+    let Some(own) = visited_address(planned) else {
         return Ok(Vec::new());
     };
     let public = &planned.public;
@@ -86,6 +84,23 @@ pub(super) fn survey(planned: &Settings) -> Result<Vec<Visit>> {
         }
     }
     Ok(visits)
+}
+
+/// Says so if the site has a web server, and none of its names works. A firewall's limits may shut this host out too.
+pub(crate) fn outage(settings: &Settings) -> Result<Option<String>> {
+    let public = &settings.public;
+    let can_tell = public.web_server().is_some()
+        && !public.names.is_empty()
+        && public.limited.is_empty()
+        && visited_address(settings).is_some();
+    let is_down = can_tell && survey(settings)?.is_empty();
+    Ok(is_down.then(|| "the web server serves none of the site's names".to_owned()))
+}
+
+/// `None` if no visits are to be made.
+fn visited_address(settings: &Settings) -> Option<std::net::Ipv4Addr> {
+    let own = addresses::outward(settings.peer.advertised(settings.peer.listen).ip());
+    own.filter(|_| !settings.dismiss.iter().any(|entry| entry == DIFFERENCES))
 }
 
 /// Fails if a status or a certificate differs from that before.

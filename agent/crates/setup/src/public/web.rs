@@ -86,7 +86,9 @@ pub(super) fn decide(
         terminate(decided, settings, configuration, moved, &pairs)?;
     }
     let site = SiteFiles::gather(configuration, &decided.planned()?, Some(moved));
-    decided.site = Some(site.map_err(|error| refuse(error.to_string(), "correct that"))?);
+    let mut site = site.map_err(|error| refuse(error.to_string(), "correct that"))?;
+    crate::inspect::site::packaged::use_copies(&mut site, configuration);
+    decided.site = Some(site);
     Ok(())
 }
 
@@ -358,7 +360,8 @@ fn terminate(
     let (of_certbot, others): (Vec<&PathBuf>, Vec<_>) = leaves
         .into_iter()
         .partition(|it| it.starts_with(certbot::DIRECTORY));
-    for leaf in others {
+    let renewed = super::acme_sh::decide(decided, settings, configuration)?;
+    for leaf in others.into_iter().filter(|leaf| !renewed.contains(*leaf)) {
         decided.notes.push(format!(
             "the certificate {} is copied to the other hosts, but no program is known that renews it. After you replace it on the writer, run `sudo basic-agent configure --public` there",
             leaf.display()

@@ -9,7 +9,7 @@ use super::{Action, Reason, Role};
 use crate::error::{Result, refuse};
 use crate::host::{Access, DirectoryOwner, Host};
 use crate::inspect::front::text::Text;
-use crate::public::rewrite::{self, DROP_IN, certbot};
+use crate::public::rewrite::{self, certbot};
 use crate::public::server::{Moved, WebServer};
 
 /// Changes a web server's files, and has the server check them.
@@ -172,7 +172,7 @@ impl Action for ReturnPorts {
 
     fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
         let (own, others): (Vec<_>, Vec<_>) =
-            self.files.iter().partition(|it| it.ends_with(DROP_IN));
+            self.files.iter().partition(|it| rewrite::is_agents(it));
         for path in others {
             change(host, path, |it| {
                 rewrite::to_public(self.server.kind, it, self.moved)

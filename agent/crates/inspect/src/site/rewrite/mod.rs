@@ -26,6 +26,11 @@ const SECOND_LOOPBACK: &str = "127.0.0.2";
 /// A replacement for a part of a text.
 type Change = (Range<usize>, String);
 
+/// Whether the agent has written this whole file, so that it goes when the server gets its ports back.
+pub fn is_agents(path: &std::path::Path) -> bool {
+    path.ends_with(DROP_IN) || super::packaged::original_of(path).is_some()
+}
+
 /// `is_main` holds for the server's main file.
 pub fn to_loopback(kind: WebServerKind, text: &str, is_main: bool, moved: Moved) -> String {
     match kind {

@@ -5,6 +5,7 @@ use std::fmt::{Display, Write as _};
 use super::{Change, HEADER, LOOPBACK, SECOND_LOOPBACK, apply, moved_address, public_address};
 use crate::front::directives::{Directive, flatten};
 use crate::front::nginx::parse;
+use crate::site::packaged::SUFFIX;
 use crate::site::server::Moved;
 
 /// nginx's variables that describe the proxy's connection, and not the client's. The agent's file defines each again
@@ -59,6 +60,9 @@ pub(super) fn to_public(text: &str, moved: Moved) -> String {
     let mut changes = Vec::new();
     for directive in of_http(&tree) {
         match (&*directive.name, &directive.spans[..]) {
+            ("include", [span]) if directive.word(0).ends_with(SUFFIX) => {
+                changes.push((span.clone(), text[span.clone()].replace(SUFFIX, "")));
+            }
             ("listen", [span, ..]) => {
                 // A socket for both families has got the first loopback address.
                 let is_ipv6 = directive
@@ -85,6 +89,23 @@ pub(super) fn to_public(text: &str, moved: Moved) -> String {
         }
     }
     apply(text, changes)
+}
+
+/// Makes the `include` directives for the files that have a copy name that.
+pub(in crate::site) fn include_copies(text: &str, has_copy: impl Fn(&str) -> bool) -> String {
+    let tree = parse(text);
+    let includes = of_http(&tree)
+        .into_iter()
+        .filter(|directive| directive.name == "include" && has_copy(directive.word(0)));
+    let change = |directive: &Directive| {
+        let span = directive.spans.first()?;
+        let name = directive.word(0);
+        Some((
+            span.clone(),
+            text[span.clone()].replace(name, &format!("{name}{SUFFIX}")),
+        ))
+    };
+    apply(text, includes.filter_map(change).collect())
 }
 
 /// The agent's own file. `has` tells whether the other files have a directive for all sites, which must not be repeated.

@@ -21,6 +21,8 @@ use tracing::debug;
 use crate::front::text::Text;
 use crate::site::configuration::{CertificateFiles, Configuration};
 use crate::site::files::{SiteFiles, leads_to_app};
+use crate::site::packaged;
+use crate::site::renewal::Renewal;
 use crate::site::server::{HTTP, HTTPS, Moved, WebServer};
 
 /// How often a node without a known web server looks for one, if systemd sends no signals.
@@ -76,6 +78,8 @@ struct Seen {
     configuration: Option<Arc<Configuration>>,
     /// Why the files cannot be used, and since when.
     problem: Option<(String, Instant)>,
+    /// The package's files that have changed since they were copied.
+    outdated: Vec<PathBuf>,
 }
 
 #[derive(PartialEq)]
@@ -144,6 +148,12 @@ impl ServerWatch {
         let stamped = |path: PathBuf| (path.clone(), Stamp::of(&path));
         work.stamps = watched
             .chain(configuration.secrets())
+            .chain(Renewal::sources(&self.settings))
+            .chain(
+                read.files
+                    .keys()
+                    .filter_map(|path| packaged::original_of(path)),
+            )
             .chain(self.of_caddy())
             .map(stamped)
             .collect();
@@ -158,6 +168,9 @@ impl ServerWatch {
             .keep_copy(&configuration, moved)
             .map_err(|it| it.to_string());
         let problem = presenting.and(copying).err();
+        let outdated = moved.map_or(Vec::new(), |moved| {
+            packaged::outdated(&configuration, moved)
+        });
         debug!(?problem, "read the web server's files");
         let mut seen = self.seen.lock();
         let since = seen
@@ -169,6 +182,7 @@ impl ServerWatch {
             .filter(|_| self.settings.public.web_server().is_some())
             .map(|it| (it, since));
         seen.configuration = Some(configuration);
+        seen.outdated = outdated;
     }
 
     /// certbot reloads only the writer's server. Another node's would go on presenting the old certificate until it expires.
@@ -269,6 +283,11 @@ impl ServerWatch {
             Finding::warning(Kind::SiteUnreadable, format!("the agent on {node} cannot use the files of {name}"))
                 .cause(cause)
                 .next("correct that file, or the web server may fail at its next start. Meanwhile the proxy presents the certificates that it had before")
+        }));
+        findings.extend(seen.outdated.first().map(|file| {
+            Finding::warning(Kind::SiteUnreadable, format!("a change of {} on {node} has no effect yet", file.display()))
+                .cause("the sites include the agent's copy of that file, and an edit or an upgrade has changed one of the two")
+                .next("make the change in the original on the writer, and run `sudo basic-agent configure --public` there")
         }));
         findings.extend(configuration.public_listens().first().filter(|_| self.settings.public.server.is_some()).map(|(port, listen)| {
             Finding::warning(Kind::PortTaken, format!("{name} on {node} is configured for port {port}, which belongs to the proxy"))

@@ -1,0 +1,244 @@
+//! What certbot and acme.sh need outside their own directories. Without it, a renewal fails on another writer, and only
+//! weeks after the failover.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use basic_agent_config::Settings;
+use basic_agent_wiring::named_file::{self, NamedFile};
+use basic_os::paths;
+use basic_os::process::is_executable;
+use serde::{Deserialize, Serialize};
+
+use super::rewrite::certbot;
+use crate::front::text::Text;
+use crate::ownership::NamedAccess;
+use crate::roots::matching;
+
+/// The name of acme.sh's job, and of its home among the directories. Those of its installed certificates begin with it.
+pub const ACME_SH: &str = "acme-sh";
+
+/// It holds credentials.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Renewal {
+    /// The hooks' scripts, and the credentials for DNS providers.
+    pub files: Vec<NamedFile>,
+    /// The hooks' programs that cannot be copied.
+    pub programs: BTreeSet<String>,
+    /// certbot's plugins.
+    pub plugins: BTreeSet<String>,
+    /// The directories into which the challenges are written.
+    pub web_roots: BTreeMap<PathBuf, NamedAccess>,
+}
+
+/// What the clients' settings name.
+#[derive(Debug, Default)]
+struct Named {
+    /// The files of those settings, and the directories that may get more.
+    sources: Vec<PathBuf>,
+    commands: Vec<String>,
+    credentials: BTreeSet<PathBuf>,
+    plugins: BTreeSet<String>,
+    web_roots: BTreeSet<PathBuf>,
+}
+
+impl Renewal {
+    /// What this host lacks too is left out, because no other host would be worse for it.
+    pub(super) fn gather(settings: &Settings) -> io::Result<Self> {
+        let named = Named::read(settings)?;
+        let is_local = |path: &Path| {
+            path.is_absolute()
+                && !settings
+                    .directories
+                    .paths
+                    .values()
+                    .any(|top| path.starts_with(top))
+        };
+        let mut this = Self::default();
+        for path in named.files().into_iter().filter(|path| is_local(path)) {
+            let name = path.display().to_string();
+            match NamedFile::read(path, false).map_err(io::Error::other)? {
+                Some(file) => this.files.push(file),
+                None => this.programs.extend(is_executable(&name).then_some(name)),
+            }
+        }
+        for root in named.web_roots.into_iter().filter(|root| is_local(root)) {
+            if let Some(metadata) = paths::if_present(root.metadata())? {
+                let access =
+                    NamedAccess::of_directory(&metadata, &root).map_err(io::Error::other)?;
+                this.web_roots.insert(root, access);
+            }
+        }
+        Ok(Self {
+            plugins: named.plugins,
+            ..this
+        })
+    }
+
+    /// The paths whose change can change the result of [`Self::gather`], which also reports any error.
+    pub(super) fn sources(settings: &Settings) -> Vec<PathBuf> {
+        Named::read(settings).map_or(Vec::new(), |named| {
+            named.files().into_iter().chain(named.sources).collect()
+        })
+    }
+}
+
+impl Named {
+    fn read(settings: &Settings) -> io::Result<Self> {
+        let mut this = Self::default();
+        let directories = &settings.directories.paths;
+        let certbot = Path::new(certbot::DIRECTORY);
+        let mut patterns = Vec::new();
+        if directories.values().any(|path| path == certbot) {
+            patterns.extend([
+                certbot.join("renewal/*.conf"),
+                certbot.join(certbot::OPTIONS),
+            ]);
+            this.sources.push(certbot.join(certbot::RENEWALS));
+            this.sources
+                .extend(matching(&certbot.join("renewal-hooks/*")));
+            // A hook there may be a link to a script elsewhere.
+            for hook in matching(&certbot.join("renewal-hooks/*/*")) {
+                this.commands.extend(
+                    paths::if_present(hook.canonicalize())?
+                        .map(|script| script.display().to_string()),
+                );
+            }
+        }
+        if let Some(home) = directories.get(ACME_SH) {
+            patterns.push(home.join("*/*.conf"));
+            this.sources.push(home.clone());
+            this.commands.extend(
+                settings
+                    .jobs
+                    .get(ACME_SH)
+                    .and_then(|job| job.command.words().last().cloned()),
+            );
+        }
+        for file in patterns.iter().flat_map(|pattern| matching(pattern)) {
+            if let Some(content) = paths::if_present(Text::read(&file))? {
+                this.add(&content.text);
+            }
+            this.sources.push(file);
+        }
+        Ok(this)
+    }
+
+    fn add(&mut self, text: &str) {
+        for (key, value) in assignments(text) {
+            let key = key.replace('-', "_");
+            if key.ends_with("_hook") || key.ends_with("Hook") || key == "Le_ReloadCmd" {
+                self.commands.push(value);
+            } else if key.ends_with("_credentials") {
+                self.credentials.insert(value.into());
+            } else if matches!(&*key, "authenticator" | "installer") && value != "None" {
+                self.plugins.insert(value);
+            } else if matches!(&*key, "webroot_path" | "Le_Webroot") || key.contains('.') {
+                // A key with a dot is a domain in certbot's `webroot_map`.
+                let roots = value
+                    .split(',')
+                    .map(str::trim)
+                    .filter(|root| root.starts_with('/'));
+                self.web_roots.extend(roots.map(PathBuf::from));
+            }
+        }
+    }
+
+    /// The credentials, and the programs in the commands. Any other path in a command may be its output.
+    fn files(&self) -> BTreeSet<PathBuf> {
+        let mut files = self.credentials.clone();
+        for command in self
+            .commands
+            .iter()
+            .flat_map(|line| line.split([';', '&', '|', '\n']))
+        {
+            let words = words(command);
+            let own = words.first().map(|name| {
+                ["/usr/local/sbin", "/usr/local/bin"].map(|top| Path::new(top).join(name))
+            });
+            let paths = words
+                .iter()
+                .map(PathBuf::from)
+                .chain(own.into_iter().flatten());
+            files.extend(paths.filter(|path| {
+                path.is_absolute()
+                    && (named_file::is_script(path) || is_executable(&path.to_string_lossy()))
+            }));
+        }
+        files
+    }
+}
+
+/// The lines `KEY = VALUE` of either client's settings. acme.sh encodes its hooks.
+pub fn assignments(text: &str) -> impl Iterator<Item = (&str, String)> {
+    let decode = |value: &str| {
+        let encoded = value
+            .strip_prefix("__ACME_BASE64__START_")?
+            .strip_suffix("__ACME_BASE64__END_")?;
+        String::from_utf8(STANDARD.decode(encoded).ok()?).ok()
+    };
+    text.lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .filter_map(move |line| {
+            let (key, value) = line.split_once('=')?;
+            let value = value.trim().trim_matches(['\'', '"']);
+            (!value.is_empty()).then(|| {
+                (
+                    key.trim(),
+                    decode(value).unwrap_or_else(|| value.to_owned()),
+                )
+            })
+        })
+}
+
+/// The words of a shell command without their quotes. A path with a space is not recognised.
+pub fn words(command: &str) -> Vec<String> {
+    command
+        .split_whitespace()
+        .map(|word| word.replace(['\'', '"'], ""))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hooks_credentials_plugins_and_web_roots_are_found() {
+        let mut named = Named::default();
+        named.add(
+            &[
+                "authenticator = dns-cloudflare",
+                "installer = None",
+                "dns_cloudflare_credentials = /root/dns.ini",
+                "# pre_hook = /opt/old.sh",
+                "deploy-hook = \"/opt/a.sh >> /var/log/hook; python3 /opt/b.py\"",
+                "webroot_path = /srv/a,",
+                "[[webroot_map]]",
+                "b.test = /srv/b",
+            ]
+            .join("\n"),
+        );
+        named.add(&format!(
+            "Le_Webroot='dns_cf,/srv/c'\nLe_ReloadCmd='__ACME_BASE64__START_{}__ACME_BASE64__END_'",
+            STANDARD.encode("/opt/c.sh")
+        ));
+        let mut files = named.files();
+        files.retain(|file| !file.ends_with("python3"));
+        assert_eq!(
+            files,
+            ["/opt/a.sh", "/opt/b.py", "/opt/c.sh", "/root/dns.ini"]
+                .map(PathBuf::from)
+                .into()
+        );
+        assert_eq!(named.plugins, ["dns-cloudflare".to_owned()].into());
+        assert_eq!(
+            named.web_roots,
+            ["/srv/a", "/srv/b", "/srv/c"].map(PathBuf::from).into()
+        );
+    }
+}
