@@ -11,7 +11,7 @@
 //! - `position`, `status`, `view`, `report`: what the nodes have, and what follows from it. No IO.
 //! - `handover`, `restarts`, `terms`, `profile`: the view's rules for a planned change of writer, for several
 //!   restarts, for repeated failovers, and for the settings. No IO.
-//! - `process`, `server`, `files`, `checkpoint`: start the server, and restart it.
+//! - `process`, `server`, `files`, `growing_logs`, `checkpoint`: start the server, and restart it.
 //! - `session`, `reconciler`, `settings`, `scripts`: observe the server, and bring it to the view's goal.
 //! - `peers`, `relay`, `outside`: the connections to other agents, and those of clients.
 //! - `client`, `snapshot`, `checks`: backups, restores, and what commands do without an agent.
@@ -20,6 +20,7 @@ mod checkpoint;
 mod checks;
 mod client;
 mod files;
+mod growing_logs;
 mod handover;
 mod outside;
 mod peers;

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::checkpoint::Checkpoint;
+use super::growing_logs::{GrowingLogs, REWRITE_FIELDS};
 use super::handover::Stage;
 use super::position::{Mark, Position, Stored};
 use super::profile::Profile;
@@ -39,6 +40,7 @@ pub(super) struct Reconciler<'a> {
     /// The port through which the server replicates.
     port: String,
     next_check: Instant,
+    logs: GrowingLogs,
     /// The position at which the server's own data was saved.
     saved: Option<Position>,
     /// The server has had a replication backlog.
@@ -64,6 +66,7 @@ impl<'a> Reconciler<'a> {
             stored,
             port: port.to_string(),
             next_check: Instant::now(),
+            logs: GrowingLogs::default(),
             saved: None,
             had_backlog: false,
             checkpoint: None,
@@ -223,14 +226,16 @@ impl<'a> Reconciler<'a> {
         let users = blake3::hash(users.as_bytes());
         let product = info.server();
         let directory = self.directory.clone();
+        let mut known = self.logs.clone();
         let checking = blocking(move || {
-            match super::files::growing_logs(&directory) {
+            match known.find(&directory, REWRITE_FIELDS.map(|field| info.number(field))) {
                 Ok(logs) => logs.iter().for_each(|log| directory.reserve_space(log)),
                 Err(error) => tracing::debug!(%error, "cannot list Redis's append-only files"),
             }
-            server::warnings(&directory, &info)
+            (server::warnings(&directory, &info), known)
         });
-        let mut warnings = checking.await?;
+        let (mut warnings, known) = checking.await?;
+        self.logs = known;
         warnings.extend(self.keeper.warnings());
         if self.redis.0.remote_clients.available_permits() == 0 {
             let message = "it has as many connections from other nodes as it allows, and refuses further ones";
