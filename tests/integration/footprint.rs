@@ -16,8 +16,8 @@ use crate::support::{LIMIT, agent};
 /// The limit on an idle agent's heap and stacks. It excludes code, which is several times larger in
 /// a debug build.
 const ANONYMOUS_MAX: u64 = 24 << 20;
-/// An idle agent's timers and heartbeats wake it about 240 times a second.
-const WAKE_UPS_MAX: u64 = 320;
+/// An idle agent's timers and heartbeats wake it 70 to 100 times a second.
+const WAKE_UPS_MAX: u64 = 150;
 /// How long the idle agents are measured.
 const WATCHED: Duration = Duration::from_secs(10);
 

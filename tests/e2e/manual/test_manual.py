@@ -17,6 +17,7 @@ from harness.servers.authority import Authority
 from harness.servers.bucket import Bucket
 from harness.servers.providers import Hetzner
 from harness.servers.receivers import Receiver
+from harness.steps.idle import check_idle_minute
 from harness.support import SCRIPTS, run
 from manual import first_day, later
 from manual.team import Team
@@ -166,6 +167,8 @@ def test_a_team_follows_the_manual(boot, bucket, authority, mocks):
     first_day.deploy(team)
     first_day.back_up(team)
     first_day.set_up_alerts(team)
+    team.wait_well()
+    check_idle_minute(team.hosts, "/srv/shop")
     later.roll_back(team)
     first_day.add_https(team)
     later.change_address(team)
