@@ -2,12 +2,13 @@
 //!
 //! Begin a [`Validity`] before observing, and tell it what the result depends on. Observe again once it has ended.
 //!
-//! - `units`: systemd's signals, over D-Bus.
+//! - `units`: systemd's signals, which `bus` receives.
 //! - `paths`: the kernel's, by inotify.
 //!
 //! Some changes have no signal, such as those on a network file system. So every validity also ends at the next
 //! *safety poll*, which comes at one moment for the whole process.
 
+mod bus;
 #[cfg(target_os = "linux")]
 mod paths;
 mod units;

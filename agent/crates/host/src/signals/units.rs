@@ -5,18 +5,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;
-use std::os::unix::net::UnixStream;
 use std::sync::{LazyLock, Once};
 use std::thread;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
 use tokio::sync::watch;
 use tracing::{debug, warn};
-use zbus::connection::Builder;
-use zbus::{Message, Variant};
 
-const SOCKET: &str = "/run/systemd/private";
+use super::bus::{self, Signal, State};
+
 /// systemd closes the connection when an upgrade executes it anew.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// Transient units come and go without end.
@@ -33,13 +30,6 @@ pub(super) struct Signals {
     started_or_stopped: u64,
     /// The state and the last change of each unit, by its path on the bus.
     units: HashMap<String, (State, u64)>,
-}
-
-#[derive(Debug, PartialEq)]
-struct State {
-    is_active: bool,
-    /// When it was entered. That is 0 for a unit that systemd has only just loaded.
-    since: u64,
 }
 
 /// The first call starts the listener.
@@ -71,9 +61,8 @@ pub(super) fn bus_path(unit: &str) -> String {
 fn keep_listening(signals: &watch::Sender<Signals>) {
     let mut backoff = RETRY_MIN;
     loop {
-        let outcome = crate::block_on(listen(signals));
-        debug!(
-            ?outcome,
+        let Err(error) = listen(signals);
+        debug!(%error,
             "systemd sends no signals, so its units are polled"
         );
         let was_connected = signals.send_if_modified(|it| std::mem::take(&mut it.is_connected));
@@ -86,48 +75,21 @@ fn keep_listening(signals: &watch::Sender<Signals>) {
     }
 }
 
-async fn listen(signals: &watch::Sender<Signals>) -> zbus::Result<()> {
-    let socket = UnixStream::connect(SOCKET)?;
-    let mut messages = Builder::unix_stream(socket)
-        .p2p()
-        .build_message_stream()
-        .await?;
+fn listen(signals: &watch::Sender<Signals>) -> std::io::Result<std::convert::Infallible> {
+    let mut socket = bus::connect()?;
     signals.send_modify(|it| {
         it.is_connected = true;
         it.note_reload();
     });
-    while let Some(message) = messages.try_next().await? {
-        let header = message.header();
-        match (header.member().map(|it| it.as_str()), header.path()) {
-            (Some("Reloading" | "UnitFilesChanged"), _) => {
-                signals.send_modify(Signals::note_reload);
+    loop {
+        match bus::receive(&mut socket)? {
+            Signal::Reload => signals.send_modify(Signals::note_reload),
+            Signal::Unit(path, state) => {
+                drop(signals.send_if_modified(|it| it.note_state(&path, state)))
             }
-            (Some("PropertiesChanged"), Some(path)) => {
-                if let Some(state) = state_in(&message)? {
-                    signals.send_if_modified(|it| it.note_state(path.as_str(), state));
-                }
-            }
-            _ => {}
+            Signal::Other => {}
         }
     }
-    Ok(())
-}
-
-/// `None` for the properties of a job, or those that only one type of unit has.
-fn state_in(message: &Message) -> zbus::Result<Option<State>> {
-    let body = message.body();
-    let (_interface, changed, _invalidated): (&str, HashMap<&str, Variant<'_>>, Vec<&str>) =
-        body.deserialize()?;
-    let Some((state, since)) = changed
-        .get("ActiveState")
-        .zip(changed.get("StateChangeTimestampMonotonic"))
-    else {
-        return Ok(None);
-    };
-    Ok(Some(State {
-        is_active: state.downcast_ref::<&str>()? == "active",
-        since: since.downcast_ref()?,
-    }))
 }
 
 impl Signals {
