@@ -9,8 +9,10 @@ use std::{io, panic, thread};
 
 use crate::account::Account;
 
-/// How long an account's groups are remembered. A look-up starts two programs.
-const LIFETIME: Duration = Duration::from_secs(60);
+/// How often remembered groups are checked against the times of these files. A look-up starts two programs, so a change
+/// in a directory service shows only at the safety poll.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
 const REMEMBERED_MAX: usize = 256;
 /// The group of a user number that has no account.
 const NO_GROUP: u32 = 65534;
@@ -26,6 +28,21 @@ pub(crate) struct Credentials {
 struct Remembered {
     credentials: Option<Credentials>,
     since: Instant,
+    checked: Instant,
+    file_times: [Option<std::time::SystemTime>; 2],
+}
+
+impl Remembered {
+    fn is_current(&mut self) -> bool {
+        if self.checked.elapsed() >= CHECK_INTERVAL && self.file_times == file_times() {
+            self.checked = Instant::now();
+        }
+        self.checked.elapsed() < CHECK_INTERVAL && self.since.elapsed() < crate::unit::SAFETY_POLL
+    }
+}
+
+fn file_times() -> [Option<std::time::SystemTime>; 2] {
+    FILES.map(|path| std::fs::metadata(path).ok()?.modified().ok())
 }
 
 impl Credentials {
@@ -44,14 +61,16 @@ impl Credentials {
     pub(crate) fn of(user: u32) -> Option<Self> {
         static KNOWN: Mutex<BTreeMap<u32, Remembered>> = Mutex::new(BTreeMap::new());
         let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(it) = known()
-            .get(&user)
-            .filter(|it| it.since.elapsed() < LIFETIME)
+        if let Some(it) = known().get_mut(&user)
+            && it.is_current()
         {
             return it.credentials.clone();
         }
+        let times_before = file_times();
         let account = Account::find(&user.to_string()).ok().flatten();
         let found = account.and_then(|account| Self::find(&account).ok());
+        // A look-up that has found nothing may have failed, so it is repeated at the next check.
+        let file_times = times_before.map(|time| time.filter(|_| found.is_some()));
         let credentials = found.unwrap_or(Self {
             user,
             group: NO_GROUP,
@@ -65,6 +84,8 @@ impl Credentials {
         let remembered = Remembered {
             credentials: credentials.clone(),
             since: Instant::now(),
+            checked: Instant::now(),
+            file_times,
         };
         known.insert(user, remembered);
         credentials

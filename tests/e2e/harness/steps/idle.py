@@ -11,6 +11,8 @@ from harness.support import Process, wait
 
 SECONDS = 60
 PROGRAMS_MAX = 2
+# The agents look at the operator's last change within this time, and are not idle until then.
+SETTLE_SECONDS = 25
 
 
 def agent_processes(machine):
@@ -60,6 +62,7 @@ def excesses(machine, log, app):
 
 
 def check_idle_minute(machines, app):
+    time.sleep(SETTLE_SECONDS)
     found = [
         f"{machine.name}: {excess}"
         for machine, log in zip(machines, trace(machines), strict=True)
