@@ -22,9 +22,10 @@ pub mod snapshot;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_config::Loaded;
+use basic_agent_config::{Loaded, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::rpc::Rpc;
+use basic_agent_rollout::files::Files;
 use basic_agent_wiring::writer::Writer;
 
 pub use error::Error;
@@ -40,9 +41,21 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Parts {
     pub settings: tokio::sync::watch::Receiver<Loaded>,
     pub rpc: Rpc,
+    pub files: Files,
     pub writer: Writer,
     pub conditions: Conditions,
     pub deployments: Arc<dyn Deployments>,
+}
+
+impl Parts {
+/// The settings in force. `--detect` lists the app's settings files in `[files]`, but nothing delivers one until an
+/// operator stores a version of it. Until then it is a file like any other, and is left out of that table here.
+fn settings(&self) -> Settings {
+let mut loaded = self.settings.borrow().clone();
+let delivered = self.files.managed_paths();
+loaded.config.files.retain(|_, file| delivered.contains(&file.path));
+loaded.settings()
+}
 }
 
 /// What this crate needs to know of `basic-agent deploy`, which changes the same files.

@@ -131,7 +131,7 @@ impl Places {
         for program in others {
             places
                 .files
-                .extend(program.files().into_iter().filter(|path| {
+                .extend(program.files().into_iter().chain(program.missing_files()).filter(|path| {
                     !(is_apps(path) && (names::is_code(path) || names::is_edited(path)))
                 }));
             places.directories.extend(

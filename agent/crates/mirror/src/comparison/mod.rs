@@ -124,7 +124,7 @@ impl Comparison {
     }
 
     async fn describe(&self) -> Result<Validity> {
-        let settings = self.parts.settings.borrow().settings();
+        let settings = self.parts.settings();
         let mut validity = Validity::begin(SAFETY_POLL);
         validity.follow_unit_files();
         let (description, validity) = blocking(move || {
@@ -194,7 +194,9 @@ impl Comparison {
     }
 
     fn judge(&self) -> Verdict {
-        let dismissed = self.parts.settings.borrow().application().dismiss.clone();
+let mut dismissed = self.parts.settings.borrow().application().dismiss.clone();
+// A gray release makes a shared file differ on purpose.
+dismissed.extend(self.parts.files.managed_paths().iter().map(|path| path.display().to_string()));
         let reference = self
             .writer()
             .unwrap_or_else(|| self.verdict.lock().reference.clone());

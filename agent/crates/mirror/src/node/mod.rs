@@ -324,7 +324,7 @@ impl Mirror {
     }
 
     fn settings(&self) -> Settings {
-        self.parts.settings.borrow().settings()
+        self.parts.settings()
     }
 
     fn cluster(&self) -> &Cluster {
