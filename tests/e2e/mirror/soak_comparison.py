@@ -2,7 +2,7 @@
 
 from harness.steps.systemd import detect, init, set_up, wait_writer
 from harness.support import parallel, wait
-from mirror.servers import STORE, findings, install_local_package, install_shop, wait_settled
+from mirror.servers import STORE, findings, get, install_local_package, install_shop, wait_settled
 
 
 def test_an_incomplete_host_is_reported_and_passed_over(hosts):
@@ -23,7 +23,7 @@ def test_an_incomplete_host_is_reported_and_passed_over(hosts):
     poor.sh("ln -sf /usr/share/zoneinfo/UTC /etc/localtime")
     set_up(whole, detect(whole, f"join {token}"))
     wait_settled(cluster, "host-differs")
-    wait(lambda: "its host lacks the package" in first.sh("basic-agent status --json || true"))
+    wait(lambda: "its host lacks the package" in get(first, ":9401/v1/safety"))
     assert "thumbnails" in first.sh(f"! basic-agent handover {poor.name} 2>&1")
     first.destroy()
     assert wait_writer([poor, whole], "shop") is whole
