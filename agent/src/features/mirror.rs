@@ -22,7 +22,7 @@ pub(super) fn start(
     let parts = Parts {
         settings: context.reloader.loaded(),
         rpc: context.core.rpc.clone(),
-files: context.files.clone(),
+        files: context.files.clone(),
         writer: context.roles.writer.clone(),
         conditions: context.core.conditions.clone(),
         deployments: context.deployments.clone(),

@@ -101,7 +101,13 @@ impl Blueprint {
             .values()
             .map(PathBuf::as_path)
             .chain(settings.database.sqlite_file().and_then(Path::parent))
-.chain(settings.database.server().map(|server| server.data_dir.as_path())).chain(settings.redis.iter().map(|redis| redis.data_dir.as_path()));
+            .chain(
+                settings
+                    .database
+                    .server()
+                    .map(|server| server.data_dir.as_path()),
+            )
+            .chain(settings.redis.iter().map(|redis| redis.data_dir.as_path()));
         let mut directories = Scope {
             directories: data.filter_map(|path| path.canonicalize().ok()).collect(),
             ..Scope::default()

@@ -48,14 +48,17 @@ pub struct Parts {
 }
 
 impl Parts {
-/// The settings in force. `--detect` lists the app's settings files in `[files]`, but nothing delivers one until an
-/// operator stores a version of it. Until then it is a file like any other, and is left out of that table here.
-fn settings(&self) -> Settings {
-let mut loaded = self.settings.borrow().clone();
-let delivered = self.files.managed_paths();
-loaded.config.files.retain(|_, file| delivered.contains(&file.path));
-loaded.settings()
-}
+    /// The settings in force. `--detect` lists the app's settings files in `[files]`, but nothing delivers one until an
+    /// operator stores a version of it. Until then it is a file like any other, and is left out of that table here.
+    fn settings(&self) -> Settings {
+        let mut loaded = self.settings.borrow().clone();
+        let delivered = self.files.managed_paths();
+        loaded
+            .config
+            .files
+            .retain(|_, file| delivered.contains(&file.path));
+        loaded.settings()
+    }
 }
 
 /// What this crate needs to know of `basic-agent deploy`, which changes the same files.

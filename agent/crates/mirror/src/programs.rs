@@ -173,9 +173,22 @@ impl Program {
     /// The programs, scripts and settings files that it names, and that this host lacks.
     pub(crate) fn missing_files(&self) -> impl Iterator<Item = PathBuf> {
         let base = self.directory.as_deref().unwrap_or("/".as_ref());
-        let is_input = |(position, path): &(usize, PathBuf)| *position == 0 || names::is_code(path) || is_settings(path) || path.starts_with("/usr/local");
-        let named = self.words.iter().map(move |word| normalized(&base.join(word))).enumerate().filter(is_input).map(|(_, path)| path);
-        named.chain(self.environment_files.iter().cloned()).filter(|path| !is_packaged(path) && !path.exists())
+        let is_input = |(position, path): &(usize, PathBuf)| {
+            *position == 0
+                || names::is_code(path)
+                || is_settings(path)
+                || path.starts_with("/usr/local")
+        };
+        let named = self
+            .words
+            .iter()
+            .map(move |word| normalized(&base.join(word)))
+            .enumerate()
+            .filter(is_input)
+            .map(|(_, path)| path);
+        named
+            .chain(self.environment_files.iter().cloned())
+            .filter(|path| !is_packaged(path) && !path.exists())
     }
 
     /// The existing directories in which it may look for its settings.
@@ -311,8 +324,8 @@ mod tests {
             (program.user.as_deref(), program.group),
             (Some("duo"), None)
         );
-    let script = top.path().join(inputs[1]);
-fs::remove_file(&script).unwrap();
-assert_eq!(Vec::from_iter(program.missing_files()), [script]);
-}
+        let script = top.path().join(inputs[1]);
+        fs::remove_file(&script).unwrap();
+        assert_eq!(Vec::from_iter(program.missing_files()), [script]);
+    }
 }

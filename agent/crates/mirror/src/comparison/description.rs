@@ -129,11 +129,15 @@ impl Places {
             excluded: programs::managed_paths(settings),
         };
         for program in others {
-            places
-                .files
-                .extend(program.files().into_iter().chain(program.missing_files()).filter(|path| {
-                    !(is_apps(path) && (names::is_code(path) || names::is_edited(path)))
-                }));
+            places.files.extend(
+                program
+                    .files()
+                    .into_iter()
+                    .chain(program.missing_files())
+                    .filter(|path| {
+                        !(is_apps(path) && (names::is_code(path) || names::is_edited(path)))
+                    }),
+            );
             places.directories.extend(
                 program
                     .settings_directories()

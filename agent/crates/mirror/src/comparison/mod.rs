@@ -194,9 +194,15 @@ impl Comparison {
     }
 
     fn judge(&self) -> Verdict {
-let mut dismissed = self.parts.settings.borrow().application().dismiss.clone();
-// A gray release makes a shared file differ on purpose.
-dismissed.extend(self.parts.files.managed_paths().iter().map(|path| path.display().to_string()));
+        let mut dismissed = self.parts.settings.borrow().application().dismiss.clone();
+        // A gray release makes a shared file differ on purpose.
+        dismissed.extend(
+            self.parts
+                .files
+                .managed_paths()
+                .iter()
+                .map(|path| path.display().to_string()),
+        );
         let reference = self
             .writer()
             .unwrap_or_else(|| self.verdict.lock().reference.clone());
