@@ -228,7 +228,8 @@ impl Service {
         let mut starters = Vec::new();
         let names = Vec::from_iter(unit.names());
         for &part in &names {
-            let wanted = "LoadState,ActiveState,UnitFileState,WantedBy,RequiredBy,FragmentPath";
+            let wanted =
+                "LoadState,ActiveState,UnitFileState,WantedBy,RequiredBy,FragmentPath,SourcePath";
             let found = validity.show(part, wanted).await?;
             // systemd has no signal for a file that is deleted without a reload.
             validity.follow_path(found.get("FragmentPath").as_ref());
@@ -241,6 +242,9 @@ impl Service {
             }
             is_active |= !matches!(found.get("ActiveState"), "inactive" | "failed");
             is_enabled |= found.get("UnitFileState") == "enabled";
+            // systemd calls an init script's unit `generated`, whether or not a runlevel starts it.
+            is_enabled |= found.get("SourcePath").contains("/init.d/")
+                && found.get("WantedBy").contains("multi-user.target");
         }
         if is_active && must_be_stopped {
             warn!(
