@@ -85,7 +85,7 @@ fn listen(signals: &watch::Sender<Signals>) -> std::io::Result<std::convert::Inf
         match bus::receive(&mut socket)? {
             Signal::Reload => signals.send_modify(Signals::note_reload),
             Signal::Unit(path, state) => {
-                drop(signals.send_if_modified(|it| it.note_state(&path, state)))
+                signals.send_if_modified(|it| it.note_state(&path, state));
             }
             Signal::Other => {}
         }
