@@ -321,7 +321,7 @@ mod tests {
             inputs.map(|name| top.path().join(name)).into()
         );
         assert_eq!(
-            (program.user.as_deref(), program.group),
+            (program.user.as_deref(), program.group.as_deref()),
             (Some("duo"), None)
         );
         let script = top.path().join(inputs[1]);
