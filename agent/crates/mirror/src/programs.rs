@@ -34,6 +34,7 @@ pub(crate) struct Program {
     pub(crate) user: Option<String>,
     pub(crate) group: Option<String>,
     pub(crate) directory: Option<PathBuf>,
+    pub(crate) is_job: bool,
     words: Vec<String>,
     environment_files: Vec<PathBuf>,
 }
@@ -66,12 +67,10 @@ impl Programs {
                 &ProcessOverrides::default(),
             ),
         };
-        let mut others = Vec::from_iter(
-            settings
-                .jobs
-                .values()
-                .map(|job| of_command(job.command.words(), &job.process)),
-        );
+        let mut others = Vec::from_iter(settings.jobs.values().map(|job| Program {
+            is_job: true,
+            ..of_command(job.command.words(), &job.process)
+        }));
         for service in settings.services.values() {
             match &service.launch {
                 ServiceLaunch::Unit(unit) => others.push(Program::of_unit(unit)?),

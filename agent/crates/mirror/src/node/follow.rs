@@ -155,10 +155,9 @@ impl Mirror {
         self.locked(move |this| {
             let mut target = Index::read(&this.store, index)?;
             target.exclude(&snapshot::protected(&this.settings()));
-            Ok(snapshot::differences(
-                &this.scan(target.scope.clone())?.index,
-                &target,
-            ))
+            let local = this.scan(target.scope.clone())?.index;
+            target.exclude(&local.scope.excluded);
+            Ok(snapshot::differences(&local, &target))
         })
         .await
     }

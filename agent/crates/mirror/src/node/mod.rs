@@ -37,7 +37,7 @@ pub use self::transfer::Source;
 use crate::error::{Error, Result};
 use crate::exchange::Exchange;
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{Head, Scope, State, Store};
+use crate::snapshot::{Head, Scope, State, Store, is_output};
 use crate::{Parts, RETRY_INTERVAL, SAFETY_INTERVAL, WAIT_INTERVAL, blocking};
 
 const REPORTS: &str = "mirror.reports.1";
@@ -156,6 +156,9 @@ impl Mirror {
     async fn keep_watching(&self) {
         let watch = self.watch.wait().await;
         let matters = |path: &Path| {
+            if path.file_name().is_some_and(is_output) && !path.is_dir() {
+                return false;
+            }
             let scope = self.scope.lock();
             scope.contains(path) || scope.leads_through(path) || path.starts_with(UNIT_DIRECTORY)
         };

@@ -40,6 +40,7 @@ pub(crate) fn install(
     let mut target = Index::read(store, head.index)?;
     target.exclude(protected);
     let local = scan(store, target.scope.clone(), &|_| {})?.index;
+    target.exclude(&local.scope.excluded);
     let base = state.base_of(head);
     let is_ordered = state.is_equalized_by(head);
     // The remains of another snapshot cannot be told from changes by hand.
@@ -95,11 +96,12 @@ pub(crate) fn install(
 /// Writes an index's files on a host that is no node yet. It can be repeated after an interruption.
 pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     let _lock = store.lock()?;
-    let target = Index::read(store, index)?;
+    let mut target = Index::read(store, index)?;
     if let Some(root) = target.scope.forbidden() {
         return Err(Error::Forbidden(root.clone()));
     }
     let local = scan(store, target.scope.clone(), &|_| {})?.index;
+    target.exclude(&local.scope.excluded);
     let mut changes = merge::changes(&Entries::new(), &local, &target, OwnChanges::Replace);
     if how == Overlay::Missing {
         let unusable = Vec::from_iter(

@@ -29,4 +29,5 @@ pub(crate) use merge::differences;
 pub(crate) use places::protected;
 pub(crate) use scan::{Scan, scan};
 pub use scope::Scope;
+pub(crate) use scope::is_output;
 pub use store::{Batch, Blob, Digest, Store};

@@ -52,17 +52,27 @@ impl Scope {
             omitted: Vec::new(),
         };
         for program in Programs::find(settings)?.all() {
-            for path in program.directory.iter().chain(&program.files()) {
+            // Cron starts a job in its owner's home, which says nothing about the job's files.
+            if let Some(path) = program
+                .directory
+                .as_deref()
+                .filter(|path| !program.is_job || !names::is_shared(path))
+            {
+                finder.add_working_directory(path, settings)?;
+            }
+            for path in &program.files() {
                 finder.add_project(path)?;
             }
             for path in program.unit.iter().flat_map(|unit| unit_files(unit)) {
                 finder.add(&path)?;
             }
         }
+        if let Some(path) = &installation.directory {
+            finder.add_working_directory(path, settings)?;
+        }
         for path in installation
-            .directory
+            .programs
             .iter()
-            .chain(&installation.programs)
             .chain(&installation.configuration)
             .chain(&settings.process.environment_file)
         {
@@ -140,6 +150,24 @@ impl Finder {
         files.retain(|path| path.to_str().is_some());
         self.scope.server_files = files;
         self.scope.server = Some(server);
+        Ok(())
+    }
+
+    /// A home or `/opt` has other people's files too, so an operator must choose from it.
+    fn add_working_directory(&mut self, path: &Path, settings: &Settings) -> Result<()> {
+        if !names::is_shared(path) || path == Path::new("/var/www") {
+            return self.add_project(path);
+        }
+        let is_chosen = settings
+            .mirror_paths
+            .iter()
+            .any(|chosen| chosen.starts_with(path));
+        if !is_chosen && path.parent().is_some() && !names::is_system(path) {
+            self.omitted.push(format!(
+                "{} is not only the app's; add what the app needs of it to [app] mirror_paths",
+                path.display()
+            ));
+        }
         Ok(())
     }
 

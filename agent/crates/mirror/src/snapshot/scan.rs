@@ -16,7 +16,7 @@ use basic_os::paths::{Directory, if_present};
 use rustix::fs::OFlags;
 
 use super::index::{Content, Entries, Entry, Name};
-use super::{Batch, Blob, Digest, Index, Owner, Scope, Store, disk};
+use super::{Batch, Blob, Digest, Index, Owner, Scope, Store, disk, is_output};
 use crate::error::{Error, Result, about};
 
 /// The files of a database server are of no use without that server's own replication.
@@ -48,8 +48,9 @@ struct Scanner<'a> {
     omitted: Vec<String>,
 }
 
+/// The index's scope also excludes the directories that are left out, so that they do not count as empty.
 /// `watch` is called for each directory before it is read. The caller holds the store's lock.
-pub(crate) fn scan(store: &Store, scope: Scope, watch: &dyn Fn(&Path)) -> Result<Scan> {
+pub(crate) fn scan(store: &Store, mut scope: Scope, watch: &dyn Fn(&Path)) -> Result<Scan> {
     // The small scopes from which a new host is made must not displace the cache of the app's trees.
     let cache = Some(store.directory().join("stamps")).filter(|_| !scope.is_transient);
     let mut scanner = Scanner::new(store, cache.as_deref())?;
@@ -75,12 +76,16 @@ pub(crate) fn scan(store: &Store, scope: Scope, watch: &dyn Fn(&Path)) -> Result
         let Some(directory) = disk::open_directory(&path)? else {
             continue;
         };
+        let Some(children) = scanner.list(&directory)? else {
+            // A scope is stored as JSON, which has only UTF-8.
+            if path.to_str().is_none() {
+                return Err(Error::Forbidden(path));
+            }
+            scope.excluded.insert(path);
+            continue;
+        };
         scanner.add_directory(&directory)?;
-        for child in scanner
-            .list(&directory)?
-            .into_iter()
-            .filter(|child| scope.admits(child))
-        {
+        for child in children.into_iter().filter(|child| scope.admits(child)) {
             pending.extend(scanner.add(&directory, child)?);
         }
     }
@@ -122,7 +127,8 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    fn list(&mut self, directory: &Directory) -> Result<Vec<PathBuf>> {
+    /// Returns `None` if the directory is left out.
+    fn list(&mut self, directory: &Directory) -> Result<Option<Vec<PathBuf>>> {
         let path = directory.path();
         let reason = if disk::is_remote(directory).map_err(about(path))? {
             "is on a network file system"
@@ -139,10 +145,11 @@ impl<'a> Scanner<'a> {
                 .into_iter()
                 .flatten()
                 .map(|entry| Ok(path.join(entry.map_err(about(path))?.file_name())))
-                .collect();
+                .collect::<Result<Vec<_>>>()
+                .map(Some);
         };
         self.omit(path, reason);
-        Ok(Vec::new())
+        Ok(None)
     }
 
     fn add_directory(&mut self, directory: &Directory) -> Result<()> {
@@ -167,8 +174,8 @@ impl<'a> Scanner<'a> {
         };
         if metadata.is_dir() {
             return Ok(Some(path));
-        } else if !metadata.is_file() && !metadata.is_symlink() {
-            // Sockets and pipes are made by the programs that use them.
+        } else if is_output(name) || !metadata.is_file() && !metadata.is_symlink() {
+            // Logs, sockets and pipes are made by the programs that use them.
             return Ok(None);
         }
         let mut blob = self.known.get(&stamp(&metadata)).map(|&digest| Blob {

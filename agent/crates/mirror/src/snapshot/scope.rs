@@ -128,6 +128,11 @@ pub(super) fn is_hosts(root: &Path) -> bool {
 /// Whether a program makes it anew wherever it runs. Directories named `cache` or `log` are not among these, because
 /// libraries have such names too, and a wrong guess would lose their code.
 pub(super) fn is_disposable(name: &OsStr) -> bool {
+    name == "__pycache__" || name.to_string_lossy().starts_with(super::write::TEMPORARY)
+}
+
+/// Whether a file is a log or the like, which a scan leaves out. A directory with such a name may hold code.
+pub(crate) fn is_output(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     let unrotated = name
         .trim_end_matches(".gz")
@@ -136,12 +141,7 @@ pub(super) fn is_disposable(name: &OsStr) -> bool {
     let is_log = unrotated
         .strip_suffix(".log")
         .is_some_and(|stem| !stem.bytes().all(|byte| byte.is_ascii_digit()));
-    is_log
-        || name == "__pycache__"
-        || name == "nohup.out"
-        || name.ends_with(".pid")
-        || name.ends_with(".swp")
-        || name.starts_with(super::write::TEMPORARY)
+    is_log || name == "nohup.out" || name.ends_with(".pid") || name.ends_with(".swp")
 }
 
 /// The agent's own files and the copies that it saves are each host's own too.
@@ -149,6 +149,9 @@ fn is_local(name: &OsStr) -> bool {
     let text = name.to_string_lossy();
     is_disposable(name)
         || text.contains("basic-agent")
-        || text.contains(".saved-")
+        || basic_os::saved::is_displaced(&text)
+        || text
+            .rsplit_once(".saved-")
+            .is_some_and(|(_, time)| time.starts_with(|c: char| c.is_ascii_digit()))
         || LOGIN_NAMES.contains(&&*text)
 }

@@ -301,7 +301,8 @@ fn the_scope_has_whole_projects_and_nothing_of_the_host() {
         ("000003.log", true),
         ("data/plugins/a", true),
         ("data/a", false),
-        ("app.log.2.gz", false),
+        ("jquery.saved-search.js", true),
+        ("data.saved-20240131T235959.123Z/a", false),
         (".ssh/authorized_keys", false),
     ] {
         assert_eq!(
@@ -310,4 +311,22 @@ fn the_scope_has_whole_projects_and_nothing_of_the_host() {
             "{name}"
         );
     }
+}
+
+#[test]
+fn a_directory_that_either_host_leaves_out_is_not_changed() {
+    let host = Host::new();
+    let head = host.snapshot(None, "n1", "mkdir d e; : >d/PG_VERSION; echo 1 >e/a");
+    host.sh("mv d/PG_VERSION e; echo own | tee d/a e/a");
+    host.install(&head).unwrap();
+    assert_eq!(host.sh("cat d/a e/a"), "own own");
+}
+
+#[test]
+fn a_log_is_left_out_and_a_directory_with_such_a_name_is_not() {
+    let host = Host::new();
+    let head = host.snapshot(None, "n1", "mkdir acme.log; touch acme.log/a app.log.2.gz");
+    host.sh("rm -r acme.log app.log.2.gz");
+    host.install(&head).unwrap();
+    assert_eq!(host.sh("find . -type f"), "./acme.log/a");
 }

@@ -241,7 +241,10 @@ fn remove(parent: &Directory, path: &Path) -> Result<()> {
         for name in paths::names(directory.pinned())
             .map_err(about(path))?
             .iter()
-            .filter(|name| scope::is_disposable(name))
+            .filter(|name| {
+                scope::is_disposable(name)
+                    || scope::is_output(name) && !directory.join(name.as_os_str()).is_dir()
+            })
         {
             discard(&directory, name).map_err(about(path))?;
         }
