@@ -28,10 +28,14 @@ pub enum Error {
     Forbidden(PathBuf),
     #[error("{} is a directory on the writer, and a link or a file on this host", .0.display())]
     NotDirectory(PathBuf),
-    #[error("{} is not in the snapshot, and its directory would get another owner; remove it, or change that owner by hand", .0.display())]
+    #[error("{} is not in the snapshot, and its directory would get another owner or wider access; remove it, or change that directory by hand", .0.display())]
     WouldExpose(PathBuf),
     #[error("this host lacks the owners of some files: {}. Create them here, or give those files other owners on the writer", .0.join(", "))]
     NoAccounts(Vec<String>),
+    #[error("the snapshot changes a link so that {} would no longer lead to this host's data; give the hosts the same links", .0.display())]
+    WouldDetach(PathBuf),
+    #[error("the snapshots have changed since the comparison; repeat the command")]
+    ProposalOutdated,
     #[error("the deployments cannot be read: {0}")]
     Deployments(io::Error),
     #[error("a deployment or a restart is in progress")]

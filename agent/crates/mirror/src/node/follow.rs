@@ -137,8 +137,13 @@ impl Mirror {
         let protected = self
             .locked(|this| Ok(snapshot::protected(&this.settings())))
             .await?;
+        let data = snapshot::data_paths(&self.settings());
         let outcome = self
-            .ask_helper(helper::Request::Install { head, protected })
+            .ask_helper(helper::Request::Install {
+                head,
+                protected,
+                data,
+            })
             .await;
         if outcome.is_ok() {
             if follows_deployment {

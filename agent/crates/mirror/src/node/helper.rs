@@ -35,6 +35,7 @@ pub(super) enum Request {
     Install {
         head: Head,
         protected: BTreeSet<PathBuf>,
+        data: Vec<PathBuf>,
     },
     /// Tells whoever logs in which node is the writer, or stops that.
     Notice { writer: Option<String> },
@@ -82,12 +83,16 @@ pub(super) fn ask(store: &Store, request: &Request) -> Result<()> {
 
 fn perform(request: Request) -> Result<()> {
     match request {
-        Request::Install { head, protected } => {
+        Request::Install {
+            head,
+            protected,
+            data,
+        } => {
             let store = Store::of_host();
             if let Some(root) = Index::scope_of(&store, head.index)?.forbidden() {
                 return Err(Error::Forbidden(root.clone()));
             }
-            snapshot::install(&store, &head, &protected, &activate)
+            snapshot::install(&store, &head, &protected, &data, &activate)
         }
         Request::Notice {
             writer: Some(writer),

@@ -104,8 +104,13 @@ impl Mirror {
             let changes = *this.changes.borrow();
             let state = this.store.state()?;
             let settings = this.settings();
+            let lost = this
+                .store
+                .missing(state.history.iter().map(|head| head.index))?;
             let previous = state
-                .current()
+                .history
+                .iter()
+                .find(|head| !lost.contains(&head.index))
                 .map(|head| Index::scope_of(&this.store, head.index))
                 .transpose()?;
             let (scope, mut omitted) = Scope::find(&settings, previous.as_ref())?;

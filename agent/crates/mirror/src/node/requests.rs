@@ -51,6 +51,8 @@ pub struct Proposal {
     /// The node whose store has them.
     node: String,
     index: Blob,
+    /// For a standby's files, the index that the writer had published when they were read.
+    base: Option<Blob>,
     pub writer: String,
     /// Set for a rollback.
     pub earlier: Option<Head>,
@@ -174,8 +176,10 @@ impl Mirror {
         if self.await_writer().await? != self.node() {
             self.flush(Some(self.node())).await?;
         }
+        let base = self.situation().1.map(|head| head.index);
         let index = self.capture().await?.index;
-        self.proposal(index, None).await
+        let proposal = self.proposal(index, None).await?;
+        Ok(Proposal { base, ..proposal })
     }
 
     async fn propose_earlier(self: Arc<Self>, id: Option<String>) -> Result<Proposal> {
@@ -238,6 +242,7 @@ impl Mirror {
         Ok(Proposal {
             node: self.node().to_owned(),
             index,
+            base: None,
             writer: self.writer()?,
             earlier,
             roots,
@@ -257,7 +262,25 @@ impl Mirror {
         if self.role() != Role::Writer {
             return Err(Error::WriterMoved);
         }
-        let mut head = self.next_head(&self.state().await?, proposal.index)?;
+        let index = proposal.index;
+        // While the operator was asked, the objects may have been collected, and the writer may have published more.
+        let is_stored = self
+            .locked(move |this| {
+                Ok(this.store.has(index)?
+                    && this
+                        .store
+                        .missing(Index::blobs_of(&this.store, index)?)?
+                        .is_empty())
+            })
+            .await?;
+        let state = self.state().await?;
+        let has_moved = proposal.node != self.node()
+            && proposal.base.is_some()
+            && proposal.base != state.current().map(|head| head.index);
+        if !is_stored || has_moved {
+            return Err(Error::ProposalOutdated);
+        }
+        let mut head = self.next_head(&state, index)?;
         head.equalized = head.time;
         if proposal.node == self.node() && proposal.earlier.is_none() {
             self.record(head.clone()).await?;

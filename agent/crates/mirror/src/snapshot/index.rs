@@ -175,6 +175,13 @@ impl Entry {
         self.content == Content::Directory
     }
 
+    pub(super) fn link(&self) -> Option<PathBuf> {
+        match &self.content {
+            Content::Link(target) => Some(target.clone().into_path()),
+            _ => None,
+        }
+    }
+
     pub(super) fn blob(&self) -> Option<Blob> {
         match self.content {
             Content::File { blob, .. } => Some(blob),

@@ -5,18 +5,24 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use basic_os::atomic::directory_of;
 use basic_os::paths;
 
-use super::index::Entries;
+use super::index::{Entries, Entry};
 use super::merge::{self, Change, OwnChanges};
 use super::store::CONFLICT;
 use super::write::{Accounts, write};
 use super::{Blob, Head, Index, Scope, Store, disk, scan};
 use crate::error::{Error, Result, about};
+use crate::programs::normalized;
+
+/// The kernel follows no more links in one path.
+const LINKS_MAX: usize = 40;
 
 /// How [`overlay`] treats what a host has already.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -28,11 +34,13 @@ pub enum Overlay {
     Missing,
 }
 
-/// `protected` has this host's data. `activate` gets the changed paths, and the snapshot is taken back if it fails.
+/// `protected` has this host's data, to which the paths in `data` must still lead afterwards.
+/// `activate` gets the changed paths, and the snapshot is taken back if it fails.
 pub(crate) fn install(
     store: &Store,
     head: &Head,
     protected: &BTreeSet<PathBuf>,
+    data: &[PathBuf],
     activate: &dyn Fn(&Scope, &[&Path]) -> Result<()>,
 ) -> Result<()> {
     let _lock = store.lock()?;
@@ -41,8 +49,16 @@ pub(crate) fn install(
     target.exclude(protected);
     let local = scan(store, target.scope.clone(), &|_| {})?.index;
     target.exclude(&local.scope.excluded);
-    let base = state.base_of(head);
     let is_ordered = state.is_equalized_by(head);
+    // A rollback removes files that only the expiring history has. Without a base, all that is replaced is saved.
+    let is_by_operator = is_ordered
+        && state
+            .current()
+            .is_some_and(|current| current.deployment == head.deployment);
+    let base = match state.base_of(head) {
+        Some(base) if !is_by_operator && store.has(base.index)? => Some(base),
+        _ => None,
+    };
     // The remains of another snapshot cannot be told from changes by hand.
     let is_mixed = state
         .pending
@@ -60,6 +76,13 @@ pub(crate) fn install(
     let changes = merge::changes(&base.entries, &local, &target, own);
     drop(base);
     Accounts::of(&changes)?;
+    for path in data {
+        if resolve(path, &changes)? != resolve(path, &[])?
+            && path.try_exists().map_err(about(path))?
+        {
+            return Err(Error::WouldDetach(path.clone()));
+        }
+    }
     let saved = save(store, &changes, !is_ordered)?;
     let interrupted = state.pending.replace(head.clone());
     store.set_state(&state)?;
@@ -77,16 +100,12 @@ pub(crate) fn install(
     if let Err(error) =
         write(store, &changes, &target.entries).and_then(|()| activate(&target.scope, &changed))
     {
-        let mixed = scan(store, local.scope.clone(), &|_| {})?.index;
-        write(
-            store,
-            &merge::changes(&Entries::new(), &mixed, &local, OwnChanges::Replace),
-            &local.entries,
-        )?;
+        let rescued = undo(store, &changes, &local, &target)?;
         state.pending = interrupted;
         store.set_state(&state)?;
         saved
             .iter()
+            .filter(|_| saved != rescued)
             .try_for_each(|path| fs::remove_dir_all(path).map_err(about(path)))?;
         return Err(error);
     }
@@ -121,13 +140,81 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     write(store, &changes, &target.entries)
 }
 
+/// Takes back only these changes, because the app may have written meanwhile. Returns the result of [`save`].
+fn undo(
+    store: &Store,
+    changes: &[Change<'_>],
+    local: &Index,
+    target: &Index,
+) -> Result<Option<PathBuf>> {
+    let mixed = scan(store, local.scope.clone(), &|_| {})?.index;
+    let mut back = merge::changes(&target.entries, &mixed, local, OwnChanges::Replace);
+    // A directory must be empty before a file or a link can return to its place.
+    let was_file = |path: &Path| {
+        change_at(changes, path)
+            .and_then(|change| change.from)
+            .is_some_and(|from| !from.is_directory())
+    };
+    back.retain(|change| {
+        change_at(changes, change.path).is_some() || change.path.ancestors().any(was_file)
+    });
+    let saved = save(store, &back, true)?;
+    write(store, &back, &local.entries)?;
+    Ok(saved)
+}
+
+fn change_at<'a>(changes: &[Change<'a>], path: &Path) -> Option<Change<'a>> {
+    let position = changes
+        .binary_search_by_key(&path, |change| change.path)
+        .ok()?;
+    Some(changes[position])
+}
+
+/// Where a path will lead after the changes.
+fn resolve(path: &Path, changes: &[Change<'_>]) -> Result<PathBuf> {
+    let mut path = normalized(path);
+    for _ in 0..LINKS_MAX {
+        match follow_first_link(&path, changes)? {
+            Some(next) => path = next,
+            None => break,
+        }
+    }
+    Ok(path)
+}
+
+fn follow_first_link(path: &Path, changes: &[Change<'_>]) -> Result<Option<PathBuf>> {
+    let mut above = PathBuf::new();
+    // Below a link that is replaced, the disk shows what will no longer be there.
+    let mut is_on_disk = true;
+    for name in path.components() {
+        above.push(name);
+        let target = match change_at(changes, &above) {
+            Some(change) => {
+                is_on_disk &= change.from.is_some_and(Entry::is_directory);
+                change.to.and_then(Entry::link)
+            }
+            None if is_on_disk && above.is_symlink() => {
+                Some(above.read_link().map_err(about(&above))?)
+            }
+            None => None,
+        };
+        if let Some(target) = target {
+            let rest = path.strip_prefix(&above).expect("it is an ancestor");
+            return Ok(Some(normalized(&above.with_file_name(target).join(rest))));
+        }
+    }
+    Ok(None)
+}
+
 /// Copies the files that only this host has, each with its whole path. Returns their directory, if there are any.
+/// A link becomes a file that names its target.
 fn save(store: &Store, changes: &[Change<'_>], is_conflict: bool) -> Result<Option<PathBuf>> {
     let own = Vec::from_iter(
         changes
             .iter()
             .filter(|change| change.is_own)
-            .filter_map(|change| Some((change.path, change.from?.blob()?))),
+            .filter_map(|change| Some((change.path, change.from?)))
+            .filter(|(_, entry)| !entry.is_directory()),
     );
     if own.is_empty() {
         return Ok(None);
@@ -143,13 +230,22 @@ fn save(store: &Store, changes: &[Change<'_>], is_conflict: bool) -> Result<Opti
     disk::require_space(
         &handle,
         store.directory(),
-        own.iter().map(|(_, blob)| blob.size).sum(),
+        own.iter()
+            .filter_map(|(_, entry)| entry.blob())
+            .map(|blob| blob.size)
+            .sum(),
     )?;
-    for (path, blob) in own {
+    for (path, entry) in own {
         let copy = directory.join(path.strip_prefix("/").expect("an index has absolute paths"));
         let created = paths::create_dir_all(directory_of(&copy), 0o700)
             .and_then(|()| paths::create(&copy, 0o600));
-        store.copy_to(blob, &mut created.map_err(about(&copy))?)?;
+        let mut file = created.map_err(about(&copy))?;
+        if let Some(blob) = entry.blob() {
+            store.copy_to(blob, &mut file)?;
+        } else if let Some(target) = entry.link() {
+            file.write_all(target.as_os_str().as_bytes())
+                .map_err(about(&copy))?;
+        }
     }
     disk::sync_file_system(&handle).map_err(about(&directory))?;
     Ok(Some(directory))

@@ -31,7 +31,7 @@ pub(super) struct Change<'a> {
     pub(super) path: &'a Path,
     pub(super) from: Option<&'a Entry>,
     pub(super) to: Option<&'a Entry>,
-    /// `from` is in no snapshot, so it must be saved.
+    /// `from` must be saved, because no lasting snapshot has it.
     pub(super) is_own: bool,
 }
 

@@ -26,7 +26,7 @@ pub(crate) use install::install;
 pub use install::{Overlay, overlay};
 pub use merge::Listing;
 pub(crate) use merge::differences;
-pub(crate) use places::protected;
+pub(crate) use places::{data_paths, protected};
 pub(crate) use scan::{Scan, scan};
 pub use scope::Scope;
 pub(crate) use scope::is_output;

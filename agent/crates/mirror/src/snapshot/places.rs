@@ -254,6 +254,21 @@ pub(crate) fn protected(settings: &Settings) -> BTreeSet<PathBuf> {
     given.iter().filter_map(real).collect()
 }
 
+/// The paths of the replicated data, as the settings spell them.
+pub(crate) fn data_paths(settings: &Settings) -> Vec<PathBuf> {
+    let mut paths = Vec::from_iter(settings.directories.paths.values().cloned());
+    paths.push(settings.node.data_dir.clone());
+    paths.extend(settings.database.sqlite_file().map(Path::to_path_buf));
+    paths.extend(
+        settings
+            .database
+            .server()
+            .map(|server| server.data_dir.clone()),
+    );
+    paths.extend(settings.redis.iter().map(|redis| redis.data_dir.clone()));
+    paths
+}
+
 /// What `[app] ignore` names by its path in a replicated directory, as `--detect` does with the code beside the data.
 fn ignored_code(settings: &Settings) -> Vec<PathBuf> {
     let mut found = Vec::new();

@@ -165,7 +165,7 @@ impl Store {
         let state = self.state()?;
         let mut used = HashSet::new();
         for head in state.history.iter().chain(&state.pending) {
-            if used.insert(head.index.digest) {
+            if used.insert(head.index.digest) && self.has(head.index)? {
                 used.extend(
                     Index::blobs_of(self, head.index)?
                         .iter()

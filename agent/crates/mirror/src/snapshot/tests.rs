@@ -66,7 +66,13 @@ impl Host {
     }
 
     fn install(&self, head: &Head) -> Result<()> {
-        install(&self.store, head, &BTreeSet::new(), &|_, _| Ok(()))
+        install(
+            &self.store,
+            head,
+            &BTreeSet::new(),
+            &[self.tree.join("storage/data")],
+            &|_, _| Ok(()),
+        )
     }
 
     fn assert_has(&self, head: &Head) {
@@ -109,7 +115,7 @@ fn a_failure_at_any_file_or_at_the_end_leaves_the_previous_snapshot() {
         {
             std::fs::write(host.store.path(blob.digest), "x\n").unwrap();
         }
-        let error = install(&host.store, &second, &BTreeSet::new(), &|_, _| {
+        let error = install(&host.store, &second, &BTreeSet::new(), &[], &|_, _| {
             Err(Error::Off)
         })
         .unwrap_err();
@@ -329,4 +335,52 @@ fn a_log_is_left_out_and_a_directory_with_such_a_name_is_not() {
     host.sh("rm -r acme.log app.log.2.gz");
     host.install(&head).unwrap();
     assert_eq!(host.sh("find . -type f"), "./acme.log/a");
+}
+
+#[test]
+fn a_link_above_the_data_changes_only_if_it_still_leads_there() {
+    let host = Host::new();
+    let plain = host.snapshot(None, "n1", "mkdir storage");
+    let linked = host.snapshot(
+        None,
+        "n1",
+        "rmdir storage; ln -s ../disk b; ln -s b storage",
+    );
+    host.sh("rm b storage; mkdir -p ../disk/data; ln -s ../disk storage");
+    assert!(matches!(host.install(&plain), Err(Error::WouldDetach(_))));
+    host.install(&linked).unwrap();
+    assert_eq!(host.sh("cat ../store/saved/*$PWD/storage"), "../disk");
+}
+
+#[test]
+fn a_rollback_saves_the_published_files_that_it_deletes() {
+    let (host, first, second) = Host::behind(":", "echo photo >a");
+    host.install(&second).unwrap();
+    host.sh("rm -r ../store/saved");
+    let mut back = Head::after(Some(&second), first.index, "n1", 1, None);
+    back.equalized = back.time;
+    host.install(&back).unwrap();
+    host.assert_has(&back);
+    assert_eq!(host.sh("cat ../store/saved/*$PWD/a"), "photo");
+}
+
+#[test]
+fn a_failure_keeps_or_saves_what_the_app_has_written_meanwhile() {
+    let (host, _, second) = Host::behind("echo 1 | tee a b", "echo 2 >a");
+    let outcome = install(&host.store, &second, &BTreeSet::new(), &[], &|_, _| {
+        host.sh("echo app | tee a b c");
+        Err(Error::Off)
+    });
+    assert!(matches!(outcome, Err(Error::Off)));
+    assert_eq!(host.sh("cat a b c"), "1 app app");
+    assert_eq!(host.sh("cat ../store/saved/*.conflict$PWD/a"), "app");
+}
+
+#[test]
+fn a_lost_index_stops_neither_the_collection_nor_the_next_snapshot() {
+    let (host, first, second) = Host::behind("echo 1 >a", "echo 2 >a");
+    std::fs::remove_file(host.store.path(first.index.digest)).unwrap();
+    host.store.collect_garbage().unwrap();
+    host.install(&second).unwrap();
+    host.assert_has(&second);
 }

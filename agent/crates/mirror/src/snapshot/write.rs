@@ -175,18 +175,20 @@ impl Writer<'_> {
         let directory =
             disk::open_directory(path)?.ok_or_else(|| Error::NotDirectory(path.to_owned()))?;
         let above = parent.metadata().map_err(about(path))?;
-        let user = self.accounts.0[&*entry.owner].user;
-        // The app can rename another account's directory away on the writer, and make its own in that place. It must not
+        let paths::Owner { user, group } = self.accounts.0[&*entry.owner];
+        let found = directory.metadata().map_err(about(path))?;
+        let is_given_away = user != 0 && found.uid() != user;
+        let is_private = found.uid() != above.uid() && found.mode() & 0o001 == 0;
+        let is_opened =
+            is_private && (entry.mode & !found.mode() & 0o077 != 0 || found.gid() != group);
+        // The app can rename another account's directory away on the writer, and put another in that place. It must not
         // get what this host has in the original.
-        if (above.uid() != 0 || above.mode() & 0o022 != 0)
-            && user != 0
-            && directory.metadata().map_err(about(path))?.uid() != user
-        {
+        if (above.uid() != 0 || above.mode() & 0o022 != 0) && (is_given_away || is_opened) {
             for child in fs::read_dir(directory.pinned()).map_err(about(path))? {
                 let child = child.map_err(about(path))?;
                 let inner = path.join(child.file_name());
                 if !self.target.contains_key(&inner)
-                    && child.metadata().map_err(about(&inner))?.uid() != user
+                    && (!is_given_away || child.metadata().map_err(about(&inner))?.uid() != user)
                 {
                     return Err(Error::WouldExpose(inner));
                 }
