@@ -42,7 +42,15 @@ impl Mirror {
     }
 
     async fn catch_up(self: &Arc<Self>) -> Result<()> {
-        self.complete_pending().await?;
+        // Reading the state would wait for any scan. Between installs, the report says the same.
+        let is_whole = {
+            let _turn = self.turn.lock().await;
+            let own = self.own.borrow();
+            own.head.is_some() && !own.is_mixed
+        };
+        if !is_whole {
+            self.complete_pending().await?;
+        }
         let mut reports = self.reports.all();
         for (node, report) in reports
             .iter_mut()

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, process};
 
+use basic_agent_inspect::roots::entries;
 use basic_os::paths;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
@@ -133,7 +134,11 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
         run(Program::new(&words[0]).args(&words[1..]))?;
         units.push(&server.unit);
     }
-    if has_changed(UNIT_DIRECTORY.as_ref()) {
+    // A unit's file may be a link into a project.
+    let has_changed_target = entries(Path::new(UNIT_DIRECTORY))
+        .iter()
+        .any(|unit| unit.canonicalize().is_ok_and(|real| has_changed(&real)));
+    if has_changed(UNIT_DIRECTORY.as_ref()) || has_changed_target {
         run(Program::new("systemctl").arg("daemon-reload"))?;
     }
     if !units.is_empty() {

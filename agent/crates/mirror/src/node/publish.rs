@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::candidacy::ConditionKind;
 use tokio::time::{sleep, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Mirror;
 use super::report::Role;
@@ -56,7 +56,11 @@ impl Mirror {
             self.publish(self.capture().await?).await
         };
         match publishing.await {
-            Ok(()) | Err(Error::SiteFails | Error::Deploying | Error::NoSnapshot) => {
+            Ok(()) => Ok(self.own.borrow().head.clone()),
+            Err(error @ (Error::SiteFails | Error::Deploying | Error::NoSnapshot)) => {
+                if self.own.borrow().is_outstanding {
+                    warn!(%error, "the last changes of the code and the settings stay on this host");
+                }
                 Ok(self.own.borrow().head.clone())
             }
             Err(error) => Err(error),

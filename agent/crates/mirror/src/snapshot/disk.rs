@@ -65,6 +65,12 @@ pub(super) fn require_space(on: impl AsFd, path: &Path, bytes: u64) -> Result<()
     Ok(())
 }
 
+/// Whether less than a quarter of the disk is free.
+pub(super) fn is_filling(path: &Path) -> Result<bool> {
+    let disk = rustix::fs::statvfs(path).map_err(about(path))?;
+    Ok(disk.f_bavail < disk.f_blocks / 4)
+}
+
 pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(file)?;

@@ -34,6 +34,8 @@ const SAVED_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// An interrupted transfer repeats at most this much.
 const BATCH_BYTES: u64 = 256 << 20;
 const BATCH_OBJECTS: usize = 20_000;
+/// Smaller objects are not worth reading all indexes after each snapshot.
+const LARGE_BYTES: u64 = 1 << 20;
 const BUFFER_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -148,8 +150,42 @@ impl Store {
         {
             fs::rename(path, path.with_extension("")).map_err(about(path))?;
         }
+        let mut dropped = state.history.clone();
         state.push(head);
-        self.set_state(&state)
+        self.set_state(&state)?;
+        dropped.retain(|head| !state.history.contains(head));
+        // While there is room, a slow standby or backup may go on reading a dropped snapshot.
+        let released = disk::is_filling(&self.0).and_then(|is_filling| {
+            if is_filling {
+                self.release(&dropped, &state.history)
+            } else {
+                Ok(())
+            }
+        });
+        if let Err(error) = released {
+            tracing::warn!(%error, "cannot delete the mirror's old files");
+        }
+        Ok(())
+    }
+
+    /// Deletes the large objects that only the dropped snapshots use, whatever their age.
+    pub(super) fn release(&self, dropped: &[Head], kept: &[Head]) -> Result<()> {
+        let mut unused: Vec<Blob> = Vec::new();
+        for head in dropped {
+            unused.extend(Index::blobs_of(self, head.index)?);
+        }
+        unused.retain(|blob| blob.size >= LARGE_BYTES);
+        for head in kept {
+            if !unused.is_empty() && self.has(head.index)? {
+                let used = Index::blobs_of(self, head.index)?;
+                unused.retain(|blob| !used.contains(blob));
+            }
+        }
+        for blob in unused {
+            let path = self.path(blob.digest);
+            if_present(fs::remove_file(&path)).map_err(about(&path))?;
+        }
+        Ok(())
     }
 
     /// The directories of saved files that no operator has asked to replace.

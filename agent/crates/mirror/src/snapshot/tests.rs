@@ -384,3 +384,15 @@ fn a_lost_index_stops_neither_the_collection_nor_the_next_snapshot() {
     host.install(&second).unwrap();
     host.assert_has(&second);
 }
+
+#[test]
+fn a_dropped_snapshot_releases_only_the_large_files_that_no_other_has() {
+    let (host, first, second) = Host::behind("seq 200000 >a; seq 200001 >b", "echo more >>a");
+    let indexes = [first.index, second.index];
+    host.store.release(&[first], &[second]).unwrap();
+    let missing = indexes.map(|index| {
+        let blobs = Index::blobs_of(&host.store, index).unwrap();
+        host.store.missing(blobs).unwrap().len()
+    });
+    assert_eq!(missing, [1, 0]);
+}
