@@ -1,7 +1,7 @@
 //! Carries out changes, as root, in directories that the app's account may control.
 //!
 //! That account must gain nothing from it. So no link is followed, an existing file is replaced and never opened, and a
-//! new entry has its owner before it has its name.
+//! new file has its owner before it has its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -93,6 +93,13 @@ pub(super) fn write(store: &Store, changes: &[Change<'_>], target: &Entries) -> 
         changes.iter().filter(|change| change.to.is_some()),
         Writer::create,
     )?;
+    // A directory is opened to its new owner only once the files that it had are replaced.
+    writer.each(
+        changes
+            .iter()
+            .filter(|change| change.to.is_some_and(Entry::is_directory)),
+        Writer::set_directory_access,
+    )?;
     writer
         .unsynced
         .values()
@@ -136,7 +143,10 @@ impl Writer<'_> {
         let path = change.path;
         let entry = change.to.expect("removals are done");
         match &entry.content {
-            Content::Directory => self.create_directory(parent, path, entry),
+            Content::Directory => match mkdirat(parent, name_of(path), Mode::RWXU) {
+                Ok(()) | Err(Errno::EXIST) => Ok(()),
+                Err(error) => Err(about(path)(error)),
+            },
             Content::Link(target) => create_link(
                 parent,
                 name_of(path),
@@ -167,11 +177,9 @@ impl Writer<'_> {
         }
     }
 
-    fn create_directory(&self, parent: &Directory, path: &Path, entry: &Entry) -> Result<()> {
-        match mkdirat(parent, name_of(path), Mode::RWXU) {
-            Ok(()) | Err(Errno::EXIST) => {}
-            Err(error) => return Err(about(path)(error)),
-        }
+    fn set_directory_access(&self, parent: &Directory, change: &Change<'_>) -> Result<()> {
+        let path = change.path;
+        let entry = change.to.expect("removals are done");
         let directory =
             disk::open_directory(path)?.ok_or_else(|| Error::NotDirectory(path.to_owned()))?;
         let above = parent.metadata().map_err(about(path))?;
