@@ -1,12 +1,14 @@
 //! Which accounts of this host are administrators, and which are the app's.
 
 use std::collections::HashMap;
+use std::fs;
 use std::net::ToSocketAddrs as _;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::{Installation, Loaded};
-use basic_os::account::Account;
+use basic_os::account::{Account, Names};
 use basic_os::program::Program;
+use basic_os::unit::SAFETY_POLL;
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 
@@ -28,7 +30,57 @@ pub(super) struct Accounts {
     /// A reload may add or remove a service that has an account of its own.
     loaded: watch::Receiver<Loaded>,
     /// The lock also lets only one look-up run at a time.
-    known: Mutex<HashMap<u32, (Instant, Class)>>,
+    known: Mutex<HashMap<u32, Known>>,
+}
+
+#[derive(Debug)]
+struct Known {
+    at: Instant,
+    class: Class,
+    identity: Option<Identity>,
+}
+
+/// What the user database says of an account. Finding it starts three programs, so that of a local
+/// account is reused until the database's files change.
+#[derive(Debug)]
+struct Identity {
+    at: Instant,
+    name: String,
+    is_admin: bool,
+    /// `None` if the result must not be reused.
+    sources: Option<Sources>,
+}
+
+/// The administrators' group, `/etc/passwd` and `/etc/group`.
+type Sources = (String, Vec<u8>, Vec<u8>);
+
+impl Identity {
+    fn find(user: u32, admin_group: &str, earlier: Option<Self>) -> Option<Self> {
+        let sources = local_sources(user, admin_group);
+        let holds = |it: &Self| it.sources == sources && it.at.elapsed() < SAFETY_POLL;
+        if sources.is_some() && earlier.as_ref().is_some_and(holds) {
+            return earlier;
+        }
+        let account = Account::find(&user.to_string()).ok().flatten()?;
+        let membership = group_id(admin_group).zip(account.groups().ok());
+        let is_admin = membership.map(|(admins, groups)| groups.contains(&admins));
+        Some(Self {
+            at: Instant::now(),
+            name: account.name,
+            is_admin: is_admin == Some(true),
+            // A directory service may have granted the membership, and takes it back without a sign.
+            sources: sources.filter(|_| is_admin == Some(false)),
+        })
+    }
+}
+
+/// `None` unless both the account and the group are local ones.
+fn local_sources(user: u32, admin_group: &str) -> Option<Sources> {
+    Names::users().name(user)?;
+    Names::groups().id(admin_group)?;
+    let users = fs::read("/etc/passwd").ok()?;
+    let groups = fs::read("/etc/group").ok()?;
+    Some((admin_group.to_owned(), users, groups))
 }
 
 /// Whether an account is root or the agent's own, which can change the agent's files anyway.
@@ -49,31 +101,40 @@ impl Accounts {
             return Class::Admin;
         }
         let mut known = self.known.lock().await;
-        known.retain(|_, (at, _)| at.elapsed() < CACHE_TIME);
-        if let Some((_, class)) = known.get(&user) {
-            return *class;
+        known.retain(|_, it| it.at.elapsed() < SAFETY_POLL);
+        if let Some(it) = known.get(&user).filter(|it| it.at.elapsed() < CACHE_TIME) {
+            return it.class;
         }
+        let earlier = known.remove(&user).and_then(|it| it.identity);
         let loaded = self.loaded.borrow().clone();
-        let class = spawn_blocking(move || look_up(&loaded, user)).await;
-        let class = class.unwrap_or(Class::Other);
-        known.insert(user, (Instant::now(), class));
+        let found = spawn_blocking(move || {
+            let identity =
+                Identity::find(user, &loaded.application().accounts.admin_group, earlier);
+            (classify(&loaded, user, identity.as_ref()), identity)
+        });
+        let (class, identity) = found.await.unwrap_or((Class::Other, None));
+        let at = Instant::now();
+        known.insert(
+            user,
+            Known {
+                at,
+                class,
+                identity,
+            },
+        );
         class
     }
 }
 
-fn look_up(loaded: &Loaded, user: u32) -> Class {
-    let account = Account::find(&user.to_string()).ok().flatten();
-    let admins = group_id(&loaded.application().accounts.admin_group);
-    let groups = account.as_ref().and_then(|it| it.groups().ok());
-    if admins.is_some_and(|admins| groups.unwrap_or_default().contains(&admins)) {
+fn classify(loaded: &Loaded, user: u32, identity: Option<&Identity>) -> Class {
+    if identity.is_some_and(|it| it.is_admin) {
         return Class::Admin;
     }
     let installed = Installation::read(&loaded.config.node.data_dir).unwrap_or_default();
     let mut names = loaded.texts_of("user");
     names.extend(installed.user.as_deref());
-    let is_named = |name: &&str| {
-        name.parse() == Ok(user) || account.as_ref().is_some_and(|it| it.name == *name)
-    };
+    let is_named =
+        |name: &&str| name.parse() == Ok(user) || identity.is_some_and(|it| it.name == *name);
     if names.iter().any(is_named) || serves_app(loaded, user) || runs_unit(loaded, user) {
         Class::App
     } else {
