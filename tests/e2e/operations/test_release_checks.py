@@ -14,7 +14,8 @@ LINES = [
 
 def test_every_part_has_a_line():
     usage = run(SCRIPTS / "soak", "--help").partition("Options:")[0]
-    parts = set(re.findall(r"^  ([a-z-]+)", usage, re.M)) - {"all", "release"}
+    # `snapshots` rewrites files of the repository, which the checks of a release must not do.
+    parts = set(re.findall(r"^  ([a-z-]+)", usage, re.M)) - {"all", "release", "snapshots"}
     assert {words[0] for words in LINES} == parts
 
 

@@ -71,7 +71,7 @@ fn an_unknown_fact_never_gives_another_plan() {
             for (kind, question) in alike.iter().step_by(alike.len().div_ceil(wanted)) {
                 match plan(report, report.facts.clone().without(question)) {
                     Err(Error::Refused { .. } | Error::Refusals(_)) => {
-                        *refusals.entry(kind).or_default() += 1
+                        *refusals.entry(kind).or_default() += 1;
                     }
                     // The plan no longer needs this fact.
                     other => assert_eq!(
