@@ -68,6 +68,11 @@ def assert_serves(machine, program, recorded):
     assert program in machine.sh("ss -Hltnp sport = :443")
 
 
+def assert_standby(writer, standby):
+    status = api(writer, "/v1/database")
+    assert status["failover"]["standbys"] == [standby.name], json.dumps(status)
+
+
 def assert_uninstall_restores(machine, server, recorded):
     machine.sh("basic-agent uninstall --yes")
     originals = recorded["originals"]
@@ -89,7 +94,7 @@ def test_a_cluster_resumes_with_its_records_and_is_uninstalled(machines, server,
     assert_subset([recorded["scans"]], [wait(lambda: inventory(first)[SCANS])])
 
     # Only the fingerprint of the recorded deployment shows that this is a change.
-    wait(lambda: api(first, "/v1/database")["failover"]["standbys"] == [second.name])
+    wait(assert_standby, first, second)
     first.sh("echo '# a fix' >>/srv/shop/shop.py")
     refusal = first.sh("basic-agent deploy v3", code=1)
     assert "shop.py" in refusal and "--overwrite" in refusal
