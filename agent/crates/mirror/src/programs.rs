@@ -7,7 +7,6 @@ use std::path::{Component, Path, PathBuf};
 use basic_agent_config::{ProcessOverrides, ServiceLaunch, Settings};
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::{entries, matching};
-use basic_os::program::Program as Command;
 
 use crate::error::{Result, run};
 
@@ -94,7 +93,7 @@ impl Program {
         let service = unit
             .strip_suffix(".timer")
             .map_or(unit.to_owned(), |name| format!("{name}.service"));
-        let properties = run(Command::new("systemctl").args([
+        let properties = run(basic_os::program::Program::new("systemctl").args([
             "show",
             "--property",
             PROPERTIES,
