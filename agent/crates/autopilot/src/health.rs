@@ -100,6 +100,28 @@ pub(crate) fn opening(is_app_on_writer: bool) -> NodeCondition {
     }
 }
 
+/// Goes on reporting a shared symptom after its end, until the previous writer has forgotten its own failure. That node
+/// may miss a report that lasts only a moment. `last` keeps the report between the calls.
+pub(crate) fn repeat_shared_symptom(
+    conditions: &mut Vec<NodeCondition>,
+    last: &mut Option<NodeCondition>,
+    others: impl FnOnce() -> Vec<Vec<NodeCondition>>,
+) {
+    use ConditionKind::{AppCannotStart, AppFailedHere, AppFailing, SharedSymptom};
+    let find = |kind| conditions.iter().find(|own| own.kind == kind);
+    // A new failure has a diagnosis of its own, and the old report must not excuse it.
+    if find(SharedSymptom).or(find(AppFailing)).is_some() {
+        *last = find(SharedSymptom).cloned();
+        return;
+    }
+    *last = last.take().filter(|shared| {
+        others().iter().flatten().any(|other| {
+            matches!(other.kind, AppFailedHere | AppCannotStart) && other.symptom == shared.symptom
+        })
+    });
+    conditions.extend(last.clone());
+}
+
 /// For an app on every node.
 pub(crate) fn of_any_node(parts: &[Part<'_>]) -> Vec<NodeCondition> {
     let failure =
@@ -186,6 +208,27 @@ mod tests {
 
     fn of_any_node(parts: &[Part<'_>]) -> Verdict {
         Verdict::of(&super::of_any_node(parts))
+    }
+
+    #[test]
+    fn a_brief_shared_symptom_is_reported_until_the_previous_writer_has_heard_of_it() {
+        use ConditionKind::{AppFailedHere, AppFailing, SharedSymptom};
+        let with_symptom =
+            |kind: &ConditionKind| NodeCondition::new(*kind, "").with_symptom(Some(Symptom::Error));
+        let mut last = None;
+        let mut reports = |own: &[ConditionKind], other: &[ConditionKind]| {
+            let mut own = Vec::from_iter(own.iter().map(with_symptom));
+            repeat_shared_symptom(&mut own, &mut last, || {
+                vec![other.iter().map(with_symptom).collect()]
+            });
+            own.iter().any(|own| own.kind == SharedSymptom)
+        };
+        assert!(reports(&[SharedSymptom], &[AppFailedHere]));
+        assert!(reports(&[], &[AppFailedHere]));
+        assert!(!reports(&[], &[]));
+        assert!(!reports(&[], &[AppFailedHere]));
+        assert!(reports(&[SharedSymptom], &[AppFailedHere]));
+        assert!(!reports(&[AppFailing], &[AppFailedHere]));
     }
 
     #[test]

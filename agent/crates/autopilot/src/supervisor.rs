@@ -71,6 +71,8 @@ pub struct Supervisor {
     health: watch::Sender<AppHealth>,
     /// How many restarts make requests wait.
     restarts: AtomicUsize,
+    /// The report of a shared symptom that another node has yet to act on.
+    shared_symptom: parking_lot::Mutex<Option<NodeCondition>>,
     started: CancellationToken,
     frozen: CancellationToken,
     stopped: CancellationToken,
@@ -155,6 +157,7 @@ impl Supervisor {
                 last_error: None,
                 latency: None,
             }),
+            shared_symptom: parking_lot::Mutex::default(),
             restarts: AtomicUsize::new(0),
             started: CancellationToken::new(),
             frozen: CancellationToken::new(),
@@ -408,6 +411,8 @@ impl Supervisor {
             conditions.push(health::opening(self.context.is_app_on_writer()));
         }
         conditions.extend(self.app().page_condition());
+        let others = || self.context.others();
+        health::repeat_shared_symptom(&mut conditions, &mut self.shared_symptom.lock(), others);
         let Verdict { state, reason } = Verdict::of(&conditions);
         if let Some(parts) = self.context.cluster.get() {
             parts.conditions.report(Observer::App, conditions);
