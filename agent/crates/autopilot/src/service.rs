@@ -56,6 +56,8 @@ pub(crate) struct Service {
     run_on: RunOn,
     has_schedule: bool,
     health: parking_lot::Mutex<Option<WebhookUrl>>,
+    /// The settings with which it last passed its health check.
+    passed_with: parking_lot::Mutex<Option<Arc<basic_agent_config::Config>>>,
     /// A change of these settings replaces it. The app has none.
     pub(crate) definition: Option<Definition>,
     /// Cancelled when it has been replaced or removed.
@@ -206,6 +208,7 @@ impl Service {
                 problem: None,
             }),
             last_lines: watch::Sender::new(VecDeque::new()),
+            passed_with: parking_lot::Mutex::default(),
             page: page::FrontPage::default(),
             turn: Mutex::default(),
             ports: RwLock::default(),

@@ -93,6 +93,8 @@ def wrong_health_url(scene: Scene) -> Iterator[None]:
         assert "fails its new health check" in output, output
         for host in scene.hosts:
             assert url not in host.sh("cat /etc/basic-agent/basic-agent.toml"), host.name
+        output = _run(scene, "configure --set app.health=/misspelt", code=1)
+        assert "the app fails its new health check" in output, output
         yield
 
 

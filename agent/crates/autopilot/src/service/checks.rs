@@ -5,6 +5,7 @@
 //! It also goes on waiting while the app serves its front page, because then only the health check is slow.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -61,17 +62,42 @@ impl Service {
                     fault.message
                 )
             };
-            self.try_health(url).await.map_err(failed)?;
+            let config = self.context.settings.borrow().clone();
+            self.try_health(&config, url).await.map_err(failed)?;
         }
         *self.health.lock() = url.cloned();
         self.update(|state| state.life.set_checked(url.is_some(), Instant::now()));
         Ok(())
     }
 
-    async fn try_health(&self, url: Option<&WebhookUrl>) -> Result<(), Fault> {
-        let config = self.context.settings.borrow().clone();
-        let probe = self.probe(&config, url, &mut None).await?;
-        let options = ProbeOptions::default();
+    /// Fails if the running app fails the health check of `new`, although it passes the previous one.
+    pub(crate) async fn confirm_app_health(&self, new: &Config) -> Result<(), String> {
+        let Some(old) = self.passed_with.lock().clone() else {
+            return Ok(());
+        };
+        if !self.is_up() || old.app == new.app {
+            return Ok(());
+        }
+        match self.try_health(new, None).await {
+            Err(fault) if self.try_health(&old, None).await.is_ok() => Err(format!(
+                "the app fails its new health check: {}",
+                fault.message
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn probe_options(&self, config: &Config) -> ProbeOptions {
+        if self.is_app() {
+            config.app.probe_options()
+        } else {
+            ProbeOptions::default()
+        }
+    }
+
+    async fn try_health(&self, config: &Config, url: Option<&WebhookUrl>) -> Result<(), Fault> {
+        let probe = self.probe(config, url, &mut None).await?;
+        let options = self.probe_options(config);
         let limit = self.context.busy_timeout();
         let response = timeout(limit, Prober::default().request(&probe, &options)).await;
         match response.map_err(|_| Fault::timed_out(limit))?? {
@@ -109,10 +135,13 @@ impl Service {
     }
 
     /// Makes one check, and waits until the next is due.
-    async fn check(&self, life: &LifeCycle, config: &Config, checker: &mut Checker) {
+    async fn check(&self, life: &LifeCycle, config: &Arc<Config>, checker: &mut Checker) {
         let began = Instant::now();
         let was_redirected = checker.is_redirected;
         let mut result = self.check_health(life, config, checker).await;
+        if result.is_ok() {
+            *self.passed_with.lock() = Some(config.clone());
+        }
         self.page.is_needed.store(result.is_err(), Relaxed);
         // If only the front page of a running writer changes, the operator may have changed or be updating the site. A
         // failover would undo that.
@@ -170,11 +199,7 @@ impl Service {
             .probe(config, checker.url.as_ref(), &mut checker.target)
             .await?;
         logs::omit_checks(self.source(), probe.path.as_str());
-        let options = if self.is_app() {
-            config.app.probe_options()
-        } else {
-            ProbeOptions::default()
-        };
+        let options = self.probe_options(config);
         let head = self
             .send(life, &probe, &options, &mut checker.prober)
             .await?;

@@ -165,6 +165,9 @@ impl Supervisor {
                 service.set_health(own.health.as_ref(), must_pass).await?;
             }
         }
+        if must_pass {
+            self.app().confirm_app_health(settings.config()).await?;
+        }
         Ok(())
     }
 }
