@@ -167,6 +167,8 @@ def test_a_team_follows_the_manual(boot, bucket, authority, mocks):
     first_day.deploy(team)
     first_day.back_up(team)
     first_day.set_up_alerts(team)
+    team.wait_well()
+    check_idle_minute(team.hosts, "/srv/shop")
     later.roll_back(team)
     first_day.add_https(team)
     later.change_address(team)
@@ -178,20 +180,3 @@ def test_a_team_follows_the_manual(boot, bucket, authority, mocks):
 
     unused = {page.path: page.unused for page in team.pages.values() if page.unused}
     assert not unused, "run these examples, or add them to NOT_RUN"
-
-
-@pytest.mark.soak
-@pytest.mark.engines("postgres")
-@pytest.mark.usefixtures("engine")
-def test_the_cluster_of_the_first_day_is_idle(boot, bucket, authority, mocks):
-    """Known to fail: the writer's inspection of its host is still backing off in this minute."""
-    team = Team(boot, bucket, authority, mocks)
-    first_day.set_up(team)
-    later.troubleshoot(team)
-    first_day.follow_the_writer(team)
-    first_day.fail_over(team)
-    first_day.deploy(team)
-    first_day.back_up(team)
-    first_day.set_up_alerts(team)
-    team.wait_well()
-    check_idle_minute(team.hosts, "/srv/shop")

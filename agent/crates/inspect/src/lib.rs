@@ -43,6 +43,7 @@ pub mod mounted;
 pub mod names;
 #[doc(hidden)]
 pub mod neighbors;
+mod pacing;
 pub mod periodic;
 #[doc(hidden)]
 pub mod recipes;

@@ -13,6 +13,7 @@ use super::findings;
 use crate::activity::Activity;
 use crate::inventory::observer::Observer;
 use crate::inventory::{self, Class, Scope};
+use crate::pacing::{Pacing, Reason};
 use crate::site::listeners::Listener;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
@@ -32,15 +33,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::debug;
 
 const FIRST_DELAY: Duration = Duration::from_secs(2);
-const INTERVAL_MIN: Duration = Duration::from_secs(10);
-const INTERVAL_MAX: Duration = Duration::from_secs(600);
-const UNWATCHED_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// How often the signals are read.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// News often comes in bursts.
 const NEWS_DELAY: Duration = Duration::from_secs(1);
 /// Further findings appear once these are settled. The inventory lists all places.
 const FINDINGS_MAX: usize = 40;
-/// The interval is this many times as long as an inspection took, which bounds the cost on a large host.
-const IDLE_RATIO: u32 = 100;
 /// This many file conflicts in a day are no accident.
 const RECURRING_CONFLICTS: u64 = 3;
 
@@ -61,6 +59,8 @@ struct Report {
     inspection: Inspection,
     findings: Vec<Finding>,
     dismissed: Vec<Finding>,
+    /// The last check of the signals has found no reason for a sample, and no scan runs.
+    is_settled: bool,
 }
 
 impl Inspections {
@@ -94,7 +94,6 @@ impl Inspections {
             return;
         };
         let mut due = Instant::now() + FIRST_DELAY;
-        let mut took_before = Duration::ZERO;
         let mut reloads = self.settings.clone();
         loop {
             // The watcher's news must not wait for the next sample, which may be minutes away.
@@ -104,48 +103,26 @@ impl Inspections {
             } else {
                 sleep_until(due).await;
             }
-            let began = Instant::now();
-            let is_due = began >= due;
+            let is_due = Instant::now() >= due;
             let is_reloaded = reloads.has_changed().unwrap_or(false);
             let settings = reloads.borrow_and_update().settings();
             let working = spawn_blocking(move || {
                 if is_reloaded {
                     worker.reload(settings.clone());
                 }
-                let samples = is_due && worker.needs_sample(&settings);
-                (samples, worker.inspect(samples, &settings.dismiss), worker)
+                if is_due {
+                    worker.sample_if_needed(&settings);
+                }
+                (worker.report(&settings.dismiss), worker)
             });
-            let Ok((has_sampled, inspection, returned)) = working.await else {
+            let Ok((inspection, returned)) = working.await else {
                 return;
             };
             worker = returned;
             self.last.send_replace(inspection);
             self.listeners.send_replace(worker.listeners.clone());
-            if is_due && !has_sampled {
-                due = Instant::now() + INTERVAL_MIN;
-            } else if is_due {
-                // One slow inspection, such as the first, which asks systemd about every unit, delays no other.
-                let took = began.elapsed();
-                let usual = took.min(std::mem::replace(&mut took_before, took));
-                let interval = match worker.hidden {
-                    // A standby may become the writer at any time.
-                    Some(Hidden::NotRunning) => INTERVAL_MIN,
-                    // Without the watcher, only these samples and the scans that they start show a write.
-                    _ if !worker.is_watched() => {
-                        (usual * IDLE_RATIO).clamp(INTERVAL_MIN, UNWATCHED_INTERVAL_MAX)
-                    }
-                    _ => (usual * IDLE_RATIO).clamp(INTERVAL_MIN, INTERVAL_MAX),
-                };
-                due = Instant::now() + interval;
-            }
-            // A sample starts the scans.
-            if let Some(time) = worker
-                .observer
-                .as_ref()
-                .filter(|_| worker.is_watched())
-                .and_then(Observer::pending_scan)
-            {
-                due = due.min(Instant::from_std(time).max(Instant::now() + INTERVAL_MIN));
+            if is_due {
+                due = Instant::now() + CHECK_INTERVAL;
             }
         }
     }
@@ -185,6 +162,7 @@ impl Inspections {
             mut inspection,
             findings,
             dismissed,
+            ..
         } = self.current();
         inspection.findings = Finding::strip(findings);
         inspection.dismissed = Finding::strip(dismissed);
@@ -223,6 +201,11 @@ struct Worker {
     /// Ends when the units or the crontabs change.
     host: Option<Validity>,
     activity: Activity,
+    pacing: Pacing,
+    /// The app has been active since the last sample.
+    was_active: bool,
+    /// What the last check of the signals has found.
+    reason: Option<Reason>,
     /// The watcher has had news, or the last sample has found other processes than the one before.
     is_unsettled: bool,
     /// Why the last sample has failed.
@@ -251,6 +234,9 @@ impl Worker {
             is_sampled: false,
             host: None,
             activity: Activity::new(),
+            pacing: Pacing::new(Instant::now()),
+            was_active: false,
+            reason: None,
             is_unsettled: true,
             hidden: None,
             beside: Vec::new(),
@@ -258,11 +244,25 @@ impl Worker {
         }
     }
 
-    fn inspect(&mut self, samples: bool, dismissed: &[String]) -> Report {
-        self.inspector.inventory.lock().set_dismissed(dismissed);
-        if samples {
+    fn sample_if_needed(&mut self, settings: &Settings) {
+        let began = Instant::now();
+        self.reason = self.reason_to_sample(settings);
+        if let Some(reason) = self
+            .reason
+            .filter(|reason| self.pacing.allows(*reason, began))
+        {
+            debug!(?reason, "inspecting the app");
+            self.inspector
+                .inventory
+                .lock()
+                .set_dismissed(&settings.dismiss);
             self.sample();
+            self.pacing.record(began, Instant::now());
         }
+    }
+
+    fn report(&mut self, dismissed: &[String]) -> Report {
+        self.inspector.inventory.lock().set_dismissed(dismissed);
         let mut inspection = Inspection::default();
         let mut findings = self.inspector.findings();
         findings.extend(self.beside.iter().cloned());
@@ -291,6 +291,9 @@ impl Worker {
             inspection,
             findings,
             dismissed: Vec::new(),
+            is_settled: self.reason.is_none()
+                && !self.is_unsettled
+                && !self.observer.as_ref().is_some_and(Observer::has_scan_ahead),
         }
     }
 
@@ -308,34 +311,42 @@ impl Worker {
             .is_some_and(|it| it.watched_since().is_some())
     }
 
-    fn needs_sample(&mut self, settings: &Settings) -> bool {
-        let Some(observer) = self.observer.as_ref().filter(|it| it.is_service()) else {
-            return true;
+    fn reason_to_sample(&mut self, settings: &Settings) -> Option<Reason> {
+        let is_stopped = self.hidden == Some(Hidden::NotRunning);
+        let service = self.observer.as_ref().filter(|it| it.is_service());
+        if is_stopped && (service.is_none() || settings.process.unit.is_none()) {
+            return Some(Reason::MayHaveStarted);
+        }
+        let Some(observer) = service.filter(|_| is_stopped || self.is_watched()) else {
+            return Some(Reason::Unwatched);
         };
-        let has_signals = match self.hidden {
-            None => self.is_watched(),
-            Some(Hidden::NotRunning) => settings.process.unit.is_some(),
-            Some(_) => false,
-        };
+        self.was_active = self.was_active || self.activity.has_news();
+        let has_host_changed = !self.host.as_ref().is_some_and(Validity::lasts);
+        let is_scan_due = observer
+            .pending_scan()
+            .is_some_and(|time| Instant::from_std(time) <= Instant::now());
         let mut reported = self.inspector.sampled.iter().chain(&self.beside);
-        let reason = if !has_signals {
-            "no signal would tell of a change"
-        } else if self.is_unsettled || observer.pending_scan().is_some() {
-            "its processes or files have changed"
+        Some(if is_stopped && has_host_changed {
+            Reason::MayHaveStarted
+        } else if is_scan_due {
+            Reason::ScanDue
+        } else if has_host_changed {
+            Reason::HostChanged
+        } else if self.is_unsettled {
+            Reason::AppChanged
+        } else if self.hidden.is_some() && !is_stopped {
+            Reason::LastFailed
         } else if reported.any(|it| !findings::is_dismissed(it, &settings.dismiss)) {
-            "the operator may have corrected a finding"
-        } else if !self.host.as_ref().is_some_and(Validity::lasts) {
-            "the units or the crontabs may have changed"
-        } else if self.activity.has_news() {
-            "it has been active"
+            Reason::OpenFinding
+        } else if self.was_active {
+            Reason::AppActive
         } else {
-            return false;
-        };
-        debug!(reason, "inspecting the app");
-        true
+            return None;
+        })
     }
 
     fn sample(&mut self) {
+        self.was_active = false;
         if self.observer.as_ref().is_some_and(Observer::is_service)
             && !self.host.as_ref().is_some_and(Validity::lasts)
         {
@@ -377,6 +388,7 @@ impl Monitored for Inspections {
         let Report {
             inspection: report,
             mut findings,
+            is_settled,
             ..
         } = self.current();
         findings.retain(|it| Kind::named(&it.kind) != Some(Kind::CodeReplicated));
@@ -384,6 +396,11 @@ impl Monitored for Inspections {
             "app_inspected",
             "Whether the last attempt to inspect the app succeeded.",
             report.at.is_some() && report.skipped.is_none(),
+        )?;
+        encoder.flag(
+            "app_inspection_settled",
+            "Whether the agent has no reason to inspect the app again.",
+            is_settled,
         )?;
         encoder.gauge(
             "app_unreplicated",

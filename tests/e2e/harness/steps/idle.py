@@ -11,8 +11,10 @@ from harness.support import Process, wait
 
 SECONDS = 60
 PROGRAMS_MAX = 2
-# The agents look at the operator's last change within this time, and are not idle until then.
-SETTLE_SECONDS = 25
+# An agent reads its signals every 10 s, so only then does it know of the operator's last change.
+SIGNAL_SECONDS = 12
+# A scan that such a change has asked for first waits for the pause after the previous one.
+SETTLE_MAX = 300
 
 
 def agent_processes(machine):
@@ -61,8 +63,23 @@ def excesses(machine, log, app):
         yield f"it does not have one probe per disk: {syncs}"
 
 
+def is_settled(machine):
+    return "app_inspection_settled 1" in machine.sh("curl -fsS http://127.0.0.1:9401/metrics")
+
+
+def wait_until_settled(machines):
+    """Waits until the agents have inspected all that the operator has changed."""
+    began = last_work = time.monotonic()
+    while time.monotonic() - last_work < SIGNAL_SECONDS:
+        if busy := [machine.name for machine in machines if not is_settled(machine)]:
+            last_work = time.monotonic()
+            assert last_work - began < SETTLE_MAX, f"{busy} keep inspecting their apps"
+        time.sleep(2)
+    print(f"the inspections have settled after {last_work - began:.0f} s")
+
+
 def check_idle_minute(machines, app):
-    time.sleep(SETTLE_SECONDS)
+    wait_until_settled(machines)
     found = [
         f"{machine.name}: {excess}"
         for machine, log in zip(machines, trace(machines), strict=True)

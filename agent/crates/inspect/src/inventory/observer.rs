@@ -121,6 +121,15 @@ impl Observer {
         is_asked.then_some(self.rescan_due)
     }
 
+    /// Whether a scan runs, or waits for its time.
+    pub(crate) fn has_scan_ahead(&self) -> bool {
+        self.pending_scan().is_some()
+            || self
+                .scanning
+                .as_ref()
+                .is_some_and(|scan| !scan.is_finished())
+    }
+
     /// Whether the agent is a service of root's, which gets the signals of systemd.
     pub(crate) fn is_service(&self) -> bool {
         self.watch.is_some()
