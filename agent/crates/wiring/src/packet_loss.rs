@@ -25,13 +25,60 @@ const LOST_MIN: usize = 3;
 /// With one peer, either end could be at fault.
 const PEERS: usize = 2;
 
+/// Retransmissions in one interval prompt a measurement too, if they are this many, and this share of all segments.
+const RETRANSMISSIONS_MIN: u64 = 5;
+const RETRANSMISSIONS_PERCENT: u64 = 1;
+
+/// The kernel's counts of the TCP segments that this host has sent.
+#[derive(Clone, Copy)]
+struct Segments {
+    sent: u64,
+    retransmitted: u64,
+}
+
+impl Segments {
+    /// `None` where the kernel does not tell. Then only late echoes prompt a measurement.
+    fn read() -> Option<Self> {
+        Self::parse(&std::fs::read_to_string("/proc/net/snmp").ok()?)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines().filter(|line| line.starts_with("Tcp:"));
+        let columns = lines.next()?.split(' ').zip(lines.next()?.split(' '));
+        let count = |wanted| {
+            columns
+                .clone()
+                .find(|(name, _)| *name == wanted)?
+                .1
+                .parse()
+                .ok()
+        };
+        Some(Self {
+            sent: count("OutSegs")?,
+            retransmitted: count("RetransSegs")?,
+        })
+    }
+
+    fn suggests_loss_since(self, before: Self) -> bool {
+        let sent = self.sent.saturating_sub(before.sent);
+        let retransmitted = self.retransmitted.saturating_sub(before.retransmitted);
+        retransmitted >= RETRANSMISSIONS_MIN.max(sent * RETRANSMISSIONS_PERCENT / 100)
+    }
+}
+
 /// Reports the condition for as long as it lasts. Never returns.
 pub async fn watch(voter: Voter, connector: Connector, conditions: Conditions) {
     let mut was_lossy = false;
+    let mut segments = Segments::read();
     loop {
         pace::tick(INTERVAL).await;
         let quorum = voter.quorum().borrow().clone();
-        if !was_lossy && (voter.echoed().elapsed() < ECHO_AGE_MAX || !quorum.has_majority()) {
+        let before = std::mem::replace(&mut segments, Segments::read());
+        let is_suspected = voter.echoed().elapsed() >= ECHO_AGE_MAX
+            || segments
+                .zip(before)
+                .is_some_and(|(now, before)| now.suggests_loss_since(before));
+        if !(was_lossy || is_suspected && quorum.has_majority()) {
             continue;
         }
         let mut members = known_members(conditions.cluster());
@@ -79,6 +126,19 @@ fn is_lossy(lost: &[Option<usize>], was_lossy: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_few_retransmissions_on_a_busy_host_prompt_no_measurement() {
+        let counts = |line| {
+            Segments::parse(&format!(
+                "Ip: 1\nTcp: MaxConn OutSegs RetransSegs\nTcp: -1 {line}\n"
+            ))
+            .unwrap()
+        };
+        assert!(counts("1100 30").suggests_loss_since(counts("1000 10")));
+        assert!(!counts("9000 30").suggests_loss_since(counts("1000 10")));
+        assert!(!counts("1010 12").suggests_loss_since(counts("1000 10")));
+    }
 
     #[test]
     fn only_loss_towards_two_running_peers_is_this_hosts() {
