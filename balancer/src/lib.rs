@@ -72,7 +72,7 @@ pub use own_responses::{JsonSource, OwnResponses};
 pub use preference::{Preference, UnknownPreference};
 pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};
 #[doc(hidden)]
-pub use proxy::{Https, Ports, Site, Spool, UntrustedForwarder};
+pub use proxy::{ClientFilter, Https, Ports, Site, Spool, UntrustedForwarder};
 #[doc(hidden)]
 pub use resources::{Claim, Resource, ResourceBudget, ResourceUsage, Share};
 pub use retry::BudgetConfig;

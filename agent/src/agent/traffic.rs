@@ -171,6 +171,9 @@ impl Traffic {
             resources: budget.resources(),
         };
         let forwarder = Forwarder::new(settings, forwarding);
+        if settings.is_public() {
+            proxy.ports().set_filter(forwarder.client_filter());
+        }
         tasks.spawn(PORTS_TASK, forwarder.clone().run(draining.clone()));
         let local = forwarder.clone();
         let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)

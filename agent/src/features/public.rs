@@ -27,6 +27,7 @@ pub(super) async fn start(
         cluster: core.cluster.clone(),
         rpc: core.rpc.clone(),
         listeners: inspections.listeners(),
+        bans: context.forwarder.bans(),
         server: context.site.web_server.clone(),
     });
     let node = &context.settings.node;

@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
 use super::client_connections::{ClientConnections, ClientSlot};
-use super::ports::{ExtraPort, PortsState};
+use super::ports::{ClientFilter, ExtraPort, PortsState};
 use crate::metrics::ProxyMetrics;
 use crate::resources::{Claim, ResourceBudget};
 
@@ -92,6 +92,7 @@ pub(super) struct Limits {
 #[derive(Debug)]
 struct Listener {
     socket: TcpListener,
+    port: u16,
     /// `None` for the main port.
     extra: Option<Arc<ExtraPort>>,
     /// Its port, if it redirects to HTTPS.
@@ -115,6 +116,7 @@ pub(super) struct Acceptor {
     /// The one that accepted last is at the end, so that a busy port starves no other.
     listeners: Vec<Listener>,
     offers_tls: bool,
+    filter: Option<Arc<dyn ClientFilter>>,
     limits: Limits,
     metrics: Arc<ProxyMetrics>,
     own_load: Arc<AtomicUsize>,
@@ -159,11 +161,13 @@ impl Acceptor {
     ) -> io::Result<Self> {
         Ok(Self {
             listeners: vec![Listener {
+                port: listener.local_addr()?.port(),
                 socket: TcpListener::from_std(listener)?,
                 extra: None,
                 http_port: None,
             }],
             offers_tls: false,
+            filter: None,
             limits,
             metrics,
             own_load,
@@ -178,6 +182,7 @@ impl Acceptor {
     /// Opens and closes listeners to match `ports`.
     pub(super) fn follow(&mut self, ports: &PortsState, offers_tls: bool) {
         self.offers_tls = offers_tls;
+        self.filter.clone_from(&ports.filter);
         let is_open = |own: &Arc<ExtraPort>| ports.extra.iter().any(|port| Arc::ptr_eq(port, own));
         self.listeners
             .retain(|listener| listener.extra.as_ref().is_none_or(is_open));
@@ -190,6 +195,7 @@ impl Acceptor {
             match taken.map(TcpListener::from_std) {
                 Some(Ok(socket)) => self.listeners.push(Listener {
                     socket,
+                    port: port.address.port(),
                     extra: Some(Arc::clone(port)),
                     http_port: None,
                 }),
@@ -277,7 +283,7 @@ impl Acceptor {
                     .set_nonblocking(true)
                     .and_then(|()| TcpStream::from_std(socket.into()));
                 if let (Ok(stream), Some(peer)) = (stream, peer.as_socket())
-                    && let Some(connected) = self.limit_client(stream, peer, listener.http_port)
+                    && let Some(connected) = self.limit_client(stream, peer, listener)
                 {
                     last.push(self.admit(connected, permit));
                 }
@@ -291,22 +297,25 @@ impl Acceptor {
         for index in 0..self.listeners.len() {
             let listener = &self.listeners[index];
             if let Poll::Ready(accepted) = listener.socket.poll_accept(cx) {
-                let http_port = listener.http_port;
+                let connected =
+                    accepted.map(|(stream, peer)| self.limit_client(stream, peer, listener));
                 self.listeners[index..].rotate_left(1);
-                let (stream, peer) = accepted?;
-                return Poll::Ready(Ok(self.limit_client(stream, peer, http_port)));
+                return Poll::Ready(connected);
             }
         }
         Poll::Pending
     }
 
-    /// Applies the per-client limit, closing the connection if it is exceeded.
+    /// Applies the filter and the per-client limit, closing the connection if either refuses it.
     fn limit_client(
         &self,
         stream: TcpStream,
-        peer: SocketAddr,
-        http_port: Option<u16>,
+        mut peer: SocketAddr,
+        listener: &Listener,
     ) -> Option<Connected> {
+        if let Some(filter) = &self.filter {
+            peer = filter.admit(peer, listener.port)?;
+        }
         let place = self.limits.client_connections.enter(peer.ip());
         if place.is_none() {
             self.metrics.clients_over_limit.add_one();
@@ -314,7 +323,7 @@ impl Acceptor {
         Some(Connected {
             stream,
             peer,
-            http_port,
+            http_port: listener.http_port,
             place: place?,
         })
     }

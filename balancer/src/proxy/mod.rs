@@ -64,7 +64,7 @@ use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub use self::affinity::AffinityKeys;
-pub use self::ports::Ports;
+pub use self::ports::{ClientFilter, Ports};
 pub use self::site::{Https, Site};
 pub use self::spool::Spool;
 pub(crate) use self::trace::parse_traceparent;

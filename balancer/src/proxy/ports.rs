@@ -13,6 +13,12 @@ use tokio::sync::watch;
 use super::site::Https;
 use super::{Lifecycle, listen};
 
+/// Sees each connection when it is accepted. It must return promptly.
+pub trait ClientFilter: std::fmt::Debug + Send + Sync {
+    /// The client of the connection from `peer` to `port`, or `None` to close that connection.
+    fn admit(&self, peer: SocketAddr, port: u16) -> Option<SocketAddr>;
+}
+
 /// Changes the ports of a proxy. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Ports {
@@ -26,6 +32,7 @@ pub struct Ports {
 pub(super) struct PortsState {
     pub(super) extra: Vec<Arc<ExtraPort>>,
     pub(super) https: Option<Https>,
+    pub(super) filter: Option<Arc<dyn ClientFilter>>,
 }
 
 /// A port besides the main one.
@@ -87,6 +94,11 @@ impl Ports {
     /// Turns TLS, the challenges and the redirect on or off, for new connections.
     pub fn set_https(&self, https: Option<Https>) {
         self.change(|state| state.https = https);
+    }
+
+    /// Applies `filter` to the new connections of all ports.
+    pub fn set_filter(&self, filter: Arc<dyn ClientFilter>) {
+        self.change(|state| state.filter = Some(filter));
     }
 
     pub(super) fn state(&self) -> PortsState {

@@ -27,6 +27,8 @@ class Firewall:
 
     enable: str
     reload: str
+    ban: str
+    unban: str
 
 
 FIREWALLS = {
@@ -34,16 +36,21 @@ FIREWALLS = {
         f"""ufw logging off; ufw allow 443,2222/tcp; ufw allow from 10.0.0.0/24 to any port 9400
         ufw allow proto tcp from {OFFICE} to any port 80; ufw --force enable""",
         "ufw reload",
+        f"ufw prepend deny from {STRANGER}",
+        f"ufw delete deny from {STRANGER}",
     ),
     "nftables": Firewall(
         f"""echo 'flush ruleset
-        table inet filter {{ chain input {{
+        table inet filter {{ set banned {{ type ipv4_addr; }}; chain input {{
             type filter hook input priority 0; policy drop
             ct state vmap {{ established: accept, related: accept, invalid: drop }}
-            iif lo accept; meta l4proto ipv6-icmp accept; tcp dport {{ 443, 2222 }} accept
+            iif lo accept; ip saddr @banned drop
+            meta l4proto ipv6-icmp accept; tcp dport {{ 443, 2222 }} accept
             ip saddr 10.0.0.0/24 th dport 9400 accept; ip saddr {OFFICE} tcp dport 80 accept
         }}; }}' >/etc/nftables.conf; systemctl start nftables""",
         "systemctl reload nftables",
+        f"nft add element inet filter banned {{ {STRANGER} }}",
+        f"nft delete element inet filter banned {{ {STRANGER} }}",
     ),
 }
 FOR_THE_OFFICE = replace(
@@ -105,12 +112,21 @@ def test_a_firewall_keeps_its_effect(site_behind, name):
     site.assert_same_ports()
     site.assert_same_responses()
 
+    site.assert_ban_holds(firewall.ban, firewall.unban)
     # This is fail2ban's rule. Only the writer's log has the client, so only that host gets it.
     first.sh(f"iptables -I INPUT -p tcp --dport 443 -s {STRANGER} -j REJECT")
     for host in site.hosts:
         with pytest.raises((AssertionError, OSError)):
             assert site.visitors.send(host, Request(), 2 * DROPPED_AFTER).status == 200
         site.visitors.get(host, source=OFFICE)
+
+
+def test_a_ban_holds_at_every_proxy(site_behind):
+    ufw = FIREWALLS["ufw"]
+    site = site_behind(SIMPLE_NGINX, 2, EDGE_SYSTEM)
+    parallel(lambda host: host.sh(ufw.enable), site.hosts)
+    site.form_cluster(PROXIED)
+    site.assert_ban_holds(ufw.ban, ufw.unban)
 
 
 @pytest.mark.parametrize(("front", "rule"), CLOSED_SITES)

@@ -2,17 +2,19 @@
 
 import itertools
 import json
+import time
 from collections import Counter
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPException
 
 from harness.networks import UNKNOWN_MAC
 from harness.steps.systemd import set_up, wait_writer
 from harness.support import repeating, wait
+from harness.twin.record import ALLOWANCE
 from passthrough.fronts import NGINX, SIMPLE_NGINX
 from passthrough.twins import kernel_rules
-from passthrough.visitors import Request
+from passthrough.visitors import STRANGER, Request
 from public.internet import NAME
 from public.journey import PASSTHROUGH, PROXIED
 from public.sites import join, wait_settled, web_files, writer_of
@@ -127,9 +129,29 @@ def test_releases_and_standbys_are_judged_by_their_pages(site_behind):
     assert "Permission denied" in said and writer_of(site.hosts) is writer
 
 
+@contextmanager
+def brief_interruptions(site):
+    """A host's requests may fail while its ports change hands, and none may lose its address."""
+    seconds = {host.name: set() for host in site.hosts}
+
+    def visit(host):
+        try:
+            headers = site.visitors.get(host, "/headers")
+        except (AssertionError, OSError):
+            seconds[host.name].add(time.strftime("%T"))
+        else:
+            assert STRANGER in headers
+
+    with repeating(*(partial(visit, host) for host in site.hosts)):
+        yield
+    for name, failed in seconds.items():
+        print(f"requests to {name} failed in the seconds {sorted(failed)}")
+    assert max(map(len, seconds.values())) <= ALLOWANCE
+
+
 def test_configure_moves_a_cluster_between_the_modes(site_behind):
-    site = site_behind(SIMPLE_NGINX, 2)
-    first, second = site.hosts
+    site = site_behind(SIMPLE_NGINX, 3)
+    first, second, third = site.hosts
     files = web_files(first)
     plain_rules = [kernel_rules(host) for host in site.hosts]
 
@@ -147,17 +169,20 @@ def test_configure_moves_a_cluster_between_the_modes(site_behind):
 
     set_up(first, site.init_command("--app http://127.0.0.1:8080"))
     join(second, first)
+    join(third, first)
     move_to(PASSTHROUGH)
     assert_passes_through()
 
-    move_to(PROXIED)
+    with brief_interruptions(site):
+        move_to(PROXIED)
     for host in site.hosts:
         assert "basic-agent" in host.sh("ss -Hltnp sport = :443")
         site.assert_statuses(host)
     site.assert_same_ports()
     assert [kernel_rules(host) for host in site.hosts] == plain_rules
 
-    move_to(PASSTHROUGH)
+    with brief_interruptions(site):
+        move_to(PASSTHROUGH)
     assert_passes_through()
 
 

@@ -3,6 +3,7 @@
 from harness.support import wait
 from passthrough.fronts import NGINX
 from passthrough.twins import file_stamps, kernel_rules
+from passthrough.visitors import STRANGER
 from public.sites import wait_settled
 
 
@@ -15,6 +16,12 @@ def test_the_sites_respond_as_their_twin_does(site_behind):
     site.form_cluster()
     site.assert_same_responses()
     site.assert_same_ports()
+
+    # As in ufw, the ban comes after the rule that accepts the loopback interface.
+    chain = f"type filter hook input priority 0; iif lo accept; ip saddr {STRANGER} reject"
+    site.assert_ban_holds(
+        f"nft 'table inet bans {{ chain input {{ {chain}; }}; }}'", "nft delete table inet bans"
+    )
 
     rules = kernel_rules(second)
     for removal in "nft flush ruleset", "ip rule delete lookup 9400; ip -6 route flush table 9400":

@@ -15,7 +15,15 @@ from harness.servers.authority import self_signed
 from harness.steps.systemd import detect, drop_in, install_agent, set_up
 from harness.support import parallel, repeating, wait
 from passthrough.fronts import KEYS, Front
-from passthrough.visitors import STRANGER, STRANGER_V6, Request, Visitors, exchange
+from passthrough.visitors import (
+    DROPPED_AFTER,
+    OFFICE,
+    STRANGER,
+    STRANGER_V6,
+    Request,
+    Visitors,
+    exchange,
+)
 from public.internet import NAME, OTHER_NAME
 from public.journey import PASSTHROUGH
 from public.sites import DEPLOY, GREETER, LIBRARY, UPDATE, join, wait_settled
@@ -106,6 +114,23 @@ class Site:
 
     def assert_same_ports(self, *hosts: Machine) -> None:
         assert_same_ports(self.visitors, hosts or self.hosts, self.twin)
+
+    def assert_ban_holds(self, ban: str, unban: str) -> None:
+        """Only the first host runs these commands, which concern the stranger."""
+
+        def is_refused(host: Machine) -> bool:
+            try:
+                return self.visitors.send(host, Request(), 2 * DROPPED_AFTER).status != 200
+            except OSError:
+                return True
+
+        self.first.sh(ban)
+        for host in self.hosts:
+            wait(is_refused, host)
+            self.visitors.get(host, source=OFFICE)
+        self.first.sh(unban)
+        for host in self.hosts:
+            wait(self.visitors.get, host)
 
     def close_for_maintenance(self) -> None:
         """Every host must show the page with the site's certificate, and then the site again."""

@@ -8,6 +8,7 @@
 //! exchanges when its service or this agent is about to stop. With `passthrough`, the service also sees the client's own
 //! address, through a `transparent` socket. [`sampling`] judges a release whose responses the proxy does not see.
 
+mod clients;
 mod passthrough;
 pub(crate) mod relay;
 pub mod sampling;
@@ -26,11 +27,13 @@ use basic_agent_config::{ForwardedPort, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
 use basic_agent_control::rpc::Rpc;
+use basic_agent_inspect::site::bans::PeerBans;
 use basic_agent_wiring::PortTunnels;
 use basic_agent_wiring::hold::Holds;
 use basic_agent_wiring::maintenance_page::MaintenancePage;
 use basic_agent_wiring::relay::PORT_CONNECTIONS_MAX;
 use basic_agent_wiring::writer::Writer;
+use basic_balancer::ClientFilter;
 use basic_balancer::Stream;
 use basic_balancer::{Claim, ResourceBudget};
 use basic_membership::Cluster;
@@ -95,6 +98,7 @@ pub struct Forwarder {
     permits: Arc<Semaphore>,
     public: PublicConfig,
     began: Instant,
+    clients: Arc<clients::Clients>,
     /// It needs the certificates, which are opened later.
     maintenance: SetOnce<MaintenancePage>,
     /// By public port.
@@ -152,6 +156,7 @@ impl Forwarder {
             ports,
             public,
             began: Instant::now(),
+            clients: Arc::default(),
             maintenance: SetOnce::new(),
             containers: tokio::sync::Mutex::default(),
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
@@ -183,6 +188,16 @@ impl Forwarder {
             .call_all::<usize>(CONNECTIONS, &(), Duration::from_secs(1))
             .await;
         Some(counts.into_iter().flat_map(|(_, count)| count).sum())
+    }
+
+    /// The bans that this node's forwarder and proxy apply.
+    pub fn bans(&self) -> Arc<PeerBans> {
+        self.clients.bans.clone()
+    }
+
+    /// The proxy must have this filter before it accepts a connection.
+    pub fn client_filter(&self) -> Arc<dyn ClientFilter> {
+        self.clients.clone()
     }
 
     /// The clients of `[public] web_ports` wait until this is called.
@@ -256,7 +271,8 @@ impl Forwarder {
     }
 
     async fn connect_client(&self, client: Client) -> io::Result<Option<Local>> {
-        if self.public.passthrough.contains(&client.port) {
+        let is_site = |ports: &[u16]| ports.contains(&client.port);
+        if is_site(&self.public.passthrough) || is_site(&self.public.ports) {
             self.connect_as(client).await
         } else {
             self.connect_here(client.port).await.map(Some)
@@ -413,6 +429,8 @@ impl Forwarder {
             && self.ports.iter().all(|(own, _)| own.port != port)
         {
             return Err(refusal("no setting names that port"));
+        } else if self.clients.bans.excludes(from, port) {
+            return Err(refusal("another host's firewall bans the client"));
         } else if self.public.web_ports.contains(&port) {
             let page = self.maintenance.wait().await;
             if page.since.borrow().is_some() {

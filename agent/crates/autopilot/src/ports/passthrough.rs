@@ -100,6 +100,9 @@ impl Forwarder {
         let from = client
             .from
             .ok_or_else(|| refusal("the peer has not sent the client's address"))?;
+        if self.public.ports.contains(&client.port) {
+            return self.clients.connect_to_proxy(from, client.port).await;
+        }
         let server = match self.ports.iter().find(|(own, _)| own.port == client.port) {
             Some((port, service)) if service.container().is_some() => {
                 match self.in_container(client.port, from).await? {
@@ -213,7 +216,9 @@ impl Forwarder {
         let supervisor = &self.parts.supervisor;
         let is_writers =
             supervisor.context.is_app_on_writer() || self.public.writer_ports.contains(&port);
+        // A proxy that has closed its port is about to hand over.
         is_writers
+            && self.public.is_passthrough()
             && *supervisor.is_placed.borrow()
             && supervisor
                 .all()

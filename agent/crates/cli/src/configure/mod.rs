@@ -126,15 +126,17 @@ impl Configure {
             return Ok(());
         };
         let settings = agent.loaded.settings();
-        if settings.is_public() && settings.public.is_passthrough() == (mode == Mode::Proxy) {
-            output.remark(
-                "note: until all hosts have the new mode, requests to some of them wait or fail",
-            );
-        } else if mode == Mode::Proxy {
-            output.remark("note: while a host gives its ports to the agent, requests to that host fail for some seconds");
+        let has_passthrough = settings.public.is_passthrough();
+        if mode == Mode::Proxy || settings.is_public() && !has_passthrough {
+            output.remark("note: while a host's ports change hands, requests to that host fail for some seconds");
         }
         for change in changes.certificates.into_iter().chain([changes.addresses]) {
-            let rollout = Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
+            let mut rollout =
+                Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
+            // A proxy serves the connections that others pass through, but an unchanged web server cannot serve a proxy.
+            if has_passthrough && mode == Mode::Proxy {
+                rollout.put_writer_first();
+            }
             self.confirm(output)?;
             rollout.run(output)?;
         }

@@ -1,7 +1,7 @@
 //! Has every node check a change, and performs the steps with which the rollout machine applies it or takes it back.
 //! The command does that and not an agent, because the agents may restart.
 //!
-//! The writer comes last, so that it hands over only once, and to a node that has the new settings.
+//! The writer usually comes last, so that it hands over only once, and to a node that has the new settings.
 
 use std::io;
 use std::net::SocketAddr;
@@ -159,6 +159,11 @@ impl<'a> Rollout<'a> {
         let writer = this.roles.as_ref().map(|it| it.writer.clone());
         this.nodes.sort_by_key(|it| Some(&it.id) == writer.as_ref());
         Ok(this)
+    }
+
+    /// For a change with which a node cannot use a writer that lacks it.
+    pub(super) fn put_writer_first(&mut self) {
+        self.nodes.reverse();
     }
 
     pub(super) fn run(self, output: &mut Output) -> Result<(), CliError> {

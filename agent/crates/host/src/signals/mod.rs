@@ -108,6 +108,12 @@ impl Validity {
         }
     }
 
+    /// Ends it at this age at the latest, for a fact that can change without a signal.
+    pub fn limit_to(&mut self, age: Duration) {
+        self.fallback = self.fallback.min(age);
+        self.lacks_signals = true;
+    }
+
     /// It costs at most one system call.
     pub fn lasts(&self) -> bool {
         #[cfg(target_os = "linux")]

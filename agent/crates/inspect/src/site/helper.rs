@@ -164,7 +164,7 @@ fn keep_in_place(rules: &Rules, agent: Process) -> io::Result<()> {
     report(&state)?;
     let (sender, changes) = mpsc::sync_channel(1);
     for (name, arguments) in [
-        ("nft", &["monitor", "rules"][..]),
+        ("nft", &["monitor", "ruleset"][..]),
         ("ip", &["monitor", "rule", "route"]),
     ] {
         let sender = sender.clone();

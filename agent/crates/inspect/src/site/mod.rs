@@ -6,10 +6,11 @@
 //! - [`renewal`]: what the programs that renew its certificates need there.
 //! - [`packaged`]: the copies that spare the files of nginx's package an edit.
 //! - [`listeners`]: the other ports, and which of all addresses work only on one host.
-//! - [`firewall`], [`openings`]: who can reach the site.
+//! - [`firewall`], [`openings`], [`bans`]: who can reach the site.
 //! - [`rules`], [`helper`]: the kernel's part of passthrough, and the process that has the privilege for it.
 //! - [`watch`], `dns`: follow the files and the site's DNS records while the agent runs.
 
+pub mod bans;
 pub mod configuration;
 mod dns;
 pub mod files;

@@ -128,11 +128,15 @@ impl Plan {
                 .chain([Stage::Watch(self.observe)])
                 .collect(),
             Kind::Restart => on_each(Step::Activate).collect(),
-            Kind::Settings { .. } => {
-                let changes = self
-                    .nodes
-                    .iter()
-                    .flat_map(|node| Self::change(node, Step::Install));
+            Kind::Settings { writer } => {
+                let changes = self.nodes.iter().flat_map(|node| {
+                    // A writer comes before other nodes only if those need a writer that has the change.
+                    let leads = writer.as_ref() == Some(node) && self.nodes.last() != Some(node);
+                    let returning = leads.then(|| self.return_role());
+                    Self::change(node, Step::Install)
+                        .into_iter()
+                        .chain(returning.into_iter().flatten())
+                });
                 changes
                     .chain(on_each(Step::Commit).take(1))
                     .chain(self.return_role())

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::{Family, Hook, Rule, Table, Test, Verdict};
+use crate::site::bans::{AddressSet, parse_range};
 
 pub(super) fn parse(text: &str, family: Family) -> Table {
     let mut table = Table {
@@ -74,8 +75,10 @@ fn test(option: &str, value: &str, second: &str) -> Test {
         "--dport" | "--dports" | "--ports" => ports(value).map_or(Test::Unknown, Test::Port),
         "--ctorigdstport" => ports(value).map_or(Test::Unknown, Test::PublishedPort),
         "-i" => Test::Interface(vec![value.to_owned()]),
-        "-s" | "--src-range" | "--mac-source" => Test::Client,
-        "--match-set" if second == "src" => Test::Client,
+        "-s" | "--src-range" | "--mac-source" => {
+            Test::Client(parse_range(value).map(|range| AddressSet::from_iter([range])))
+        }
+        "--match-set" if second == "src" => Test::Client(None),
         "-d" if value.starts_with("127.") || value == "::1/128" => Test::Fixed(false),
         "--state" | "--ctstate" => Test::Fixed(has("NEW")),
         "--ctdir" => Test::Fixed(value == "ORIGINAL"),

@@ -4,12 +4,14 @@
 //! model follows the first packet of a *stranger*: a client on the outward interface whose address no rule names. Where a
 //! rule is not understood, both of its branches are followed, so a doubt counts as a limit.
 
+mod banned;
 mod iptables;
 mod nftables;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::ops::RangeInclusive;
 use std::{fs, io};
 
@@ -17,6 +19,8 @@ use basic_os::paths;
 use basic_os::process::is_executable;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
+
+use super::bans::AddressSet;
 
 /// The beginnings of the names of interfaces on which no stranger arrives, for a host without a default route.
 const INNER_INTERFACES: [&str; 9] = [
@@ -92,8 +96,8 @@ enum Test {
     PublishedPort(Vec<RangeInclusive<u16>>),
     /// A name may end with a wildcard.
     Interface(Vec<String>),
-    /// The client is one that the rule names.
-    Client,
+    /// The client is one that the rule names. `None` if the listing does not tell which those are.
+    Client(Option<AddressSet>),
 }
 
 #[derive(Debug)]
@@ -111,11 +115,14 @@ struct Packet<'a> {
     port: u16,
     published: u16,
     outward: &'a [String],
+    /// `None` for a stranger.
+    client: Option<Ipv6Addr>,
 }
 
-/// What a chain may do with a packet, besides accepting it.
+/// What a chain may do with a packet.
 #[derive(Clone, Copy, Default)]
 struct Outcomes {
+    accepts: bool,
     drops: bool,
     returns: bool,
 }
@@ -196,6 +203,7 @@ impl Firewall {
             family,
             port,
             published: port,
+            client: None,
             outward: &self.outward,
         })
     }
@@ -206,24 +214,32 @@ impl Firewall {
             hook: Hook::Forward,
             family: Family::V4,
             port: target,
+            client: None,
             published,
             outward: &self.outward,
         })
     }
 
     fn may_drop(&self, packet: &Packet<'_>) -> bool {
-        let mut tables = self
+        self.outcomes(packet).any(|outcomes| outcomes.drops)
+    }
+
+    /// What each chain of the packet's hook may do with it. The packet must pass all of them.
+    fn outcomes(&self, packet: &Packet<'_>) -> impl Iterator<Item = Outcomes> {
+        let tables = self
             .tables
             .iter()
             .filter(|table| table.family.is_none_or(|family| family == packet.family));
-        tables.any(|table| {
-            let mut hooked = table
+        tables.flat_map(move |table| {
+            let hooked = table
                 .chains
                 .iter()
                 .filter(|(_, chain)| chain.hook == Some(packet.hook));
-            hooked.any(|(name, chain)| {
-                let outcomes = table.follow(name, packet, &mut BTreeMap::new());
-                outcomes.drops || outcomes.returns && chain.drops_by_default
+            hooked.map(move |(name, chain)| {
+                let mut outcomes = table.follow(name, packet, &mut BTreeMap::new());
+                outcomes.drops |= outcomes.returns && chain.drops_by_default;
+                outcomes.accepts |= outcomes.returns && !chain.drops_by_default;
+                outcomes
             })
         })
     }
@@ -249,23 +265,25 @@ impl Table {
             .into_iter()
             .flat_map(|chain| &chain.rules)
         {
-            let results = Vec::from_iter(rule.tests.iter().map(|test| test.holds(packet)));
-            if results.contains(&Some(false)) {
+            let has = |result| rule.tests.iter().any(|test| test.holds(packet) == result);
+            if has(Some(false)) {
                 continue;
             }
-            let mut goes_on = results.contains(&None);
+            let mut goes_on = has(None);
             match &rule.verdict {
-                Verdict::Accept => {}
+                Verdict::Accept => all.accepts = true,
                 Verdict::Drop => all.drops = true,
                 Verdict::Return => all.returns = true,
                 Verdict::Jump(chain) => {
                     let inner = self.follow(chain, packet, known);
                     all.drops |= inner.drops;
+                    all.accepts |= inner.accepts;
                     goes_on |= inner.returns;
                 }
                 Verdict::Goto(chain) => {
                     let inner = self.follow(chain, packet, known);
                     all.drops |= inner.drops;
+                    all.accepts |= inner.accepts;
                     all.returns |= inner.returns;
                 }
             }
@@ -302,8 +320,11 @@ impl Test {
             }
             Self::Interface(names) => names.iter().any(|name| is_outward(name, packet.outward)),
             // A container's rules stop applying when the agent has its port, and so does a ban of one client.
-            Self::Client if packet.hook == Hook::Forward => return None,
-            Self::Client => false,
+            Self::Client(_) if packet.hook == Hook::Forward => return None,
+            Self::Client(named) => match packet.client {
+                Some(client) => named.as_ref()?.contains(client),
+                None => false,
+            },
         })
     }
 }

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use super::{Family, Hook, Rule, Table, Test, Verdict};
+use crate::site::bans::{AddressSet, parse_range};
 
 /// The tables in which an engine accepts its own ports.
 const OF_ENGINES: [&str; 2] = ["docker-bridges", "netavark"];
@@ -154,7 +155,7 @@ fn compare(left: &Value, values: &[Value], operator: &str) -> Vec<Test> {
         _ if !matches!(operator, "==" | "!=" | "in") => Test::Unknown,
         Some("dport") => ports(values).map_or(Test::Unknown, Test::Port),
         Some("proto-dst") => ports(values).map_or(Test::Unknown, Test::PublishedPort),
-        Some("saddr") => Test::Client,
+        Some("saddr") => Test::Client(clients(values)),
         Some("daddr") if values.iter().all(is_loopback) => Test::Fixed(false),
         Some("iif" | "iifname") => {
             Test::Interface(values.iter().map(|name| text(name).to_owned()).collect())
@@ -179,6 +180,23 @@ fn ports(values: &[Value]) -> Option<Vec<RangeInclusive<u16>>> {
         let value = value.get("elem").map_or(value, |element| &element["val"]);
         let ends = items(value.get("range").unwrap_or(value));
         Some(number(ends.first()?)?..=number(ends.last()?)?)
+    };
+    values.iter().map(range).collect()
+}
+
+/// `None` if an element expires, because the kernel does not announce that.
+fn clients(values: &[Value]) -> Option<AddressSet> {
+    let range = |value: &Value| {
+        let value = match value.get("elem") {
+            Some(element) if element.get("expires").is_some() => return None,
+            Some(element) => &element["val"],
+            None => value,
+        };
+        parse_range(&match (value.get("prefix"), value.get("range")) {
+            (Some(prefix), _) => format!("{}/{}", text(&prefix["addr"]), prefix["len"]),
+            (_, Some(ends)) => format!("{}-{}", text(&ends[0]), text(&ends[1])),
+            _ => text(value).to_owned(),
+        })
     };
     values.iter().map(range).collect()
 }

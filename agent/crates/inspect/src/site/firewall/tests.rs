@@ -109,3 +109,68 @@ proptest::proptest! {
         assert!(!Firewall::with("ACCEPT", &rules).limits(80, Family::V4));
     }
 }
+
+fn is_banned(firewall: &Firewall, client: &str, port: u16) -> bool {
+    let client = crate::site::bans::parse_range(client).unwrap();
+    firewall.bans([port])[&port].contains(*client.start())
+}
+
+#[test]
+fn a_client_is_banned_only_if_it_is_certainly_dropped_for_its_address() {
+    let firewall = Firewall::with(
+        "DROP",
+        "-A INPUT -i lo -j ACCEPT
+        -A INPUT -j user
+        -A user -s 198.51.100.8/32 -j ACCEPT
+        -A user -s 198.51.100.0/24 -j DROP
+        -A user -s 203.0.113.1/32 -p tcp -m tcp --dport 443 -j REJECT
+        -A user -s 203.0.113.2/32 -m time --weekdays Sun -j DROP
+        -A user -s 10.0.0.9/32 -j DROP
+        -A user -s 192.0.0.0/8 -j DROP
+        -A user -p tcp -m multiport --dports 80,443 -j ACCEPT",
+    );
+    for (client, port, expected) in [
+        ("198.51.100.7", 80, true),
+        ("198.51.100.8", 80, false),
+        ("198.51.100.255", 80, true),
+        ("198.51.101.0", 80, false),
+        ("198.51.100.7", 2222, false),
+        ("203.0.113.1", 443, true),
+        ("203.0.113.1", 80, false),
+        ("203.0.113.2", 80, false),
+        ("10.0.0.9", 80, true),
+        ("192.0.2.1", 80, true),
+        ("192.168.1.1", 80, false),
+        ("2001:db8::7", 80, false),
+    ] {
+        assert_eq!(
+            is_banned(&firewall, client, port),
+            expected,
+            "{client} at {port}"
+        );
+    }
+}
+
+#[test]
+fn the_elements_of_a_named_set_are_banned_unless_they_expire() {
+    let with = |element| {
+        let source = json!({"payload": {"protocol": "ip6", "field": "saddr"}});
+        let listing = json!({"nftables": [
+            {"chain": {"family": "inet", "table": "t", "name": "c", "hook": "input"}},
+            {"set": {"family": "inet", "table": "t", "name": "s", "elem": [element]}},
+            {"rule": {"family": "inet", "table": "t", "chain": "c", "expr": [
+                {"match": {"op": "==", "left": source, "right": "@s"}}, {"drop": null},
+            ]}},
+        ]});
+        let listings = Listings {
+            nftables: Some(listing.to_string()),
+            ..Listings::default()
+        };
+        is_banned(&Firewall::of(&listings).unwrap(), "2001:db8::7", 80)
+    };
+    assert!(with(json!("2001:db8::7")));
+    assert!(with(json!({"prefix": {"addr": "2001:db8::", "len": 64}})));
+    assert!(with(json!({"range": ["2001:db8::1", "2001:db8::7"]})));
+    assert!(!with(json!("2001:db8::8")));
+    assert!(!with(json!({"elem": {"val": "2001:db8::7", "expires": 9}})));
+}

@@ -49,6 +49,8 @@ pub struct Parts {
     pub rpc: Rpc,
     /// The ports that the inspection has found.
     pub listeners: watch::Receiver<Vec<Listener>>,
+    /// Gets the bans of the other hosts' firewalls.
+    pub bans: Arc<super::bans::PeerBans>,
     /// The web server.
     pub server: Arc<ServerWatch>,
 }

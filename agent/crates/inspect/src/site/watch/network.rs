@@ -1,4 +1,5 @@
 //! Reports the ports that admit more clients than the one server did, and missing rules of passthrough.
+//! It also fetches the other hosts' bans.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,13 +8,15 @@ use std::time::Duration;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::Settings;
 use basic_agent_host::signals::Validity;
+use basic_os::pace;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::{Parts, SiteWatch};
 use crate::findings::with_dismissal;
+use crate::site::bans::Report;
 use crate::site::firewall::{Family, Firewall};
 use crate::site::helper;
 use crate::site::openings::{self, Opening};
@@ -23,12 +26,19 @@ use basic_agent_host::units::run;
 
 /// Returns the site's ports that a node's firewall limits.
 const LIMITED: &str = "site.limited-ports.1";
+/// Returns a node's bans, unless their version is the one that the caller has.
+const BANS: &str = "site.bans.1";
+/// Tells a node that the caller's bans have changed.
+const BANS_CHANGED: &str = "site.bans-changed.1";
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reading the firewall starts several programs, so it is done this often only while it changes, or a port is open.
+/// How often the other nodes are asked. Reading the firewall starts several programs, so that is done this often only
+/// while a port is open.
 const INTERVAL: Duration = Duration::from_secs(15);
 const UNSIGNALLED_INTERVAL: Duration = Duration::from_secs(600);
 /// Only passthrough's keeper sees a rule that is typed in. This asks a node to read its firewall again.
 const REREAD: &str = "site.reread-firewall.1";
+/// Without the keeper, the end of a ban may have no signal, and must not be overlooked for long.
+const BAN_AGE_MAX: Duration = Duration::from_secs(120);
 const RULES_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -38,6 +48,9 @@ pub(super) struct Network {
     limited_here: BTreeSet<u16>,
     limited_elsewhere: BTreeSet<u16>,
     has_ipv6: bool,
+    /// `None` until they have been read.
+    bans: Option<Report>,
+    has_peer_news: bool,
     /// The time for which `firewall` is true.
     validity: Option<Validity>,
     /// Why the rules of passthrough are not in place.
@@ -56,7 +69,27 @@ impl Network {
         parts.rpc.handle(LIMITED, move |()| {
             std::future::ready(Ok(asked.lock().limited_here.clone()))
         });
+        let asked = network.clone();
+        parts.rpc.handle(BANS, move |known: Option<String>| {
+            let network = asked.lock();
+            let news = network
+                .bans
+                .as_ref()
+                .filter(|own| Some(&own.version) != known.as_ref());
+            std::future::ready(Ok(news.cloned()))
+        });
+        let asked = network.clone();
+        parts.rpc.handle(BANS_CHANGED, move |()| {
+            asked.lock().has_peer_news = true;
+            std::future::ready(Ok(()))
+        });
         network
+    }
+
+    /// Whether the firewall of this host or of another has changed.
+    fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_peer_news)
+            || self.validity.take_if(|own| !own.lasts()).is_some()
     }
 }
 
@@ -112,7 +145,46 @@ impl SiteWatch {
                     .call_all::<()>(REREAD, &(), CALL_TIMEOUT)
                     .await;
             }
-            sleep(INTERVAL).await;
+            let due = Instant::now() + INTERVAL;
+            let step = if settings.is_public() {
+                RULES_INTERVAL
+            } else {
+                INTERVAL
+            };
+            loop {
+                pace::tick(step).await;
+                if self.network.lock().take_news() || Instant::now() >= due {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// A node's bans stand while it does not respond, and end when it is down, because nobody could lift them then.
+    async fn fetch_bans(&self) {
+        let known = &self.parts.bans.0;
+        let members = self.parts.cluster.members();
+        let peers = Vec::from_iter(
+            members
+                .iter()
+                .filter(|member| !member.is_self && member.is_present()),
+        );
+        known
+            .write()
+            .retain(|node, _| peers.iter().any(|peer| peer.id.as_str() == node));
+        for peer in peers {
+            let node = peer.id.as_str();
+            let version = known.read().get(node).map(|report| report.version.clone());
+            match self
+                .parts
+                .rpc
+                .call(peer, BANS, &version, CALL_TIMEOUT)
+                .await
+            {
+                Ok(Some(report)) => drop(known.write().insert(node.to_owned(), report)),
+                Ok(None) => {}
+                Err(error) => debug!(%error, node, "cannot fetch a node's bans"),
+            }
         }
     }
 
@@ -160,6 +232,49 @@ impl SiteWatch {
     }
 
     /// After a failure, what was read last stands.
+    async fn read_own_firewall(&self, settings: &Settings) {
+        let mut validity = Validity::begin(UNSIGNALLED_INTERVAL);
+        helper::follow_firewall(&mut validity);
+        self.network.lock().validity = Some(validity);
+        let ports = settings.public_ports();
+        let reading = spawn_blocking(move || {
+            helper::firewall().map(|firewall| (Report::of(firewall.bans(ports)), firewall))
+        });
+        let (report, firewall) = match reading.await.map_err(std::io::Error::from).flatten() {
+            Ok(read) => read,
+            Err(error) => return debug!(%error, "cannot read the firewall"),
+        };
+        let has_bans = report
+            .bans
+            .values()
+            .any(|clients| clients.ranges().next().is_some());
+        let version = report.version.clone();
+        let limited = settings
+            .public_ports()
+            .into_iter()
+            .filter(|port| firewall.limits(*port, Family::V4));
+        let before = {
+            let mut network = self.network.lock();
+            if has_bans
+                && !settings.public.is_passthrough()
+                && let Some(validity) = &mut network.validity
+            {
+                validity.limit_to(BAN_AGE_MAX);
+            }
+            network.limited_here = limited.collect();
+            network.firewall = Some(firewall);
+            network.bans.replace(report)
+        };
+        if before.map_or(has_bans, |before| before.version != version) {
+            // A node that misses the call asks by itself a little later.
+            self.parts
+                .rpc
+                .call_all::<()>(BANS_CHANGED, &(), CALL_TIMEOUT)
+                .await;
+        }
+    }
+
+    /// Brings what is known about the firewalls of all hosts up to date.
     async fn read_firewall(&self, settings: &Settings) {
         if !self
             .network
@@ -168,25 +283,9 @@ impl SiteWatch {
             .as_ref()
             .is_some_and(Validity::lasts)
         {
-            let mut validity = Validity::begin(UNSIGNALLED_INTERVAL);
-            helper::follow_firewall(&mut validity);
-            self.network.lock().validity = Some(validity);
-            let firewall = match spawn_blocking(helper::firewall)
-                .await
-                .map_err(std::io::Error::from)
-                .flatten()
-            {
-                Ok(firewall) => firewall,
-                Err(error) => return debug!(%error, "cannot read the firewall"),
-            };
-            let limited = settings
-                .public_ports()
-                .into_iter()
-                .filter(|port| firewall.limits(*port, Family::V4));
-            let mut network = self.network.lock();
-            network.limited_here = limited.collect();
-            network.firewall = Some(firewall);
+            self.read_own_firewall(settings).await;
         }
+        self.fetch_bans().await;
         let responses = self
             .parts
             .rpc
