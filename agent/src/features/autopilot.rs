@@ -18,6 +18,7 @@ use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,
+    hosts: Option<basic_agent_mirror::Hosts>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) -> CurrentBackups {
@@ -50,7 +51,6 @@ pub(super) fn start(
         .push(api::jobs::routes(jobs, writer, context.audit.clone()));
     let pause = api::pause::routes(core.records.clone(), context.audit.clone());
     features.routes.push(pause);
-    let hosts = super::mirror::start(context, tasks, features);
     let backups = start_backups(context, tasks, features);
     let advisor = Advisor::new(
         &config.scaling,

@@ -1,6 +1,6 @@
 //! The comparison of the hosts, and the mirror.
 
-use basic_agent_api::handover::Hosts;
+use basic_agent_mirror::Hosts;
 use basic_agent_mirror::Parts;
 use basic_agent_mirror::comparison::Comparison;
 use basic_agent_mirror::node::Mirror;
@@ -27,18 +27,13 @@ pub(super) fn start(
         conditions: context.core.conditions.clone(),
         deployments: context.deployments.clone(),
     };
-    // A containerised app notices nothing of the host's packages.
-    if context
-        .settings
-        .compose
-        .as_ref()
-        .is_some_and(|compose| compose.app.is_some())
-    {
-        return None;
+    let compose = context.settings.compose.as_ref();
+    let runs_on_host = compose.is_none_or(|compose| compose.app.is_none());
+    let comparison = runs_on_host.then(|| Comparison::new(parts.clone()));
+    if let Some(comparison) = &comparison {
+        tasks.spawn("comparison of the hosts", comparison.clone().run());
+        features.monitored.push(comparison.clone());
     }
-    let comparison = Comparison::new(parts.clone());
-    tasks.spawn("comparison of the hosts", comparison.clone().run());
-    features.monitored.push(comparison.clone());
     let mirror = Mirror::new(parts);
     tasks.spawn("mirror", mirror.clone().run());
     features.monitored.push(mirror.clone());

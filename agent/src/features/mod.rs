@@ -92,9 +92,17 @@ pub(crate) async fn start(
     site::start(context, tasks, &mut features);
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
-    let backups = autopilot::start(context, tasks, &mut features);
+    let hosts = mirror::start(context, tasks, &mut features);
+    let backups = autopilot::start(context, hosts.clone(), tasks, &mut features);
     let inspections = inspection::start(context, tasks, &mut features);
-    let public = public::start(context, (&inspections, &backups), tasks, &mut features).await;
+    let public = public::start(
+        context,
+        (&inspections, &backups),
+        hosts,
+        tasks,
+        &mut features,
+    )
+    .await;
     deploy::start(context, public, tasks, &mut features);
     directories::start(context, &mut features);
     restores::start(context, tasks, &mut features)?;

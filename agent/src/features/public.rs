@@ -17,6 +17,7 @@ use crate::tasks::Tasks;
 pub(super) async fn start(
     context: &Context<'_>,
     (inspections, backups): (&Inspections, &CurrentBackups),
+    hosts: Option<basic_agent_mirror::Hosts>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) -> (Arc<SiteWatch>, Arc<Proofs>) {
@@ -56,6 +57,7 @@ pub(super) async fn start(
         supervisor: context.apps.supervisor().clone(),
         forwarder: context.forwarder.clone(),
         site: site.clone(),
+        hosts,
         deployments: context.deployments.clone(),
         rollouts: context.rollouts.clone(),
     });

@@ -20,7 +20,8 @@ pub(super) fn start(
     let node = &context.settings.node;
     let mut site = None;
     if node.is_standby_site() {
-        let opened = StandbySite::open(&node.data_dir, context.directories.cloned());
+        let installer = Box::new(basic_agent_mirror::standby_site::Installer::default());
+        let opened = StandbySite::open(&node.data_dir, context.directories.cloned(), installer);
         let (opened, following) = opened.map_err(RunError::feature("the standby site"))?;
         tasks.spawn("standby site", following);
         features.monitored.push(opened.clone());

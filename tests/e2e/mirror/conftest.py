@@ -7,13 +7,14 @@ from harness.machines import system_directory
 from harness.steps.systemd import install_agent
 from harness.support import parallel, run
 from harness.together.hosts import Host
+from mirror.servers import STORAGE
 from public.sites import MOUNTS
 
 
 @pytest.fixture(scope="session")
 def repository(tmp_path_factory):
     """The mounts of a repository with the packages from which another test system was made."""
-    packages = f"{system_directory('debian-13-web')}/var/cache/apt/archives"
+    packages = f"{system_directory('debian-13-pool')}/var/cache/apt/archives"
     index = tmp_path_factory.mktemp("repository") / "Packages"
     listed = run("dpkg-scanpackages", "--hash=sha256", packages)
     index.write_text(listed.replace(packages, "pool"))
@@ -23,6 +24,11 @@ def repository(tmp_path_factory):
 @pytest.fixture
 def hosts(repository, directory, switch):
     """Boots some hosts that have the agent, and keep their disks through a power cut."""
+    (directory / "storage").mkdir()
+
+    class HostWithStorage(Host):
+        options = (f"--bind={directory / 'storage'}:{STORAGE}",)
+
     with Cluster(directory, network=switch) as cluster:
 
         def prepare(host):
@@ -35,7 +41,8 @@ def hosts(repository, directory, switch):
         def boot(count):
             nodes = cluster.add(count)
             return parallel(
-                prepare, [Host(node, "", MOUNTS | repository, "debian-13") for node in nodes]
+                prepare,
+                [HostWithStorage(node, "", MOUNTS | repository, "debian-13") for node in nodes],
             )
 
         yield boot

@@ -6,6 +6,8 @@ from harness.steps.systemd import wait_well
 from harness.support import MACHINE_FINDINGS, wait
 
 STORE = "/var/lib/basic-agent/mirror"
+# All hosts of a test can write here.
+STORAGE = "/mnt/storage"
 GALLERY = "/var/www/gallery"
 GALLERY_PAGE = """<?php
 $db = new SQLite3('/var/lib/gallery/gallery.db');
@@ -42,6 +44,10 @@ SHOP_SITE = """server {
     location / { proxy_pass http://127.0.0.1:8080; }
 }
 """
+
+
+def setup(host, words=""):
+    return f"basic-agent setup {words} --yes --advertise {host.address}:9400"
 
 
 def apt(host, words):

@@ -16,11 +16,15 @@ def test_an_incomplete_host_is_reported_and_passed_over(hosts):
     said = poor.sh(detect(poor, f"join {token}") + " 2>&1").split("To do:")[0]
     assert "lacks the package thumbnails" in said and "Asia/Tokyo instead of UTC" in said, said
     wait_settled([first, poor], "host-differs")
+    assert "lacks the package thumbnails" in first.sh("! basic-agent handover --test 2>&1")
+    first.sh("basic-agent configure --yes --add app.dismiss=package:thumbnails")
+    poor.sh("ln -sf /usr/share/zoneinfo/UTC /etc/localtime")
+    wait(lambda: not findings(first, "host-differs"))
+    first.sh("basic-agent handover --test; basic-agent configure --yes --unset app.dismiss")
     assert "lacks the package thumbnails" in first.sh(f"basic-agent handover {poor.name} 2>&1")
     wait(lambda: "thumbnails in addition" in findings(poor, "host-differs"))
     first.sh(f"basic-agent handover {first.name}")
 
-    poor.sh("ln -sf /usr/share/zoneinfo/UTC /etc/localtime")
     set_up(whole, detect(whole, f"join {token}"))
     wait_settled(cluster, "host-differs")
     wait(lambda: "its host lacks the package" in get(first, ":9401/v1/safety"))

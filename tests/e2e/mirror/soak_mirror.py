@@ -3,8 +3,17 @@
 import pytest
 
 from harness.steps.systemd import detect, init, set_up, wait_writer
-from harness.support import holds, parallel, wait
-from mirror.servers import STORE, files, findings, get, install_shop, wait_equal, wait_settled
+from harness.support import holds, parallel, repeating, wait
+from mirror.servers import (
+    STORE,
+    files,
+    findings,
+    get,
+    install_shop,
+    setup,
+    wait_equal,
+    wait_settled,
+)
 
 TREES = "/srv/shop /etc/shop.env /etc/systemd/system/shop.service*"
 
@@ -80,3 +89,45 @@ def test_neither_a_power_cut_nor_a_broken_release_spoils_a_standby(cluster):
     holds(lambda: first.sh("grep broken /srv/shop/current/shop.py"), 2)
     writer.sh("basic-agent mirror --yes")
     wait_equal(cluster, TREES)
+
+
+def test_a_standby_whose_link_is_cut_during_a_copy_keeps_the_previous_snapshot(cluster):
+    first, second, third = cluster
+    before = files(second, TREES)
+    second.sh("""nft 'table inet cut { chain input { type filter hook input priority 0;
+        iif != lo quota over 30 mbytes counter drop; }; }'""")
+    first.sh("""mkdir /srv/many; cd /srv/many; head -c 60M /dev/urandom | split -b1M
+        mv /srv/many /srv/shop; echo v2 >/srv/shop/current/VERSION""")
+    wait_equal([first, third], TREES)
+    wait(lambda: "packets 0 " not in second.sh("nft list table inet cut"))
+    holds(lambda: files(second, TREES) == before, 5)
+    second.sh("nft delete table inet cut")
+    wait_equal(cluster, TREES)
+
+
+def test_an_app_on_all_nodes_gets_changes_in_turn_and_only_by_command(hosts):
+    first, second, third = cluster = hosts(3)
+    install_shop(first)
+    flags = "--mirror --database none --run-on all --set app.start_timeout=10s"
+    token = set_up(first, init(first, 8080, flags))
+    for host in second, third:
+        set_up(host, setup(host, token))
+    wait_settled(cluster)
+
+    def versions():
+        return [get(host, ":8080/").split()[0] for host in cluster]
+
+    with repeating(lambda: get(second, ":9402/"), lambda: get(third, ":9402/")):
+        first.sh(f"echo v2 >/srv/shop/current/VERSION; basic-agent restart {first.name}")
+        wait(lambda: findings(first, "mirror-diverged").count("lacks changes of the writer") == 2)
+        assert second.sh("cat /srv/shop/current/VERSION") == "v1"
+        first.sh("basic-agent mirror --yes")
+        assert versions() == ["v2"] * 3
+        wait_settled(cluster)
+
+        first.sh("echo broken >/srv/shop/current/shop.py")
+        said = first.sh("! basic-agent mirror --yes 2>&1")
+        assert "has not come back" in said and "keeps its files" in said, said
+        first.sh("basic-agent mirror --rollback --yes")
+        assert versions() == ["v2"] * 3
+    wait_settled(cluster)

@@ -4,6 +4,7 @@ from harness.steps.systemd import set_up, wait_writer
 from harness.support import run, wait
 from mirror.servers import (
     GALLERY,
+    STORAGE,
     STORE,
     apt,
     files,
@@ -12,13 +13,10 @@ from mirror.servers import (
     install_gallery,
     install_local_package,
     install_shop_with_servers,
+    setup,
     wait_equal,
     wait_settled,
 )
-
-
-def setup(host, words=""):
-    return f"basic-agent setup {words} --yes --advertise {host.address}:9400"
 
 
 def test_an_empty_host_becomes_the_server(hosts):
@@ -88,8 +86,8 @@ def test_a_backup_brings_the_server_back_on_an_empty_host(hosts):
     first.sh("mkdir /srv/backups; umask 77; openssl rand -hex 32 >/etc/backup.key")
     backup = "dir=/srv/backups", "key_file=/etc/backup.key", "continuous=true"
     set_up(first, setup(first, " ".join(f"--set backup.{each}" for each in backup)))
-    new.write("/root/key", first.sh("cat /etc/backup.key"))
-    new.sh("chmod 600 /root/key")
+    new.write("/etc/recovery.key", first.sh("cat /etc/backup.key"))
+    new.sh("chmod 600 /etc/recovery.key")
     wait(first.sh, "ls /srv/backups/*.backup")
     wait(first.sh, "ls /srv/backups/*/mirror/*")
     first.sh("echo v2 >/srv/shop/current/VERSION")
@@ -99,8 +97,36 @@ def test_a_backup_brings_the_server_back_on_an_empty_host(hosts):
     first.destroy()
     run("cp", "-a", first.disk / "machine/srv/backups", new.disk / "machine/srv")
 
-    recover = setup(new, "--recover /srv/backups --key-file /root/key")
+    recover = setup(new, "--recover /srv/backups --key-file /etc/recovery.key")
     assert "--with-secrets" in new.sh(f"! {recover} --rehearse 2>&1")
     set_up(new, recover)
     assert [wait(get, new, path) for path in ("/", "/orders")] == ["v2 first", "42"]
     assert files(new, trees) == before
+
+
+def test_a_standby_site_follows_the_code_and_the_settings(hosts):
+    first, site = both = hosts(2)
+    install_shop_with_servers(first)
+    first.sh(f"mkdir {STORAGE}/backups; umask 077; openssl rand -hex 32 >/etc/backup.key")
+    backup = f"dir={STORAGE}/backups", "key_file=/etc/backup.key", "continuous=true"
+    set_up(first, setup(first, " ".join(f"--set backup.{each}" for each in backup)))
+    site.write("/etc/recovery.key", first.sh("cat /etc/backup.key"))
+    site.sh("chmod 600 /etc/recovery.key")
+    wait(first.sh, f"ls {STORAGE}/backups/*.backup")
+    wait(first.sh, f"ls {STORAGE}/backups/*/mirror/*")
+    set_up(site, setup(site, f"--recover {STORAGE}/backups --key-file /etc/recovery.key --follow"))
+
+    install_local_package(first, "thumbnails")
+    first.sh("echo v2 >/srv/shop/current/VERSION; sed -i s/first/second/ /etc/shop.env")
+    wait_equal(both, "/srv/shop /etc/shop.env /etc/nginx")
+    wait(lambda: "lacks the package thumbnails" in findings(site, "host-differs"))
+    assert "Start" not in site.sh("journalctl -u shop")
+    first.destroy()
+    site.sh("basic-agent backup promote")
+    assert [wait(get, site, path) for path in ("/", "/orders")] == ["v2 second", "42"]
+
+    # The host has never had these servers enabled.
+    site.sh("basic-agent uninstall --yes")
+    site.shut_down()
+    site.boot()
+    assert wait(get, site, "/orders") == "42"

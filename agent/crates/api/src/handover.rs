@@ -1,14 +1,11 @@
 //! The planned change of the writer.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::extract::State;
 use basic_agent_api_types::jobs::{HandedOver, Handover};
 use basic_agent_autopilot::backup_service::Flusher;
 use basic_agent_control::operations::AuditLog;
-use basic_agent_mirror::comparison::Comparison;
-use basic_agent_mirror::node::Mirror;
+use basic_agent_mirror::Hosts;
 use basic_agent_wiring::writer::Writer;
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
@@ -18,12 +15,8 @@ use crate::caller::Caller;
 use crate::extract::JsonBody;
 use crate::problem::Reply;
 
-/// What knows whether the next writer's host is the same server.
-#[derive(Clone)]
-pub struct Hosts {
-    pub comparison: Arc<Comparison>,
-    pub mirror: Arc<Mirror>,
-}
+const IF_BEHIND: &str =
+    "correct that, and repeat the command. A stop of the writer's agent moves the role regardless";
 
 #[derive(Clone)]
 struct Parts {
@@ -68,19 +61,14 @@ async fn hand_over(
         .await?;
     if let Some(previous) = done.previous.as_ref().filter(|it| **it != done.writer) {
         if let Some(hosts) = &parts.hosts {
-            hosts.mirror.flush(Some(&done.writer)).await.map_err(|error| {
-basic_sql::Error::new(basic_sql::Code::Redundancy, error.to_string()).next("correct that, and repeat the command. A stop of the writer's agent moves the role regardless")
-})?;
+            done.host_differences = hosts.prepare(&done.writer).await.map_err(|error| {
+                basic_sql::Error::new(basic_sql::Code::Redundancy, error.to_string())
+                    .next(IF_BEHIND)
+            })?;
         }
         let flushed = parts.flusher.flush_on(previous).await;
         done.backup_error = flushed.err().map(|error| error.to_string());
     }
-    done.host_differences.extend(
-        parts
-            .hosts
-            .iter()
-            .flat_map(|hosts| hosts.comparison.shortcomings(&done.writer)),
-    );
     parts.writer.hand_over(&done.writer).await?;
     Ok(Json(done))
 }

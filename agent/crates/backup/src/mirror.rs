@@ -24,6 +24,17 @@ pub trait Keeper: std::fmt::Debug + Send + Sync {
     fn keep(self: Arc<Self>, destination: Destination<'_>) -> BoxFuture<'_, Infallible>;
 }
 
+/// The mirror's part of a standby site.
+pub trait Follow: Send {
+    /// Gives this host the newest version. Returns what it still lacks, such as packages, as clauses.
+    fn follow<'a>(
+        &'a mut self,
+        archive: Archive<'a>,
+        settings: &'a basic_agent_config::Settings,
+        output: &'a mut dyn crate::Console,
+    ) -> futures_util::future::LocalBoxFuture<'a, std::io::Result<Vec<String>>>;
+}
+
 /// Where this node stores the mirror.
 pub struct Destination<'a> {
     place: &'a Place,
@@ -77,6 +88,11 @@ impl Archive<'_> {
         self.storage
             .version(Folder::Mirror, self.series, self.until)
             .await
+    }
+
+    /// It changes with each version, and costs no download.
+    pub async fn newest_name(&self) -> Result<Option<String>> {
+        self.storage.newest_name(Folder::Mirror, self.series).await
     }
 
     pub async fn oldest_version(&self) -> Result<Option<Vec<u8>>> {

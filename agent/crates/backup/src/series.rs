@@ -91,10 +91,17 @@ impl Storage {
     pub(crate) async fn newest_versions(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for folder in [Folder::Settings, Folder::SharedFiles] {
-            let newest = self.versions(folder, Series::Writer).await?.pop();
-            names.extend(newest.map(|it| it.name));
+            names.extend(self.newest_name(folder, Series::Writer).await?);
         }
         Ok(names)
+    }
+
+    pub(crate) async fn newest_name(
+        &self,
+        folder: Folder,
+        series: Series<'_>,
+    ) -> Result<Option<String>> {
+        Ok(self.versions(folder, series).await?.pop().map(|it| it.name))
     }
 
     /// Stores the newest version, and deletes the expired ones.

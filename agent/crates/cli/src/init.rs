@@ -50,7 +50,7 @@ pub(super) struct SetupArgs {
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
     public: Option<Mode>,
     /// With --detect and --service, keep the other hosts' code and settings equal to the writer's. The app then runs only
-    /// on the writer. `join` follows the cluster.
+    /// on the writer, unless --run-on says otherwise. `join` follows the cluster.
     #[arg(long, requires_all = ["detect", "service"])]
     mirror: bool,
     /// With --detect or --recover, do not ask.
@@ -128,9 +128,12 @@ impl SetupArgs {
         let admin_group = platform::other_admin_group().filter(|_| self.closed);
         let admin_group = admin_group
             .map(|name| node::flag(basic_agent_config::SET, format!("api.admin_group={name}")));
+        let mut given = self.settings.flags().iter();
+        let has_placement =
+            given.any(|given| given.flag == "--run-on" || given.value.starts_with("app.run_on="));
         let mirror = ["app.mirror=true", "app.run_on=writer"]
             .into_iter()
-            .filter(|_| self.mirror)
+            .filter(|setting| self.mirror && !(has_placement && setting.starts_with("app.run_on")))
             .map(|setting| node::flag(basic_agent_config::SET, setting));
         closed
             .into_iter()

@@ -89,18 +89,15 @@ impl Mirror {
                 .get(node)
                 .is_some_and(|listing| !listing.as_ref().is_ok_and(|listing| listing.count == 0))
         };
-        let restarts = differs(&proposal.writer);
+        let runs_on_all = agent.loaded.application().run_on == basic_agent_config::RunOn::All;
+        let restarts = |node: &&String| differs(node) && (runs_on_all || **node == proposal.writer);
         if proposal.differences.keys().any(differs) {
             let mut lines = vec!["replace the files that differ; each host saves its own in /var/lib/basic-agent/mirror/saved".to_owned()];
-            lines.extend(restarts.then(|| format!("restart the app on {}", proposal.writer)));
+            let restarted = proposal.differences.keys().filter(restarts);
+            lines.extend(restarted.map(|node| format!("restart the app on {node}")));
             confirm(&lines, self.yes, output)?;
         }
         let failures = call(client.adopt(&proposal))?;
-        if restarts {
-            block_on(
-                crate::restart::Restart::of(proposal.writer).execute(&agent.client(), output),
-            )?;
-        }
         if !failures.is_empty() {
             return Err(failure(Printable::plain(&failures.join("; ")).to_string()));
         }

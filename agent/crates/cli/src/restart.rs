@@ -40,13 +40,6 @@ pub(super) struct Restart {
 }
 
 impl Restart {
-    /// `restart NODE --force`, for another command.
-    pub(super) fn of(node: String) -> Self {
-        let matches = Self::augment_args(clap::Command::default().name("restart"))
-            .get_matches_from(["restart", "--force", "--", &node]);
-        clap::FromArgMatches::from_arg_matches(&matches).expect("these are its own flags")
-    }
-
     pub(super) async fn execute(
         mut self,
         client: &Client,

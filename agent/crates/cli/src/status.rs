@@ -86,7 +86,7 @@ impl Status {
             }
             let Findings { mut findings } = response.json()?;
             match findings_of_others(client, &status.own_id).await {
-                Ok(others) => findings.extend(others),
+                Ok(others) => findings = merged(findings, &status.own_id, others),
                 Err(error) => output.remark(format_args!(
                     "warning: the other nodes' findings are unknown: {error}"
                 )),
@@ -133,6 +133,14 @@ struct Findings {
     findings: Vec<Finding>,
 }
 
+#[derive(serde::Deserialize)]
+struct Reported {
+    #[serde(flatten)]
+    finding: Finding,
+    #[serde(default)]
+    reported_by: Vec<String>,
+}
+
 /// A witness knows nothing about the database, so its own judgement of the data's safety would be wrong.
 async fn is_witness(client: &Client, status: &Report) -> bool {
     // Only a node without an app can be one, which spares the others a request.
@@ -151,14 +159,7 @@ async fn is_witness(client: &Client, status: &Report) -> bool {
 async fn findings_of_others(
     client: &Client,
     own: &str,
-) -> Result<Vec<Finding>, crate::ClientError> {
-    #[derive(serde::Deserialize)]
-    struct Reported {
-        #[serde(flatten)]
-        finding: Finding,
-        #[serde(default)]
-        reported_by: Vec<String>,
-    }
+) -> Result<Vec<Reported>, crate::ClientError> {
     #[derive(serde::Deserialize)]
     struct All {
         findings: Vec<Reported>,
@@ -171,15 +172,29 @@ async fn findings_of_others(
         response => response?.json::<All>()?.findings,
     };
     others.retain(|it| !it.reported_by.is_empty() && it.reported_by.iter().all(|node| node != own));
+    Ok(others)
+}
+
+/// Adds the other nodes' findings. One that reads the same for several nodes is shown once, with their names.
+fn merged(own: Vec<Finding>, own_id: &str, others: Vec<Reported>) -> Vec<Finding> {
+    let mut all = Vec::from_iter(own.into_iter().map(|finding| Reported {
+        finding,
+        reported_by: vec![own_id.to_owned()],
+    }));
+    let wording = |it: &Finding| (it.kind.clone(), it.fact.clone(), it.cause.clone(), it.next.clone());
+    for other in others {
+        match all.iter_mut().find(|known| wording(&known.finding) == wording(&other.finding)) {
+            Some(known) => known.reported_by.extend(other.reported_by),
+            None => all.push(other),
+        }
+    }
     let attribute = |mut it: Reported| {
-        let _ = write!(
-            it.finding.fact,
-            " (reported by {})",
-            it.reported_by.join(", ")
-        );
+        if it.reported_by != [own_id] {
+            let _ = write!(it.finding.fact, " (reported by {})", it.reported_by.join(", "));
+        }
         it.finding
     };
-    Ok(others.into_iter().map(attribute).collect())
+    all.into_iter().map(attribute).collect()
 }
 
 /// The report. Text from the agent is sanitized for the terminal. Writing to a string cannot

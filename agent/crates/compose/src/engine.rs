@@ -228,7 +228,8 @@ impl Engine {
     }
 
     /// In bytes.
-    pub(crate) async fn image_size(&self, name: &str) -> io::Result<u64> {
+    #[doc(hidden)]
+    pub async fn image_size(&self, name: &str) -> io::Result<u64> {
         let image: Value = self.get(&format!("/images/{name}/json")).await?;
         let missing = || io::Error::other(format!("the engine gives no size for the image {name}"));
         image["Size"].as_u64().ok_or_else(missing)
@@ -301,14 +302,19 @@ impl Engine {
         self.send(Method::GET, path).await
     }
 
-    async fn change(&self, method: Method, path: &str, limit: Duration) -> io::Result<()> {
+    pub(crate) async fn change(
+        &self,
+        method: Method,
+        path: &str,
+        limit: Duration,
+    ) -> io::Result<()> {
         timeout(limit, self.send(method, path))
             .await
             .map_err(|_| self.silent())?
             .map(drop)
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> io::Result<T> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> io::Result<T> {
         let reading = async { read(self.stream(path).await?).await };
         let body = timeout(RESPONSE_TIMEOUT, reading)
             .await
@@ -521,7 +527,7 @@ async fn read(body: Incoming) -> io::Result<Bytes> {
     Ok(collected.map_err(io::Error::other)?.to_bytes())
 }
 
-fn optional<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn optional<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),

@@ -4,6 +4,7 @@
 //! gives the other services no replicas where they must not run. So no command of Compose starts a second copy.
 //!
 //! - [`engine`]: the API of Docker or podman.
+//! - `archives`: copies an image from one engine to another.
 //! - [`project`]: what `compose config` prints. [`Compose`] runs that and the other commands.
 //! - [`overrides`]: the override file, and the tag that a deployment has chosen.
 //! - [`leased`]: the containers of one service under the reaper.
@@ -16,6 +17,7 @@
     reason = "the fields are those of the engine's and Compose's own formats"
 )]
 
+mod archives;
 mod commands;
 pub mod engine;
 mod export;

@@ -14,10 +14,8 @@ use std::time::{Duration, Instant};
 
 use basic_os::atomic;
 use basic_os::paths::{self, Intent};
-use http_body_util::BodyExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -28,7 +26,7 @@ use crate::engine::{DatedVolume, ImageDetails, PROJECT_LABEL};
 const OWNERS_FILE: &str = "volume-owners.json";
 const ARCHIVES_DIRECTORY: &str = "spare-images";
 /// How long the engine may take to save or load one image.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1800);
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long to wait after a pull has failed. Registries limit the rate of requests.
 const PULL_BACKOFF: Duration = Duration::from_secs(300);
 /// An archive must leave this much free space for the node's data.
@@ -185,18 +183,8 @@ impl Compose {
         info!(image, "saving a copy of an image");
         let draft = atomic::draft(&archive.with_added_extension("new"))?;
         let mut file = tokio::fs::File::from_std(draft.as_file().try_clone()?);
-        let copying = async {
-            let mut body = self.engine.stream(&format!("/images/{image}/get")).await?;
-            while let Some(frame) = body.frame().await {
-                let frame = frame.map_err(io::Error::other)?;
-                if let Some(data) = frame.data_ref() {
-                    file.write_all(data).await?;
-                }
-            }
-            file.flush().await?;
-            file.sync_all().await
-        };
-        timeout(TRANSFER_TIMEOUT, copying).await??;
+        self.engine.export_image(image, &mut file).await?;
+        file.sync_all().await?;
         atomic::persist(draft, archive)
     }
 

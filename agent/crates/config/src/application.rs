@@ -93,6 +93,7 @@ impl ApplicationConfig {
     pub fn needs_writer(&self) -> bool {
         self.run_on == RunOn::Writer
             || !self.jobs.is_empty()
+            || self.mirror
             || (self.services.values()).any(|it| it.run_on == RunOn::Writer)
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Every observer goes through [`observe`]. While [`Snapshot::record`] runs, each question is put to the host once, so
 //! all decisions rest on the same answers. While [`Snapshot::replay`] runs, the host is not asked at all. Either way
-//! the snapshot lists the unknown facts. Code that goes on without one therefore cannot hide it from whoever acts on
+//! the snapshot lists the unknown facts. Code that goes on without one therefore cannot hide it from the code that acts on
 //! the result.
 //!
 //! A snapshot belongs to the thread that takes it. Without one, every question goes to the host.

@@ -19,6 +19,8 @@ pub struct Mounts {
     pub points: Vec<PathBuf>,
     /// Those of the local, writable file systems. A directory that is mounted twice is listed once.
     pub writable: Vec<PathBuf>,
+    /// Those of network file systems. Even a look at such a directory waits for its server.
+    pub remote: Vec<PathBuf>,
 }
 
 impl Mounts {
@@ -38,6 +40,11 @@ impl Mounts {
             let mut later = all.iter().skip(place + 1);
             later.all(|it| it.mount_point != mount.mount_point)
         });
+        let remote = visible
+            .clone()
+            .map(|(_, mount)| mount)
+            .filter(|mount| is_remote(mount));
+        let remote = remote.map(|mount| mount.mount_point.clone()).collect();
         let mut usable = Vec::from_iter(visible.map(|(_, it)| it).filter(|it| is_usable(it)));
         usable.sort_by_key(|it| it.root.len());
         let mut kept: Vec<&MountInfo> = Vec::new();
@@ -51,6 +58,7 @@ impl Mounts {
         }
         Self {
             writable: kept.iter().map(|it| it.mount_point.clone()).collect(),
+            remote,
             points: all.iter().map(|it| it.mount_point.clone()).collect(),
         }
     }
@@ -74,7 +82,11 @@ fn is_usable(mount: &MountInfo) -> bool {
         && !VOLATILE_TREES
             .iter()
             .any(|it| mount.mount_point.starts_with(it))
-        && !REMOTE_KINDS.iter().any(|it| mount.fs_type.starts_with(it))
+        && !is_remote(mount)
+}
+
+fn is_remote(mount: &MountInfo) -> bool {
+    REMOTE_KINDS.iter().any(|it| mount.fs_type.starts_with(it))
 }
 
 /// The kernel writes four characters as octal numbers.

@@ -71,9 +71,36 @@ pub async fn fetch(
     let Some(version) = parse(stored)? else {
         return Ok(None);
     };
-    if contents(store, &version.blueprint).await?.is_some() {
-        return Ok(Some(version.blueprint));
+    complete(archive, store, version, output).await.map(Some)
+}
+
+/// A standby site lacks only the newest volumes, so they are read from the end, in growing groups.
+async fn complete(
+    archive: &Archive<'_>,
+    store: &Store,
+    version: Version,
+    output: &mut dyn Console,
+) -> Result<Blueprint> {
+    let mut unread = &version.volumes[..];
+    while contents(store, &version.blueprint).await?.is_none() {
+        if unread.is_empty() {
+            return Err(io::Error::other("the backup lacks files of the mirror").into());
+        }
+        let count = (version.volumes.len() - unread.len()).max(1);
+        let (older, newer) = unread.split_at(unread.len().saturating_sub(count));
+        fetch_volumes(archive, store, version.chain, newer, output).await?;
+        unread = older;
     }
+    Ok(version.blueprint)
+}
+
+async fn fetch_volumes(
+    archive: &Archive<'_>,
+    store: &Store,
+    chain: u64,
+    volumes: &[Volume],
+    output: &mut dyn Console,
+) -> Result<()> {
     let (sender, parts) = mpsc::channel(1);
     let target = store.clone();
     let unpacking = spawn_blocking(move || {
@@ -85,11 +112,13 @@ pub async fn fetch(
             &target,
         )
     });
-    let total = version.volumes.iter().map(|volume| volume.bytes).sum();
+    let total = volumes.iter().map(|volume| volume.bytes).sum();
     let mut done = 0;
-    for name in Vec::from_iter(version.volumes.iter().flat_map(|volume| {
-        (0..volume.parts).map(|number| part_name(version.chain, volume.id, number))
-    })) {
+    for name in Vec::from_iter(
+        volumes
+            .iter()
+            .flat_map(|volume| (0..volume.parts).map(|number| part_name(chain, volume.id, number))),
+    ) {
         let part = archive.get(&name).await?;
         done += part.len() as u64;
         output.progress("copying", done, Some(total));
@@ -100,11 +129,7 @@ pub async fn fetch(
     }
     drop(sender);
     output.end_progress();
-    unpacking.await.map_err(io::Error::from)??;
-    contents(store, &version.blueprint)
-        .await?
-        .ok_or_else(|| io::Error::other("the backup lacks files of the mirror"))?;
-    Ok(Some(version.blueprint))
+    Ok(unpacking.await.map_err(io::Error::from)??)
 }
 
 pub(crate) async fn put(

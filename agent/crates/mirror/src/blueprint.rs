@@ -108,8 +108,17 @@ impl Blueprint {
                     .map(|server| server.data_dir.as_path()),
             )
             .chain(settings.redis.iter().map(|redis| redis.data_dir.as_path()));
+        // The engine creates its volumes, and the set-up the data directories of a project's servers.
+        let is_hosts_own = |path: &&Path| {
+            !path
+                .iter()
+                .any(|name| name == "_data" || name == "basic-agent")
+        };
         let mut directories = Scope {
-            directories: data.filter_map(|path| path.canonicalize().ok()).collect(),
+            directories: data
+                .filter(is_hosts_own)
+                .filter_map(|path| path.canonicalize().ok())
+                .collect(),
             ..Scope::default()
         };
 

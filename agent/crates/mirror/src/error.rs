@@ -22,6 +22,14 @@ pub enum Error {
     Unwatched(io::Error),
     #[error("the disk of {} would become too full; free up space there, or add large directories to [app] dismiss", .0.display())]
     NoSpace(PathBuf),
+    #[error("cannot use the Compose project or its engine: {0}")]
+    Engine(io::Error),
+    #[error("the image {0} has changed while it was copied, or the engine has not loaded it")]
+    ImageDiffers(String),
+    #[error("the app has not come back with the new files: {0}")]
+    Restart(String),
+    #[error("the app on {0} fails with that snapshot, so this host keeps its files")]
+    Halted(String),
     #[error("the stored copy {0} is corrupt")]
     Corrupt(String),
     #[error("the snapshot has {}, which the mirror must not change", .0.display())]

@@ -4,7 +4,7 @@
 //! - [`snapshot`] captures the app's trees and settings, stores them, and applies them to a host. It knows no cluster.
 //! - [`node`] is the mirror: it sends the writer's snapshots to the standbys. A cluster must ask for it.
 //! - [`blueprint`] adds the packages and the accounts to a snapshot, for a host that has nothing yet.
-//! - [`archive`] keeps blueprints with the backups.
+//! - [`archive`] keeps blueprints with the backups, and [`standby_site`] installs them from there.
 //!
 //! `programs` finds what the app consists of, and `exchange` tells the nodes about each other.
 //! This crate knows nothing of how the app is supervised, or of how a host is set up.
@@ -18,6 +18,7 @@ mod exchange;
 pub mod node;
 mod programs;
 pub mod snapshot;
+pub mod standby_site;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use basic_agent_control::conditions::Conditions;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_rollout::files::Files;
 use basic_agent_wiring::writer::Writer;
+use futures_util::future::BoxFuture;
 
 pub use error::Error;
 
@@ -70,7 +72,40 @@ pub trait Deployments: Send + Sync {
     fn last_id(&self) -> std::io::Result<Option<String>>;
 
     /// Takes this host's files for those that the last update has left, so that they do not count as changed by hand.
-    fn accept_files(&self) -> futures_util::future::BoxFuture<'_, ()>;
+    fn accept_files(&self) -> BoxFuture<'_, ()>;
+
+    /// Takes the visitors off this node's app, runs `writing`, and restarts the app unless that has failed.
+    fn replace_code<'a>(
+        &'a self,
+        writing: BoxFuture<'a, Result<(), Error>>,
+    ) -> BoxFuture<'a, Result<(), Error>>;
+}
+
+/// What knows whether the next writer's host is the same server.
+#[derive(Clone)]
+pub struct Hosts {
+    /// `None` for an app in a container, which notices nothing of the host's packages.
+    pub comparison: Option<Arc<comparison::Comparison>>,
+    pub mirror: Arc<node::Mirror>,
+}
+
+impl Hosts {
+    /// Sends `node` what is outstanding. Returns what its host still lacks or has otherwise than the writer's, as clauses.
+    pub async fn prepare(&self, node: &str) -> Result<Vec<String>, Error> {
+        let is_sent = self.mirror.flush(Some(node)).await?;
+        let mut clauses = Vec::from_iter(
+            self.comparison
+                .iter()
+                .flat_map(|hosts| hosts.shortcomings(node)),
+        );
+        if !is_sent {
+            clauses.push(
+                "lacks the writer's last changes of files, which are not sent while the site fails"
+                    .to_owned(),
+            );
+        }
+        Ok(clauses)
+    }
 }
 
 /// Runs work that blocks. It goes on if the caller is cancelled.

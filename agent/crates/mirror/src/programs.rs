@@ -59,6 +59,11 @@ impl Programs {
                 .collect(),
             ..Program::default()
         };
+        // The commands of a Compose project run in its containers, whose paths and accounts are not the host's.
+        let of_command = |words: &[String], own: &ProcessOverrides| match settings.compose {
+            Some(_) => Program::default(),
+            None => of_command(words, own),
+        };
         let app = match &process.unit {
             Some(unit) => Program::of_unit(unit)?,
             None => of_command(
@@ -221,6 +226,16 @@ pub(crate) fn managed_paths(settings: &Settings) -> BTreeSet<PathBuf> {
             .map(|server| server.data_dir.clone()),
     );
     paths.extend(settings.redis.iter().map(|redis| redis.data_dir.clone()));
+    if let Some(compose) = &settings.compose {
+        // The rest of a server's volume has the placeholders that the agent has put there.
+        let of_servers = paths
+            .iter()
+            .filter(|path| path.ends_with("basic-agent/data") && **path != settings.node.data_dir);
+        paths.extend(Vec::from_iter(
+            of_servers.filter_map(|path| Some(path.ancestors().nth(2)?.to_owned())),
+        ));
+        paths.insert(compose.directory.join(&compose.override_file));
+    }
     paths.extend(
         settings
             .backup

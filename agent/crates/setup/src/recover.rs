@@ -272,6 +272,14 @@ pub(crate) fn run(
     });
     loaded?.map_err(|error| Error::Failed(format!("the restore has failed: {error}")))?;
     loader.stop(output)?;
+    if recovery.purpose == Purpose::Rehearsal {
+        let credentials =
+            basic_agent_inspect::site::renewal::replicated_credentials(&node.settings);
+        for file in credentials.map_err(about(data_dir))? {
+            // Deleting many of a directory's files would count as a wipe.
+            paths::write(&file, "", 0o600).map_err(about(&file))?;
+        }
+    }
     if let Some((server, previous)) = server.zip(previous)
         && !is_replayed
         && previous.join("PG_VERSION").exists()

@@ -68,6 +68,7 @@ Examples:
   scripts/bench idle                       the CPU time of an idle agent under systemd; as root
   scripts/bench public                     1,000 users of a site with HTTPS, with and without the agent; as root
   scripts/bench passthrough                memory for idle connections that are passed through; as root
+  scripts/bench mirror                     the first copy of 200,000 files, beside rsync; as root
   BENCH_MINUTES=60 scripts/bench writer    failover after a kill and a cut, and stability; as root
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.";

@@ -1,10 +1,14 @@
-//! What the comparison of the hosts and the mirror learn about deployments.
+//! What the comparison of the hosts and the mirror learn about deployments, and how the mirror changes running code.
 
 use std::io;
 
+use basic_agent_mirror::Error;
 use futures_util::future::BoxFuture;
 
 use super::Deployments;
+use super::node::DRAIN_TIMEOUT;
+use crate::rollout::{Cover, Purpose};
+use crate::supervisor::Restarting;
 
 impl basic_agent_mirror::Deployments for Deployments {
     fn is_in_progress(&self) -> bool {
@@ -18,5 +22,45 @@ impl basic_agent_mirror::Deployments for Deployments {
 
     fn accept_files(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.by_hand.record())
+    }
+
+    fn replace_code<'a>(
+        &'a self,
+        writing: BoxFuture<'a, Result<(), Error>>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.write_and_restart(writing))
+    }
+}
+
+impl Deployments {
+    async fn write_and_restart(
+        &self,
+        writing: BoxFuture<'_, Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let rollouts = &self.parts.rollouts;
+        let apps = &self.parts.apps;
+        let supervisor = apps.supervisor();
+        if !supervisor.is_started() {
+            return writing.await;
+        }
+        let turn = rollouts
+            .take_turn(Purpose::Restart, rollouts.restart_max())
+            .await;
+        // No step of a deployment runs meanwhile. One that is under way may be waiting for this turn.
+        let _working = self.working.try_lock().map_err(|_| Error::Deploying)?;
+        if self.active().is_some() || *supervisor.context.is_updating.borrow() {
+            return Err(Error::Deploying);
+        }
+        let _restarting = Restarting::new(supervisor);
+        if turn.cover == Cover::Another && !self.is_app_on_writer() {
+            apps.await_idle(self.node(), DRAIN_TIMEOUT).await;
+        }
+        supervisor.await_held().await;
+        drop(supervisor.context.forwarded.drain().await);
+        supervisor.context.is_updating.send_replace(true);
+        let written = writing.await;
+        supervisor.context.is_updating.send_replace(false);
+        written?;
+        self.activate(None).await.map_err(Error::Restart)
     }
 }

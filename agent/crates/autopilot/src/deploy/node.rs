@@ -21,7 +21,7 @@ use crate::rollout::protocol::{Fitness, Request, Step};
 use crate::rollout::{Cover, Purpose};
 
 /// How long requests may take to leave a node.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon a node notices that a coordinator is gone.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
@@ -456,7 +456,7 @@ impl Deployments {
         })
     }
 
-    async fn activate(&self, start_timeout: Option<Duration>) -> Result<(), String> {
+    pub(super) async fn activate(&self, start_timeout: Option<Duration>) -> Result<(), String> {
         let apps = &self.parts.apps;
         let supervisor = apps.supervisor();
         let own = self

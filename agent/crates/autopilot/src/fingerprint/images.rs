@@ -30,7 +30,8 @@ pub(super) struct Images {
 }
 
 impl Images {
-    pub(super) async fn of(compose: &Compose) -> io::Result<Self> {
+    /// With the mirror, all hosts have the writer's build.
+    pub(super) async fn of(compose: &Compose, has_mirror: bool) -> io::Result<Self> {
         let project = compose.project().await?;
         let mut images = Self {
             places: places(&project, &compose.config.directory),
@@ -42,7 +43,9 @@ impl Images {
             if let Some(image) = compose.engine.image(&wanted).await? {
                 let layers = blake3::hash(image.root_fs["Layers"].to_string().as_bytes());
                 // A deployed tag has come from a registry.
-                let context = service.context().filter(|_| wanted == service.image);
+                let context = service
+                    .context()
+                    .filter(|_| wanted == service.image && !has_mirror);
                 (images.layers).insert(name.clone(), (layers, context.map(Path::to_owned)));
             }
         }

@@ -123,7 +123,7 @@ impl Scans {
             });
         }
         let images = match &self.compose {
-            Some(compose) => Images::of(compose).await?,
+            Some(compose) => Images::of(compose, loaded.application().mirror).await?,
             None => Images::default(),
         };
         if let Some(last) = &state.last

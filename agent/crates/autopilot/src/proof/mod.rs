@@ -75,6 +75,8 @@ pub struct Parts {
     pub flusher: Flusher,
     /// Runs this node's app and services.
     pub supervisor: Arc<Supervisor>,
+    /// Compares this host with the writer's.
+    pub hosts: Option<basic_agent_mirror::Hosts>,
     /// Knows their other ports.
     pub forwarder: Arc<Forwarder>,
     /// Knows the web server's files.

@@ -37,12 +37,13 @@ impl Proofs {
     pub(super) async fn visit(&self, baseline: &Baseline) -> Result<(), Vec<String>> {
         let settings = self.settings();
         let supervisor = &self.parts.supervisor;
+        let differences = self.host_differences().await;
         let causes = match self.host_facts(&settings).await {
             Ok(own) => own.lacks(&baseline.host),
             Err(error) => vec![error],
         };
         let missing = self.services().filter_map(|it| it.part().missing);
-        let mut causes = Vec::from_iter(causes.into_iter().chain(missing));
+        let mut causes = Vec::from_iter(causes.into_iter().chain(missing).chain(differences));
         causes.extend(self.parts.site.ensure_server_runs().await.err());
         if let Some(on_writer) = &baseline.missing_files {
             match self.missing_files().await {
@@ -99,6 +100,18 @@ impl Proofs {
             ));
         }
         Err(causes)
+    }
+
+    /// A few pages would not show that a library or a mail relay is missing.
+    async fn host_differences(&self) -> Option<String> {
+        match self.parts.hosts.as_ref()?.prepare(self.own_id()).await {
+            Ok(clauses) if clauses.is_empty() => None,
+            Ok(clauses) => Some(format!(
+                "its host {}. If the app does not depend on that, `basic-agent status` tells how to dismiss it",
+                clauses.join(", ")
+            )),
+            Err(error) => Some(error.to_string()),
+        }
     }
 
     /// The app and the services that keep running.

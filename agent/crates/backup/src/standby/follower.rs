@@ -20,6 +20,7 @@ use super::watchdog::watched;
 use super::{Progress, Promotion, Refusal};
 use crate::console::Unwatched;
 use crate::continuous::{Fetched, IDLE_INTERVAL, Location, Position, Run, Storage};
+use crate::mirror::{Archive, Follow};
 use crate::restore::{Failure, Recovery, begin_replay, require_space};
 use crate::storage;
 
@@ -46,6 +47,9 @@ pub(super) struct Follower {
     /// It is opened again after a failure, which reads new credentials.
     storage: Option<Storage>,
     mirror: Option<Mirror>,
+    code: Box<dyn Follow>,
+    /// When the code is next compared with the storage.
+    code_due: Instant,
     replica: Option<Replica>,
     listed_chains: Instant,
     refreshed: Option<Instant>,
@@ -70,6 +74,7 @@ impl Follower {
         origin: Origin,
         settings: Settings,
         directories: Option<Directories>,
+        code: Box<dyn Follow>,
         progress: watch::Sender<Progress>,
     ) -> Self {
         Self {
@@ -79,6 +84,8 @@ impl Follower {
             progress,
             storage: None,
             mirror: directories.map(Mirror::new),
+            code,
+            code_due: Instant::now(),
             replica: None,
             listed_chains: Instant::now(),
             refreshed: None,
@@ -107,6 +114,12 @@ impl Follower {
                     warn!(error, "cannot download the other site's documents");
                 }
                 self.progress.send_modify(|it| it.refresh_error = error);
+            }
+            if !is_down
+                && Instant::now() >= self.code_due
+                && let Err(error) = self.follow_code().await
+            {
+                warn!(error, "cannot install the other site's code and settings");
             }
             let Ok(Some(request)) = timeout(delay, promotions.recv()).await else {
                 continue;
@@ -259,6 +272,37 @@ impl Follower {
             .then(|| format!("{count} files cannot be written, until the agent restarts: {named}"))
     }
 
+    /// Installs the newest snapshot of the mirror, if the other site has one, and reports the result.
+    async fn follow_code(&mut self) -> Result<(), String> {
+        if !self.settings.mirror || !basic_os::systemd::is_service() {
+            return Ok(());
+        }
+        let storage = self.storage().map_err(|failure| failure.to_string())?;
+        let mut output = Unwatched;
+        let following = self.code.follow(
+            Archive::of_writer(storage.clone()),
+            &self.settings,
+            &mut output,
+        );
+        let outcome = match watched(&storage, following).await {
+            Ok(outcome) => outcome.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        self.code_due = Instant::now()
+            + if outcome.is_ok() {
+                VERSIONS_INTERVAL
+            } else {
+                COPY_RETRY_INTERVAL
+            };
+        self.progress.send_modify(|progress| {
+            progress.code_error = outcome.clone().err();
+            if let Ok(shortcomings) = &outcome {
+                progress.shortcomings.clone_from(shortcomings);
+            }
+        });
+        outcome.map(drop)
+    }
+
     async fn is_refresh_due(&mut self) -> bool {
         let has_failed = self.progress.borrow().refresh_error.is_some();
         let interval = if has_failed {
@@ -335,6 +379,7 @@ impl Follower {
                 });
             }
         }
+        self.follow_code().await.or_else(unless_forced)?;
         let mut missed = None;
         let mut ended_cleanly = None;
         match self.refresh().await {

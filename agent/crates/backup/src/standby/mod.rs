@@ -59,6 +59,10 @@ struct Progress {
     is_outdated: bool,
     /// Why the last download of what the log lacks has failed. A promotion needs that too.
     refresh_error: Option<String>,
+    /// Why the mirror's newest code and settings are not installed.
+    code_error: Option<String>,
+    /// What this host lacks of the other site's system.
+    shortcomings: Vec<String>,
     /// See [`restore::StandbySite::ended_cleanly`].
     ended_cleanly: Option<bool>,
     omitted: Vec<String>,
@@ -75,6 +79,7 @@ impl StandbySite {
     pub fn open(
         data_dir: &Path,
         directories: Option<Directories>,
+        code: Box<dyn crate::mirror::Follow>,
     ) -> io::Result<(Arc<Self>, impl Future<Output = ()> + Send + use<>)> {
         let files = StandbyFiles::in_data_dir(data_dir);
         let origin = files.origin()?;
@@ -98,7 +103,7 @@ impl StandbySite {
             let _stop = stop.clone().drop_guard();
             // The replay blocks, and its server ends with this thread.
             let thread = spawn_blocking(move || {
-                let follower = Follower::new(files, origin, settings, directories, reporter);
+                let follower = Follower::new(files, origin, settings, directories, code, reporter);
                 runtime.block_on(stop.run_until_cancelled(follower.run(requests)))
             });
             if thread.await.is_ok() {
@@ -183,7 +188,35 @@ impl Progress {
             .into_iter()
             .chain(unreadable)
             .chain(outdated);
-        findings.map(|it| it.subject("standby-site")).collect()
+        let findings = findings.map(|it| it.subject("standby-site"));
+        findings.chain(self.mirror_findings()).collect()
+    }
+
+    fn mirror_findings(&self) -> impl Iterator<Item = Finding> {
+        let failed = self
+            .code_error
+            .as_ref()
+            .filter(|_| self.error.is_none())
+            .map(|error| {
+                Finding::error(
+                    Kind::StandbySiteFailed,
+                    "this standby site cannot install the other site's code and settings",
+                )
+                .subject("mirror")
+                .cause(error)
+                .next("remove the cause; the agent tries again every minute")
+            });
+        let differs = self.shortcomings.first().map(|first| {
+            Finding::warning(
+                Kind::HostDiffers,
+                format!("this standby site's host {first}"),
+            )
+            .subject("host")
+            .cause("the other site's system has changed since the set-up")
+            .evidence(format!("it {}", self.shortcomings.join(", ")))
+            .next("install what is missing")
+        });
+        failed.into_iter().chain(differs)
     }
 }
 

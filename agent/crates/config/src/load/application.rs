@@ -94,19 +94,20 @@ impl Reader {
                 "an absolute path",
             );
         }
-        let mut placements = settings
+        let is_everywhere = |run_on| run_on == crate::RunOn::All;
+        let has_service_everywhere = settings
             .services
             .values()
-            .map(|service| service.run_on)
-            .chain([settings.run_on]);
+            .any(|service| is_everywhere(service.run_on));
         let expected = if !settings.mirror || self.is_witness {
             return;
-        } else if settings.compose.is_some() {
-            "possible for a Compose project, whose images the mirror does not copy; use `init` without --mirror"
-        } else if settings.launch.command.words().is_empty() && settings.process.unit.is_none() {
-            "possible without [app] unit or command, because the agent must know where the app runs"
-        } else if placements.any(|run_on| run_on != crate::RunOn::Writer) {
-            "possible unless the app and its services have run_on = \"writer\", because code must not change under a running program"
+        } else if settings.launch.command.words().is_empty()
+            && settings.process.unit.is_none()
+            && !self.has_container()
+        {
+            "possible without [app] unit, command or container, because the agent must know where the app runs"
+        } else if has_service_everywhere && !is_everywhere(settings.run_on) {
+            "possible with a service on all nodes and the app on the writer, because each snapshot would restart that service; give both the same run_on"
         } else {
             return;
         };

@@ -331,7 +331,7 @@ fn every_key_of_the_schema_takes_effect_when_set() {
 }
 
 #[test]
-fn the_mirror_needs_an_app_that_the_agent_runs_only_on_the_writer() {
+fn the_mirror_needs_an_app_that_the_agent_runs() {
     let is_valid = |keys: &str| {
         Given::nothing()
             .file(format!("[app]\nmirror = true\n{keys}"))
@@ -339,7 +339,10 @@ fn the_mirror_needs_an_app_that_the_agent_runs_only_on_the_writer() {
             .is_ok()
     };
     assert!(is_valid("unit = 'shop'\nrun_on = 'writer'"));
-    assert!(!is_valid("unit = 'shop'"));
+    assert!(is_valid("unit = 'shop'"));
+    assert!(!is_valid(
+        "unit = 'shop'\nrun_on = 'writer'\n[services.a]\nunit = 'a'\nrun_on = 'all'"
+    ));
     assert!(!is_valid("run_on = 'writer'"));
     assert!(!is_valid(
         "unit = 'shop'\nrun_on = 'writer'\nmirror_paths = ['fonts']"

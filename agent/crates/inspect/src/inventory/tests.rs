@@ -55,6 +55,7 @@ impl Disk {
 
     fn scan(&self, entries_max: usize) -> Scan {
         let mounts = Mounts {
+            remote: Vec::new(),
             points: Vec::new(),
             writable: vec![self.top.clone()],
         };

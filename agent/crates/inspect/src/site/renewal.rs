@@ -173,6 +173,27 @@ impl Named {
     }
 }
 
+/// The files in the replicated directories with which a client can change the site's DNS records, or order certificates.
+pub fn replicated_credentials(settings: &Settings) -> io::Result<Vec<PathBuf>> {
+    let directories = &settings.directories.paths;
+    let mut files = Vec::from_iter(Named::read(settings)?.credentials);
+    files.extend(matching(
+        &Path::new(certbot::DIRECTORY).join("accounts/*/*/*/private_key.json"),
+    ));
+    if let Some(home) = directories.get(ACME_SH) {
+        for pattern in [
+            "account.conf",
+            "*/*.conf",
+            "ca/*/*/account.key",
+            "ca/*/*/*/account.key",
+        ] {
+            files.extend(matching(&home.join(pattern)));
+        }
+    }
+    files.retain(|file| file.is_file() && directories.values().any(|top| file.starts_with(top)));
+    Ok(files)
+}
+
 /// The lines `KEY = VALUE` of either client's settings. acme.sh encodes its hooks.
 pub fn assignments(text: &str) -> impl Iterator<Item = (&str, String)> {
     let decode = |value: &str| {
@@ -214,7 +235,7 @@ mod tests {
             &[
                 "authenticator = dns-cloudflare",
                 "installer = None",
-                "dns_cloudflare_credentials = /root/dns.ini",
+                "dns_cloudflare_credentials = /etc/dns.ini",
                 "# pre_hook = /opt/old.sh",
                 "deploy-hook = \"/opt/a.sh >> /var/log/hook; python3 /opt/b.py\"",
                 "webroot_path = /srv/a,",
@@ -231,7 +252,7 @@ mod tests {
         files.retain(|file| !file.ends_with("python3"));
         assert_eq!(
             files,
-            ["/opt/a.sh", "/opt/b.py", "/opt/c.sh", "/root/dns.ini"]
+            ["/opt/a.sh", "/opt/b.py", "/opt/c.sh", "/etc/dns.ini"]
                 .map(PathBuf::from)
                 .into()
         );

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_membership::AnnouncedState;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -92,12 +93,22 @@ impl Mirror {
         }
         if !self.has(head) {
             self.fetch(&head.node, head.index).await?;
-            self.install_as_standby(head).await?;
+            let is_ordered = self
+                .own
+                .borrow()
+                .head
+                .as_ref()
+                .is_none_or(|own| own.equalized < head.equalized);
+            if is_ordered || !self.runs_on_all() {
+                self.install_as_standby(head).await?;
+            }
         }
         let changes = self.differences(head.index).await?;
         self.deployment()?;
+        let awaits_rollout = self.runs_on_all() && !self.has(head);
         self.update(|own| {
-            if own.role == Role::Standby && own.head.as_ref() == Some(head) {
+            if own.role == Role::Standby && (awaits_rollout || own.head.as_ref() == Some(head)) {
+                own.awaits_rollout = awaits_rollout;
                 own.own_changes = changes;
             }
         });
@@ -146,21 +157,67 @@ impl Mirror {
             .locked(|this| Ok(snapshot::protected(&this.settings())))
             .await?;
         let data = snapshot::data_paths(&self.settings());
-        let outcome = self
-            .ask_helper(helper::Request::Install {
+        let restarts = self.has_running_code() && self.differences(head.index).await?.count > 0;
+        let writing = async {
+            self.require_no_casualty(&head)?;
+            self.update(|own| own.installing = Some(head.clone()));
+            let head = head.clone();
+            self.ask_helper(helper::Request::Install {
                 head,
                 protected,
                 data,
             })
-            .await;
+            .await
+        };
+        let outcome = if restarts {
+            // The first check spares the visitors, and the second knows of the nodes whose turns came before this one.
+            self.require_no_casualty(&head)?;
+            self.parts.deployments.replace_code(Box::pin(writing)).await
+        } else {
+            writing.await
+        };
+        let restart_failure = outcome
+            .as_ref()
+            .err()
+            .filter(|error| matches!(error, Error::Restart(_)));
+        self.update(|own| own.restart_failure = restart_failure.map(ToString::to_string));
         if outcome.is_ok() {
             if follows_deployment {
                 self.parts.deployments.accept_files().await;
             }
             self.update(|own| own.failure = None);
         }
-        self.state().await?;
-        outcome
+        let state = self.state().await;
+        self.update(|own| own.installing = None);
+        state.and(outcome)
+    }
+
+    /// Where the app runs on all nodes, a snapshot with which it fails on one must not reach those that still serve.
+    fn require_no_casualty(&self, head: &Head) -> Result<()> {
+        let fails = |node: &str| {
+            let conditions = self.parts.conditions.of_node(node);
+            conditions
+                .iter()
+                .any(|condition| condition.kind == ConditionKind::AppFailing)
+        };
+        if !self.runs_on_all() || fails(self.node()) || self.own.borrow().is_mixed {
+            return Ok(());
+        }
+        let has_it = |report: &report::Report| {
+            [&report.head, &report.installing]
+                .into_iter()
+                .flatten()
+                .any(|own| own.index == head.index)
+        };
+        match self
+            .reports
+            .all()
+            .into_iter()
+            .find(|(node, report)| has_it(report) && fails(node))
+        {
+            Some((node, _)) => Err(Error::Halted(node)),
+            None => Ok(()),
+        }
     }
 
     /// How this host's files differ from a stored index.
@@ -170,7 +227,13 @@ impl Mirror {
             target.exclude(&snapshot::protected(&this.settings()));
             let local = this.scan(target.scope.clone())?.index;
             target.exclude(&local.scope.excluded);
-            Ok(snapshot::differences(&local, &target))
+            let mut listing = snapshot::differences(&local, &target);
+            if let Some(images) = &target.scope.images {
+                for name in images.differing()? {
+                    listing.add(format_args!("the image {name} (changed)"));
+                }
+            }
+            Ok(listing)
         })
         .await
     }

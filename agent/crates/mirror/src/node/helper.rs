@@ -32,13 +32,13 @@ const RELOADED: [(&str, &str); 3] = [
 ];
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Install {
         head: Head,
         protected: BTreeSet<PathBuf>,
         data: Vec<PathBuf>,
     },
-    /// Tells whoever logs in which node is the writer, or stops that.
+    /// Says at each login which node is the writer, or stops that.
     Notice { writer: Option<String> },
 }
 
@@ -60,7 +60,22 @@ pub(super) fn has_notice() -> bool {
     Path::new(NOTICE).exists()
 }
 
-pub(super) fn ask(store: &Store, request: &Request) -> Result<()> {
+/// Starts those of a snapshot's mail relays that this host has. The agent's own unit may do that.
+pub(super) fn start_relays(scope: &Scope) -> Result<()> {
+    let used = snapshot::MAIL_RELAYS
+        .into_iter()
+        .filter(|unit| scope.relays.contains(*unit));
+    for unit in used {
+        let state =
+            run(Program::new("systemctl").args(["show", "--property=LoadState", "--value", unit]))?;
+        if state.trim() == "loaded" {
+            run(Program::new("systemctl").args(["--no-block", "start", unit]))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn ask(store: &Store, request: &Request) -> Result<()> {
     store.create()?;
     let directory = store.directory().join("incoming");
     let file = tempfile::NamedTempFile::new_in(&directory).map_err(about(&directory))?;
@@ -111,7 +126,7 @@ fn perform(request: Request) -> Result<()> {
     }
 }
 
-/// Has the running programs read their changed settings. It starts and enables nothing.
+/// Loads the images, and has the running programs read their changed settings. It starts and enables nothing.
 fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
     // The app cannot have root read a file on the writer, so a change of one of its own does not do that here.
     let has_changed = |tree: &Path| {
@@ -133,6 +148,9 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
         let words = server.check_command();
         run(Program::new(&words[0]).args(&words[1..]))?;
         units.push(&server.unit);
+    }
+    if let Some(images) = &scope.images {
+        images.load(&Store::of_host())?;
     }
     // A unit's file may be a link into a project.
     let has_changed_target = entries(Path::new(UNIT_DIRECTORY))

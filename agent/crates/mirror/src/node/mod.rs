@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::exact::Finding;
+use basic_agent_compose::Compose;
 use basic_agent_config::Settings;
 use basic_agent_control::conditions::Observer;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -45,11 +46,14 @@ const REPORTS: &str = "mirror.reports.1";
 const QUIET_TIME: Duration = Duration::from_secs(2);
 /// ...but no longer than this.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(10);
-const COLLECTION_INTERVAL: Duration = Duration::from_secs(3600);
+/// A build or a pull changes no file of the project.
+const IMAGES_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const COLLECTION_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub struct Mirror {
     parts: Parts,
     store: Store,
+    compose: Option<Compose>,
     own: watch::Sender<Report>,
     reports: Exchange<Report>,
     /// The scope of the last scan, whose directories are watched.
@@ -67,6 +71,7 @@ impl Mirror {
     pub fn new(parts: Parts) -> Arc<Self> {
         let this = Arc::new(Self {
             reports: Exchange::new(REPORTS, parts.conditions.cluster(), &parts.rpc),
+            compose: Compose::of(&parts.settings()),
             parts,
             store: Store::of_host(),
             own: watch::Sender::default(),
@@ -93,6 +98,8 @@ impl Mirror {
             self.reports.run(),
             self.keep_reporting(),
             self.keep_watching(),
+            self.keep_watching_images(),
+            self.start_relays(),
             self.keep_equal(),
             self.keep_notice()
         );
@@ -164,9 +171,63 @@ impl Mirror {
         };
         loop {
             watch.changed(matters).await;
-            self.changes.send_modify(|count| *count += 1);
-            self.update(|own| own.is_outstanding = own.role != Role::Standby);
+            self.note_change();
         }
+    }
+
+    /// Returns at once without a Compose project.
+    async fn keep_watching_images(&self) {
+        let Some(compose) = &self.compose else { return };
+        let mut known = None;
+        loop {
+            // The round that follows reports a failure.
+            let versions = crate::snapshot::image_versions(compose).await.ok();
+            if versions != known {
+                known = versions;
+                self.note_change();
+            }
+            sleep(IMAGES_INTERVAL).await;
+        }
+    }
+
+    fn note_change(&self) {
+        self.changes.send_modify(|count| *count += 1);
+        self.update(|own| own.is_outstanding = own.role != Role::Standby);
+    }
+
+    /// Starts the mail relay once the app runs here. It keeps running after a handover, so that it delivers its queue.
+    async fn start_relays(self: &Arc<Self>) {
+        loop {
+            self.until(|| self.has_running_code() && self.own.borrow().head.is_some())
+                .await;
+            let Err(error) = self.try_relays().await else {
+                return;
+            };
+            warn!(%error, "cannot start the mail relay");
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn try_relays(self: &Arc<Self>) -> Result<()> {
+        self.locked(|this| {
+            let index = this
+                .store
+                .state()?
+                .current()
+                .ok_or(Error::NoSnapshot)?
+                .index;
+            helper::start_relays(&crate::snapshot::Index::scope_of(&this.store, index)?)
+        })
+        .await
+    }
+
+    /// Whether a snapshot needs a restart of the app on this node.
+    fn has_running_code(&self) -> bool {
+        self.role() == Role::Writer || self.runs_on_all()
+    }
+
+    fn runs_on_all(&self) -> bool {
+        self.parts.settings.borrow().application().run_on == basic_agent_config::RunOn::All
     }
 
     async fn keep_reporting(&self) {

@@ -90,7 +90,13 @@ impl Mirror {
             let includes =
                 |other: &Option<Head>| other.as_ref().is_some_and(|other| other.includes(head));
             if includes(&report.head) {
-                return Some(Ok(()));
+                return Some(
+                    report
+                        .restart_failure
+                        .as_deref()
+                        .map(behind)
+                        .map_or(Ok(()), Err),
+                );
             }
             report
                 .failure
@@ -117,7 +123,12 @@ impl Mirror {
                 .find(|head| !lost.contains(&head.index))
                 .map(|head| Index::scope_of(&this.store, head.index))
                 .transpose()?;
-            let (scope, mut omitted) = Scope::find(&settings, previous.as_ref())?;
+            let (scope, mut omitted) = Scope::find(
+                &this.store,
+                &settings,
+                this.compose.as_ref(),
+                previous.as_ref(),
+            )?;
             let scan = this.scan(scope)?;
             omitted.extend(scan.omitted);
             omitted.dedup();
@@ -185,7 +196,7 @@ impl Mirror {
         self.state().await.map(drop)
     }
 
-    fn require_working_site(&self) -> Result<()> {
+    pub(super) fn require_working_site(&self) -> Result<()> {
         let has = |kind| self.parts.conditions.has(kind);
         let is_unproven = self.role() == Role::Writer
             && (has(ConditionKind::AppWaiting) || has(ConditionKind::AppUnchecked));

@@ -19,6 +19,8 @@ pub(super) struct Report {
     pub(super) role: Role,
     /// The snapshot that the host has.
     pub(super) head: Option<Head>,
+    /// The snapshot that it is writing, or with which its app is starting.
+    pub(super) installing: Option<Head>,
     /// It has parts of two snapshots, and has failed to complete either.
     pub(super) is_mixed: bool,
     /// Its files may have changed since its last snapshot as the writer.
@@ -30,6 +32,10 @@ pub(super) struct Report {
     /// What the writer's snapshots leave out.
     pub(super) omitted: Vec<String>,
     pub(super) failure: Option<Failure>,
+    /// Why its app has not come back after `head` was installed. It is set together with that.
+    pub(super) restart_failure: Option<String>,
+    /// The app runs here, so the writer's newer snapshot waits for an operator.
+    pub(super) awaits_rollout: bool,
     /// Why it cannot store `head` with the backups.
     pub(super) backup_failure: Option<String>,
 }
@@ -126,7 +132,20 @@ impl Report {
                 .next("correct that; the agent keeps trying"),
             );
         }
-        if let Some(first) = self.own_changes.named.first() {
+        if let Some(first) = self
+            .own_changes
+            .named
+            .first()
+            .filter(|_| self.awaits_rollout)
+        {
+            findings.push(
+                Finding::warning(Kind::MirrorDiverged, format!("{node} lacks changes of the writer, such as {first}"))
+                    .subject("changes")
+                    .cause("the app runs on all nodes, and its files do not change while it serves")
+                    .evidence(self.own_changes.to_string())
+                    .next("run `sudo basic-agent mirror` on the writer, which updates and restarts one node at a time"),
+            );
+        } else if let Some(first) = self.own_changes.named.first() {
             findings.push(
                 Finding::warning(Kind::MirrorDiverged, format!("{node} has changes that the writer lacks, such as {first}"))
                     .subject("changes")

@@ -105,12 +105,13 @@ impl Client {
 
 impl Mirror {
     /// Has the writer publish what is outstanding, and waits until `node` has it, or every running node.
-    pub async fn flush(&self, node: Option<&str>) -> Result<()> {
+    /// Returns false if changes stay behind, because the site does not work.
+    pub async fn flush(&self, node: Option<&str>) -> Result<bool> {
         match self.writer() {
             Ok(writer) if self.is_on() && self.deployment().is_ok() => {
                 self.call(&writer, FLUSH, node, 2 * FLUSH_TIMEOUT).await
             }
-            _ => Ok(()),
+            _ => Ok(true),
         }
     }
 
@@ -150,15 +151,14 @@ impl Mirror {
         });
     }
 
-    async fn send_outstanding(self: Arc<Self>, only: Option<String>) -> Result<()> {
+    async fn send_outstanding(self: Arc<Self>, only: Option<String>) -> Result<bool> {
         let deployment = self.deployment()?;
-        // The standbys follow no other snapshot than such a one.
-        let Some(head) = self
-            .publish_now()
-            .await?
-            .filter(|head| head.node == self.node() && head.deployment == deployment)
-        else {
-            return Ok(());
+        let is_sent = self.require_working_site().is_ok() || !self.own.borrow().is_outstanding;
+        // The standbys follow no other snapshot than such a one. Where they run the app, only a new writer installs it.
+        let Some(head) = self.publish_now().await?.filter(|head| {
+            head.node == self.node() && head.deployment == deployment && !self.runs_on_all()
+        }) else {
+            return Ok(is_sent);
         };
         for node in self
             .reports
@@ -168,7 +168,7 @@ impl Mirror {
         {
             self.await_installed(&node, &head, FLUSH_TIMEOUT).await?;
         }
-        Ok(())
+        Ok(is_sent)
     }
 
     async fn propose(self: Arc<Self>) -> Result<Proposal> {

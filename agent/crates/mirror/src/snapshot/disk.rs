@@ -77,12 +77,6 @@ pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Whether other hosts may have the same files through NFS, SMB, Ceph or FUSE.
-pub(super) fn is_remote(directory: &Directory) -> io::Result<bool> {
-    const TYPES: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
-    Ok(TYPES.contains(&rustix::fs::fstatfs(directory)?.f_type.into()))
-}
-
 /// The rights of a file's own group, if it has an access control list. The mode has the list's mask in their place.
 pub(super) fn group_rights(path: &Path) -> io::Result<Option<u32>> {
     const OWNING_GROUP: u8 = 4;

@@ -88,11 +88,12 @@ impl Index {
         Ok(Self::open(store, blob)?.0)
     }
 
-    /// The contents of a stored index's files.
+    /// The contents of a stored index's files and images.
     pub fn blobs_of(store: &Store, blob: Blob) -> Result<BTreeSet<Blob>> {
-        Self::open(store, blob)?
-            .1
+        let (scope, lines) = Self::open(store, blob)?;
+        lines
             .filter_map(|line| line.map(|(_, entry)| entry.blob()).transpose())
+            .chain(scope.images.iter().flat_map(super::Images::blobs).map(Ok))
             .collect()
     }
 

@@ -78,19 +78,23 @@ pub(crate) fn differences(local: &Index, target: &Index) -> Listing {
     for change in unequal(local, target)
         .filter(|change| !is_alike(change.from, change.to) && !is_of_git(change.path))
     {
-        listing.count += 1;
         let how = match (change.from, change.to) {
             (None, _) => "missing",
             (_, None) => "added",
             _ => "changed",
         };
-        if listing.named.len() < NAMED_MAX {
-            listing
-                .named
-                .push(format!("{} ({how})", change.path.display()));
-        }
+        listing.add(format_args!("{} ({how})", change.path.display()));
     }
     listing
+}
+
+impl Listing {
+    pub(crate) fn add(&mut self, difference: impl fmt::Display) {
+        self.count += 1;
+        if self.named.len() < NAMED_MAX {
+            self.named.push(difference.to_string());
+        }
+    }
 }
 
 /// Even `git status` writes there.

@@ -8,6 +8,7 @@
 
 mod disk;
 mod history;
+mod images;
 mod index;
 mod install;
 mod merge;
@@ -21,11 +22,14 @@ mod write;
 
 pub use history::Head;
 pub(crate) use history::State;
+pub use images::Images;
+pub(crate) use images::image_versions;
 pub use index::{Index, Owner};
 pub(crate) use install::install;
 pub use install::{Overlay, overlay};
 pub use merge::Listing;
 pub(crate) use merge::differences;
+pub use places::MAIL_RELAYS;
 pub(crate) use places::{data_paths, protected};
 pub(crate) use scan::{Scan, scan};
 pub use scope::Scope;

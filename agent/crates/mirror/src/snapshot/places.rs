@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use basic_agent_compose::Compose;
 use basic_agent_config::{Installation, Settings};
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::matching;
@@ -10,7 +11,9 @@ use basic_agent_inspect::site::configuration::Configuration;
 use basic_agent_inspect::site::server::WebServer;
 use basic_os::paths::{self, Intent, if_present};
 
+use super::images::{Images, ask_engine};
 use super::scope::{Scope, is_hosts};
+use super::store::Store;
 use crate::error::{Result, about};
 use crate::programs::{self, Programs, UNIT_DIRECTORY, is_packaged, normalized};
 
@@ -28,6 +31,19 @@ const SETTINGS: &[&str] = &[
     "postfix",
     "uwsgi",
 ];
+/// `sendmail` only queues a message, which one of these must deliver.
+pub const MAIL_RELAYS: [&str; 4] = [
+    "exim4.service",
+    "nullmailer.service",
+    "opensmtpd.service",
+    "postfix.service",
+];
+/// Where Compose is installed without a package.
+const COMPOSE_PROGRAMS: [&str; 3] = [
+    "/root/.docker/cli-plugins",
+    "/usr/local/bin/docker-compose",
+    "/usr/local/lib/docker/cli-plugins",
+];
 const LINKS_MAX: usize = 8;
 
 struct Finder {
@@ -39,7 +55,9 @@ impl Scope {
     /// Also returns what is left out, with the reasons. The roots of `previous` stay, because a new writer may know less
     /// about the app than the host on which that was examined.
     pub(crate) fn find(
+        store: &Store,
         settings: &Settings,
+        compose: Option<&Compose>,
         previous: Option<&Self>,
     ) -> Result<(Self, Vec<String>)> {
         let data_dir = &settings.node.data_dir;
@@ -97,6 +115,7 @@ impl Scope {
         }));
         let server = match WebServer::of(settings).or_else(|| previous?.server.clone()) {
             Some(server) => Some(server),
+            None if compose.is_some() => None,
             None => WebServer::in_front_of(settings)
                 .map_err(std::io::Error::other)
                 .map_err(about("/proc"))?,
@@ -104,7 +123,21 @@ impl Scope {
         if let Some(server) = server {
             finder.add_sites(server)?;
         }
+        if let Some(compose) = compose {
+            finder.add_compose_project(compose, settings)?;
+            let known = previous.and_then(|scope| scope.images.as_ref());
+            finder.scope.images = Some(Images::capture(store, compose, known)?);
+        }
         let Finder { mut scope, omitted } = finder;
+        let is_used = |unit: &String| {
+            let link = Path::new(UNIT_DIRECTORY)
+                .join("multi-user.target.wants")
+                .join(unit);
+            link.is_symlink() || previous.is_some_and(|scope| scope.relays.contains(unit))
+        };
+        scope
+            .relays
+            .extend(MAIL_RELAYS.map(str::to_owned).into_iter().filter(is_used));
         scope.roots.extend(
             previous
                 .iter()
@@ -151,6 +184,39 @@ impl Finder {
         self.scope.server_files = files;
         self.scope.server = Some(server);
         Ok(())
+    }
+
+    fn add_compose_project(&mut self, compose: &Compose, settings: &Settings) -> Result<()> {
+        let project = ask_engine(compose.project())?;
+        let directory = &compose.config.directory;
+        self.add_working_directory(directory, settings)?;
+        let files = compose.config.files.iter().map(String::as_str);
+        for name in files.chain([".env"]).chain(COMPOSE_PROGRAMS) {
+            self.add(&directory.join(name))?;
+        }
+        let mut named = Vec::from_iter(project.secret_files());
+        for service in project.services.values() {
+            let bound = service
+                .volumes
+                .iter()
+                .filter(|mount| mount.r#type == "bind");
+            named.extend(
+                bound
+                    .map(|mount| Path::new(&mount.source))
+                    .chain(service.context()),
+            );
+        }
+        // A container that mounts the engine's socket, the time zone or a whole disk wants each host's own.
+        let is_own = |path: &Path| {
+            is_hosts(path)
+                || path.starts_with("/var/run")
+                || path.ends_with("localtime")
+                || names::is_shared(path)
+        };
+        named
+            .into_iter()
+            .filter(|path| !is_own(path))
+            .try_for_each(|path| self.add(path))
     }
 
     /// A home or `/opt` has other people's files too, so an operator must choose from it.

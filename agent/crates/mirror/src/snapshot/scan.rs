@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_host::mounts::Mounts;
 use basic_os::account::Names;
 use basic_os::atomic::{self, directory_of};
 use basic_os::paths::{Directory, if_present};
@@ -54,9 +55,21 @@ pub(crate) fn scan(store: &Store, mut scope: Scope, watch: &dyn Fn(&Path)) -> Re
     // The small scopes from which a new host is made must not displace the cache of the app's trees.
     let cache = Some(store.directory().join("stamps")).filter(|_| !scope.is_transient);
     let mut scanner = Scanner::new(store, cache.as_deref())?;
+    // The server of such a mount may be the lost writer, and a failover must not wait for it.
+    let mounts = if_present(Mounts::read()).map_err(about("/proc"))?;
+    for point in mounts.into_iter().flat_map(|mounts| mounts.remote) {
+        if scope.contains(&point) || scope.leads_through(&point) {
+            scanner.omit(&point, "is on a network file system");
+            let below = scope.roots.iter().filter(|root| root.starts_with(&point));
+            scope.excluded.extend(below.cloned());
+            scope.directories.retain(|path| !path.starts_with(&point));
+            scope.excluded.insert(point);
+        }
+    }
     let above = scope
         .roots
         .iter()
+        .filter(|root| !scope.excluded.contains(*root))
         .filter_map(|root| root.parent())
         .chain(scope.directories.iter().map(PathBuf::as_path));
     for path in BTreeSet::from_iter(above.flat_map(Path::ancestors)) {
@@ -130,9 +143,7 @@ impl<'a> Scanner<'a> {
     /// Returns `None` if the directory is left out.
     fn list(&mut self, directory: &Directory) -> Result<Option<Vec<PathBuf>>> {
         let path = directory.path();
-        let reason = if disk::is_remote(directory).map_err(about(path))? {
-            "is on a network file system"
-        } else if SERVER_MARKERS
+        let reason = if SERVER_MARKERS
             .iter()
             .any(|name| directory.join(name).exists())
         {

@@ -68,6 +68,10 @@ pub struct Scope {
     pub(crate) server: Option<WebServer>,
     /// The roots that the web server's settings name, such as its keys.
     pub(crate) server_files: BTreeSet<PathBuf>,
+    /// The images of a Compose project.
+    pub images: Option<super::Images>,
+    /// The mail relays that the first host starts at boot. Another host starts them when it first runs the app.
+    pub(crate) relays: BTreeSet<String>,
     /// It is scanned only once, so its hashes are not cached.
     pub(crate) is_transient: bool,
 }
@@ -93,7 +97,7 @@ impl Scope {
     pub(crate) fn leads_through(&self, path: &Path) -> bool {
         self.roots
             .iter()
-            .any(|root| root != path && root.starts_with(path))
+            .any(|root| root != path && root.starts_with(path) && !self.excluded.contains(root))
             || self
                 .directories
                 .iter()

@@ -336,7 +336,7 @@ impl Batch {
         self.finish()
     }
 
-    fn finish(&mut self) -> Result<Blob> {
+    pub(super) fn finish(&mut self) -> Result<Blob> {
         if self.open.is_none() {
             self.write(&[])?;
         }

@@ -87,20 +87,11 @@ pub fn from_backup(
     output: &mut dyn Operator,
 ) -> Result<Reproduced> {
     const BY_HAND: &str = "install the app here yourself, and use `basic-agent init --recover`";
-    match recovery.purpose {
-        Purpose::StandbySite => {
-            return Err(refuse(
-                "a standby site does not follow the mirror, so its code would become outdated",
-                BY_HAND,
-            ));
-        }
-        Purpose::Rehearsal if !recovery.with_secrets => {
-            return Err(refuse(
-                "the mirror has the app's secrets, with which a rehearsal could act in production's name",
-                format!("give --with-secrets; or {BY_HAND}"),
-            ));
-        }
-        _ => {}
+    if recovery.purpose == Purpose::Rehearsal && !recovery.with_secrets {
+        return Err(refuse(
+            "the mirror has the app's secrets, with which a rehearsal could act in production's name",
+            format!("give --with-secrets; or {BY_HAND}"),
+        ));
     }
     let transaction = begin()?;
     let archive = recovery
@@ -125,13 +116,14 @@ pub fn from_backup(
 }
 
 impl Reproduced {
-    /// Names the services that the agent does not run, such as a mail relay. Only the operator knows whether they may run twice.
+    /// Names the services that the agent does not run. Only the operator knows whether they may run twice.
     pub fn note_idle_services(&self, output: &mut dyn Operator) -> Result<()> {
         let mut idle = Vec::new();
         for name in self
             .0
             .iter()
             .filter(|name| name.ends_with(".service") && *name != "postgresql.service")
+            .filter(|name| !basic_agent_mirror::snapshot::MAIL_RELAYS.contains(&name.as_str()))
         {
             let unit = RealHost::default().unit(name)?;
             if unit.is_loaded && !unit.is_running && unit.enablement == Enablement::Disabled {

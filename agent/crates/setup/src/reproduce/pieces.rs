@@ -1,4 +1,4 @@
-//! The steps that reproduce a server. Each can be repeated, and none starts or enables a program.
+//! The steps that reproduce a server. Each can be repeated, and none starts or enables a program but a container engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,6 +7,7 @@ use std::path::Path;
 
 use basic_agent_mirror::blueprint::User;
 use basic_agent_mirror::comparison::{Package, Role};
+use basic_agent_mirror::snapshot::Images;
 use basic_agent_mirror::snapshot::{Blob, Overlay, Store, overlay};
 use basic_os::account::{Account, Names};
 use basic_os::paths;
@@ -26,6 +27,7 @@ pub(crate) enum Piece {
     Packages(BTreeMap<String, Package>),
     Locales(Vec<String>),
     TimeZone(String),
+    Images(Images),
     Accounts {
         users: BTreeMap<String, User>,
         groups: BTreeMap<String, BTreeSet<String>>,
@@ -45,6 +47,17 @@ impl Piece {
             Self::PackageSources(index) => overlay(&store, *index, Overlay::Missing)?,
             Self::Packages(packages) => apt::install(packages, hold)?,
             Self::Locales(names) => generate_locales(names)?,
+            Self::Images(images) => {
+                let unit = if images.engine.ends_with("podman.sock") {
+                    "podman.socket"
+                } else {
+                    "docker.service"
+                };
+                if std::os::unix::net::UnixStream::connect(&images.engine).is_err() {
+                    run(&["systemctl", "enable", "--now", unit])?;
+                }
+                images.load(&store)?;
+            }
             Self::TimeZone(name) => {
                 let file = format!("/usr/share/zoneinfo/{name}");
                 paths::metadata(&file).map_err(about(file.as_ref()))?;
@@ -186,6 +199,11 @@ impl fmt::Display for Piece {
                 )
             }
             Self::Locales(names) => write!(f, "generate the locales {}", names.join(", ")),
+            Self::Images(images) => write!(
+                f,
+                "start the container engine, and load the images {}",
+                Vec::from_iter(images.names()).join(", ")
+            ),
             Self::TimeZone(name) => write!(f, "set the time zone to {name}"),
             Self::Accounts { users, .. } => write!(
                 f,

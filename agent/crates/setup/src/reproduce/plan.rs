@@ -5,6 +5,7 @@ use std::path::Path;
 
 use basic_agent_mirror::blueprint::Blueprint;
 use basic_agent_mirror::comparison::{Description, DifferenceKind, Item, Role};
+use basic_agent_mirror::snapshot::{Images, Index, Store};
 
 use super::pieces::Piece;
 use crate::error::{Refusal, Result};
@@ -12,7 +13,12 @@ use crate::error::{Refusal, Result};
 /// Passthrough and `locale-gen` need these, whatever their role on the cluster's host.
 const TOOLS: [&str; 3] = ["iproute2", "locales", "nftables"];
 
+/// A Compose project needs the packages whose names begin with these, unless the host has an engine already.
+const ENGINES: [&str; 5] = ["aardvark-dns", "apparmor", "containerd", "docker", "podman"];
+
 pub(super) struct Facts {
+    images: Option<Images>,
+    lacks_engine: bool,
     description: Description,
     has_apt: bool,
     /// dpkg was interrupted, so some of its packages may be only unpacked.
@@ -22,7 +28,12 @@ pub(super) struct Facts {
 impl Facts {
     pub(super) fn gather(blueprint: &Blueprint) -> Result<Self> {
         let has_apt = Path::new("/usr/bin/apt-get").exists();
+        let images = Index::scope_of(&Store::of_host(), blueprint.trees)?.images;
         Ok(Self {
+            lacks_engine: images
+                .as_ref()
+                .is_some_and(|images| !images.engine.exists()),
+            images,
             description: Description::like(&blueprint.description)?,
             has_apt,
             is_unfinished: has_apt && super::apt::is_unfinished()?,
@@ -65,8 +76,9 @@ pub(super) fn decide(
             .packages
             .as_ref()
             .is_some_and(|own| own.contains_key(name));
+        let is_engine = facts.lacks_engine && ENGINES.iter().any(|start| name.starts_with(start));
         if !is_here
-            && (package.role != Role::Other || TOOLS.contains(&name.as_str()))
+            && (package.role != Role::Other || is_engine || TOOLS.contains(&name.as_str()))
             && !dismissed.contains(&format!("package:{name}"))
         {
             packages.insert(name.clone(), package.clone());
@@ -105,6 +117,7 @@ pub(super) fn decide(
         trees: blueprint.trees,
         directories: blueprint.directories,
     });
+    pieces.extend(facts.images.clone().map(Piece::Images));
     Ok(pieces)
 }
 
@@ -128,6 +141,8 @@ mod tests {
             &Facts {
                 description: from_value(own).unwrap(),
                 has_apt,
+                images: None,
+                lacks_engine: false,
                 is_unfinished: false,
             },
             &[],

@@ -24,6 +24,8 @@ pub(super) struct Installed {
     pub(super) units: Vec<String>,
     /// For each server that the agent runs on the host, its data directory and the units that the distributions have for it.
     pub(super) servers: Vec<(PathBuf, Vec<String>)>,
+    /// The packages' units that the plain server needs at boot, and that `setup` installs without enabling them.
+    pub(super) boot_units: Vec<String>,
     pub(super) data: ManagedData,
     pub(super) account: Option<AgentAccount>,
     pub(super) project: Option<Project>,
@@ -63,11 +65,11 @@ impl Installed {
         let data_dir =
             std::path::absolute(&settings.node.data_dir).map_err(about(&settings.node.data_dir))?;
         let retired = retired(node, data_dir.clone(), role);
+        let servers = Vec::from_iter(servers.map(|it| (it.clone(), units::packaged_for(it))));
         Ok(Self {
+            boot_units: boot_units(settings, &servers),
             units: settings.units().into_iter().map(str::to_owned).collect(),
-            servers: servers
-                .map(|it| (it.clone(), units::packaged_for(it)))
-                .collect(),
+            servers,
             data,
             account: account(settings, compose.as_ref())?,
             project: compose.as_ref().map(|it| project(settings, it)),
@@ -80,6 +82,36 @@ impl Installed {
             web_server: crate::public::install::return_ports(settings)?,
         })
     }
+}
+
+fn boot_units(settings: &Settings, servers: &[(PathBuf, Vec<String>)]) -> Vec<String> {
+    if !settings.mirror {
+        return Vec::new();
+    }
+    // PostgreSQL's instances are started by the unit that has their template's name.
+    let starter = |unit: &String| {
+        unit.split_once('@')
+            .map_or(unit.clone(), |(name, _)| format!("{name}.service"))
+    };
+    let web_server = settings
+        .public
+        .web_server()
+        .map(|server| units::full_name(&server.unit));
+    let relays = basic_agent_mirror::snapshot::MAIL_RELAYS.map(str::to_owned);
+    let all = servers
+        .iter()
+        .flat_map(|(_, units)| units)
+        .map(starter)
+        .chain(web_server)
+        .chain(relays);
+    // An alias is a link, and cannot be enabled.
+    let is_packaged = |unit: &String| {
+        let file = std::path::Path::new("/lib/systemd/system").join(unit);
+        unit.ends_with(".service") && file.is_file() && !file.is_symlink()
+    };
+    std::collections::BTreeSet::from_iter(all.filter(is_packaged))
+        .into_iter()
+        .collect()
 }
 
 /// A writer keeps its data directory, with the documents, the shared files, the tokens and the certificates. A standby's

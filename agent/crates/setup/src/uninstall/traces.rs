@@ -70,6 +70,7 @@ pub(super) fn find(
     }
     search.files()?;
     search.units(installed)?;
+    search.boot_units(installed)?;
     search.programs(installed);
     if let Some(project) = &installed.project {
         search.add(Stage::App, Step::Task(Task::TakeProject(project.clone())));
@@ -236,6 +237,36 @@ impl Search<'_> {
             self.note_for_writer(format!(
                 "this host has no record of how {names} ran before the set-up, so they are enabled and started. If a target of your own started them, enable that again yourself"
             ));
+            let step = TakeUnits {
+                units,
+                dependents: Vec::new(),
+                keeps_running: false,
+            };
+            self.add(Stage::App, Step::TakeUnits(step));
+        }
+        Ok(())
+    }
+
+    /// Enables what the site uses now, if this host has got it from `setup`.
+    fn boot_units(&mut self, installed: &Installed) -> Result<()> {
+        let has_run = |step: &Step| matches!(step, Step::TakeUnits(taken) if taken.units.iter().any(|unit| unit.was_running));
+        if self.role != Role::Writer || self.has(has_run) {
+            return Ok(());
+        }
+        let mut units = Vec::new();
+        for name in &installed.boot_units {
+            let unit = self.host.unit(name)?;
+            let is_unused = basic_agent_mirror::snapshot::MAIL_RELAYS.contains(&name.as_str())
+                && !unit.is_running;
+            if unit.enablement != Enablement::Enabled && !is_unused {
+                units.push(TakenUnit {
+                    name: name.clone(),
+                    was_running: false,
+                    was_enabled: true,
+                });
+            }
+        }
+        if !units.is_empty() {
             let step = TakeUnits {
                 units,
                 dependents: Vec::new(),
