@@ -164,7 +164,7 @@ impl Action {
             Self::Remove if directive.removes(subject.joined()) => directive,
             Self::Remove => Directive {
                 removed: Some(subject.joined()),
-                ..directive
+                ..Directive::default()
             },
         }
     }
@@ -431,6 +431,13 @@ fn changes(
         Action::Remove => {
             let joined = subject.joined();
             let order = RemovalOrder { joined, order };
+            // The other decisions concern this installation, and not the next host that joins under its id.
+            let mut batch = batch;
+            for key in [Kind::Drain, Kind::Fail, Kind::Weight].map(|kind| kind.key(id)) {
+                if documents.iter().any(|(stored, _)| *stored == key) {
+                    batch = batch.delete(System::Members, &key)?;
+                }
+            }
             batch.put(System::Members, &Kind::Removed.key(id), &order)?
         }
     })

@@ -189,8 +189,11 @@ async fn a_removed_node_accepts_no_other_operation_and_learns_of_its_removal() {
     let identity = node.cluster.identity().clone();
     assert_eq!(apply::own_removal(&node.records, &identity).unwrap(), None);
     let learning = apply::removed_meanwhile(node.cluster.clone(), node.records.clone());
+    node.decide("n1", Action::Weight(Some(7))).await.unwrap();
     let removed = node.decide("n1", Action::Remove).await.unwrap();
     assert_eq!(removed.state, Some(MemberState::Removed));
+    let members = node.cluster.members();
+    assert_eq!(members.find(&identity.id).unwrap().directive.weight, None);
     let learned = timeout(TIMEOUT, learning).await.unwrap();
     for words in ["n1", "liang", "a new disk", "basic-agent join"] {
         assert!(learned.to_string().contains(words), "{learned}");
