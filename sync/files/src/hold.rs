@@ -73,6 +73,8 @@ pub(crate) struct Follower {
     pub(crate) unawaited_until: u64,
     /// When the follower last failed to store an entry.
     pub(crate) failed: Option<Instant>,
+    /// When responses last stopped waiting for it.
+    pub(crate) lagged: Option<Instant>,
     /// When the follower's session ended.
     pub(crate) lost: Option<Instant>,
     /// The node is live, but does not respond to this one. It gets this node's files from the others, if at all.

@@ -4,13 +4,19 @@
 //! [`crate::Config::lag_max`]. A node that takes longer *lags*: nothing waits for it until it has caught up.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::hold::Progress;
+use crate::hold::{Follower, Progress};
 use crate::tree::Tree;
 use crate::{Directories, Members};
+
+/// A slow node catches up in every pause, and would then delay the next response again. So for this long after it has
+/// lagged, it gets only a part of the usual time.
+const PROBATION: Duration = Duration::from_secs(30);
+const PROBATION_DIVISOR: u32 = 6;
+const PROBATION_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// One wait for the other nodes to reach a position of this node's feed.
 pub(crate) struct CopyWait {
@@ -33,8 +39,19 @@ impl CopyWait {
     /// Stops waiting for the nodes that have had their time. Call it before each look at the progress.
     pub(crate) fn advance(&mut self, tree: &Tree, members: &Members) {
         let is_secured = self.is_secured(&tree.progress.borrow(), members);
-        if is_secured && self.secured.get_or_insert_with(Instant::now).elapsed() >= tree.lag_max {
+        if !is_secured {
+            return;
+        }
+        let waited = self.secured.get_or_insert_with(Instant::now).elapsed();
+        if waited >= tree.lag_max {
             tree.stop_awaiting(self.position);
+        } else if waited >= PROBATION_WAIT_MIN.max(tree.lag_max / PROBATION_DIVISOR) {
+            let has_lagged = |follower: &Follower| {
+                follower
+                    .lagged
+                    .is_some_and(|time| time.elapsed() < PROBATION)
+            };
+            tree.stop_awaiting_if(self.position, has_lagged);
         }
     }
 
@@ -52,10 +69,18 @@ impl CopyWait {
 impl Tree {
     /// Makes the nodes that have not reached `position` lag.
     pub(crate) fn stop_awaiting(&self, position: u64) {
+        self.stop_awaiting_if(position, |_| true);
+    }
+
+    fn stop_awaiting_if(&self, position: u64, is_meant: impl Fn(&Follower) -> bool) {
         self.progress.send_if_modified(|progress| {
             let mut has_changed = false;
             for (node, follower) in &mut progress.followers {
-                if follower.applied < position && std::mem::take(&mut follower.is_awaited) {
+                if follower.applied < position
+                    && is_meant(follower)
+                    && std::mem::take(&mut follower.is_awaited)
+                {
+                    follower.lagged = Some(Instant::now());
                     warn!(
                         directory = self.name,
                         node, "responses no longer wait for a slow node"

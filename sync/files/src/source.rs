@@ -44,6 +44,7 @@ pub(crate) fn serve(tree: &Tree, peer: &str, link: &mut Blocking) -> io::Result<
             applied: position,
             is_awaited: follower.is_expected(),
             unawaited_until: follower.unawaited_until,
+            lagged: follower.lagged,
             ..Follower::default()
         };
     });

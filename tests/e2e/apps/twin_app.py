@@ -80,6 +80,8 @@ def route(method: str, path: list[str], body: bytes) -> tuple[int, str]:
             return 302, ""
         case "GET" | "HEAD", ["health"]:
             return health()
+        case _ if (FLAGS / "pages-fail").exists():
+            return 500, "the licence is missing"
         case "GET" | "HEAD", [""] | ["read", _]:
             execute("SELECT MAX(id) FROM orders")
             return 200, CATALOGUE

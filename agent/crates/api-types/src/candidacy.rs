@@ -89,7 +89,7 @@ pub enum ConditionKind {
     OnlyCheckFails,
     /// The app fails as it did on the previous writer.
     SharedSymptom,
-    /// Visitors get no page from its app.
+    /// Visitors get no page from its app. It has a symptom if the same process has served its front page before.
     PagesFail,
     /// Its front page has begun to redirect elsewhere.
     PageDiverted,
@@ -296,6 +296,12 @@ impl NodeCondition {
 
     pub fn with_symptom(self, symptom: Option<Symptom>) -> Self {
         Self { symptom, ..self }
+    }
+
+    /// Whether another node should get the visitors of an app that runs on all, whatever its health check says.
+    pub fn impairs_requests(&self) -> bool {
+        self.kind == ConditionKind::PacketLoss
+            || self.kind == ConditionKind::PagesFail && self.symptom.is_some()
     }
 
     /// The reason as a clause about the node. The app's reasons are the released texts, which have no subject.

@@ -86,6 +86,8 @@ pub struct HostReport {
     pub is_unwritable: bool,
     /// The proxies avoid the node's app, because it is unhealthy or drained.
     pub is_out_of_rotation: bool,
+    /// Its app passes its health check, but would serve visitors badly.
+    pub is_impaired: bool,
     /// The other nodes that lack files of this one, and that its responses do not wait for.
     pub lagging: std::collections::BTreeSet<String>,
 }

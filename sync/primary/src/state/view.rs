@@ -363,18 +363,18 @@ impl View {
         record.is_some_and(|record| record.standbys.contains(&self.quorum.node))
     }
 
-    /// The nodes whose app may be sent requests. Trouble with files excludes a node only while another can serve.
+    /// The nodes whose app may be sent requests. A host's trouble excludes a node only while another can serve.
     pub(crate) fn serving(&self) -> BTreeSet<String> {
         let nodes = || self.peers.iter().chain([(&self.config.node, &self.own)]);
-        let has_files = |node: &String, host: &HostReport| {
+        let is_sound = |node: &String, host: &HostReport| {
             let lags = nodes().any(|(_, other)| other.host.lagging.contains(node));
-            !(lags || host.lacks_storage || host.is_unwritable)
+            !(lags || host.lacks_storage || host.is_unwritable || host.is_impaired)
         };
         let relaying = || nodes().filter(|(_, status)| status.relaying);
         let has_alternative = relaying()
-            .any(|(node, status)| !status.host.is_out_of_rotation && has_files(node, &status.host));
+            .any(|(node, status)| !status.host.is_out_of_rotation && is_sound(node, &status.host));
         relaying()
-            .filter(|(node, status)| !has_alternative || has_files(node, &status.host))
+            .filter(|(node, status)| !has_alternative || is_sound(node, &status.host))
             .map(|(node, _)| node.clone())
             .collect()
     }

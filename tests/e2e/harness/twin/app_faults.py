@@ -24,6 +24,11 @@ def health_slow(scene: Scene) -> Injection:
     return on_each(scene.everyone, flag, "outside-service-slow")
 
 
+def standby_pages_fail(scene: Scene) -> Injection:
+    """Its health check still passes."""
+    return flag(scene.standby, "pages-fail")
+
+
 def table_locked(scene: Scene) -> Injection:
     """As in a long migration, every worker of the app soon waits for the lock."""
     return scene.running_sql("the locking transaction", LOCK[scene.writer.engine])

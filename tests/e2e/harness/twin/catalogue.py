@@ -77,6 +77,7 @@ FAULTS = {
         app.hangs_behind_cache, Uses.WRITER | Uses.HEALTH, _recovers(55), 60
     ),
     "app-shows-installer": Fault(app.settings_missing, Uses.WRITER, _recovers(25), 30),
+    "standby-pages-fail": Fault(app.standby_pages_fail, Uses.EVERYTHING, STAYS, 45),
     "standby-nginx-hangs": Fault(host.nginx_hangs_before_failover, Uses.WRITER_HOST, _recovers(15)),
     "writer-agent-hangs": Fault(host.agent_hangs, Uses.WRITER_HOST, MAY_MOVE, host.WATCHDOG + 18),
     "writer-agent-stopped": Fault(host.agent_stopped, Uses.WRITER_HOST, MAY_MOVE),

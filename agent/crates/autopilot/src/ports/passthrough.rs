@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::autopilot::Phase;
+use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::os::addresses;
 use basic_agent_inspect::site::rules::{self, LISTENER_PORT};
@@ -141,9 +142,17 @@ impl Forwarder {
             let is_fit = member.metadata.app.healthy
                 && member.state == MemberState::Active
                 && !member.directive.drain;
+            let mut parts = self.parts.supervisor.context.cluster.get().into_iter();
+            let is_impaired = parts.any(|parts| {
+                parts
+                    .conditions
+                    .of(member)
+                    .iter()
+                    .any(NodeCondition::impairs_requests)
+            });
             // The least of such exponential draws falls to each node in proportion to its weight.
             let draw = rand::random::<f64>().ln().abs() / f64::from(member.weight());
-            (!is_fit, !is_writer(member), draw.to_bits())
+            (!is_fit, !is_writer(member), is_impaired, draw.to_bits())
         });
         nodes
     }

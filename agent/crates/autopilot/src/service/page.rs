@@ -146,7 +146,12 @@ impl Service {
             }
             _ if is_silent => "its front page does not respond".to_owned(),
             (_, Some(Outcome::Failed(fault))) if visits.failures > 1 => {
-                format!("GET /: {}", fault.message)
+                // A process that has never served it may be a rollout's, which is judged by the requests that it gets.
+                let symptom = visits.cost.is_some().then_some(fault.symptom);
+                let reason = format!("GET /: {}", fault.message);
+                return Some(
+                    NodeCondition::new(ConditionKind::PagesFail, reason).with_symptom(symptom),
+                );
             }
             (_, Some(Outcome::Served)) => return None,
             (Phase::Failing, _)
