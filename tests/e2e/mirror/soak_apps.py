@@ -87,7 +87,7 @@ def test_django_under_uwsgi_ends_like_its_twin(hosts):
     first, second, third, twin = hosts(4)
     cluster = [first, second, third]
     parallel(install_notes, [first, twin])
-    token = set_up(first, setup(first))
+    token = set_up(first, setup(first, "--database mysql://127.0.0.1:3306/notes"))
     for host in second, third:
         set_up(host, setup(host, token))
         host.sh("! pgrep -x 'uwsgi|master'")

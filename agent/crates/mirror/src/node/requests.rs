@@ -107,9 +107,13 @@ impl Mirror {
     /// Has the writer publish what is outstanding, and waits until `node` has it, or every running node.
     /// Returns false if changes stay behind, because the site does not work.
     pub async fn flush(&self, node: Option<&str>) -> Result<bool> {
+        self.flush_within(node, 2 * FLUSH_TIMEOUT).await
+    }
+
+    async fn flush_within(&self, node: Option<&str>, limit: Duration) -> Result<bool> {
         match self.writer() {
             Ok(writer) if self.is_on() && self.deployment().is_ok() => {
-                self.call(&writer, FLUSH, node, 2 * FLUSH_TIMEOUT).await
+                self.call(&writer, FLUSH, node, limit).await
             }
             _ => Ok(true),
         }
@@ -146,7 +150,9 @@ impl Mirror {
         });
         self.handle(ADOPT, Self::adopt);
         self.handle(BLUEPRINT, |this, ()| async move {
-            this.flush(Some(this.node())).await?;
+            // Just after the set-up, the first snapshot may still be reading large trees or images.
+            this.flush_within(Some(this.node()), COMMAND_TIMEOUT)
+                .await?;
             this.blueprint().await
         });
     }

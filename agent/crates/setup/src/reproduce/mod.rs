@@ -43,6 +43,7 @@ pub fn from_cluster(
         connector: contact.connector,
         address: contact.address,
     };
+    output.remark("waiting for a snapshot of the server's code and settings");
     let blueprint = block_on(client.blueprint())?.map_err(|error| {
         refuse(
             format!("the cluster does not describe its server: {error}"),
